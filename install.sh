@@ -6,7 +6,7 @@
 #   ./install.sh docs      build the documentation site, and serve it on this machine
 #   ./install.sh test      install with the test tools, then check the source and the documentation, and run the tests that
 #                          are not marked as slow
-#   ./install.sh test all  run all tests, also with other libraries and with real clusters of Ray, Dask and Slurm
+#   ./install.sh test all  run all tests, also with other libraries and with real Ray, Dask and Slurm clusters
 #
 # It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
 # from its configured index. If Python's venv module is missing, apt-get installs it. `test` also installs Chromium; without

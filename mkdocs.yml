@@ -14,7 +14,7 @@ nav:
       - docs/how-to/cores-and-gpus.md
       - docs/models.md
       - docs/workspaces.md
-      - docs/how-to/own-modules.md
+      - docs/how-to/local-modules.md
       - docs/how-to/ssh.md
       - docs/libraries.md
       - Keep results as named values: docs/objects.md

@@ -77,7 +77,7 @@ def write(text: str) -> None:
 
 
 def show_cell(cell: Any, cell_index: int) -> None:
-    """Print the headings of a text cell, or the source of a code cell."""
+    """Print the headings of a string cell, or the source of a code cell."""
     if cell.cell_type == "markdown":
         for line in cell.source.splitlines():
             if line.startswith("#"):

@@ -34,6 +34,6 @@ jobs:
       - run: ./install.sh test
         env:
           TMPDIR: /tmp  # tests put sockets into their own folders, and the default path of macOS is too long for that
-      - name: Test macOS, by imitation on Linux
+      - name: Test macOS, by emulation on Linux
         if: ${{ !cancelled() }}
         run: .venv/bin/python -m pytest tests/macos

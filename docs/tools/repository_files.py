@@ -1,7 +1,7 @@
 """A hook of MkDocs that gives the site the same layout as the repository.
 
 MkDocs reads only docs/. But README.md is the start page, and pages link to other files outside docs/. This hook adds
-each linked file under its path in the repository. So one relative link works both on a code host and in the site.
+each linked file under its path in the repository. So one relative link works both on GitHub and in the site.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, **_context: object) -> str:
-    r"""In a table, code hosts need `a\|b` for the code `a|b`. MkDocs would show the backslash."""
+    r"""In a table, GitHub needs `a\|b` for the code `a|b`. MkDocs would show the backslash."""
 
     def unescape(row: re.Match[str]) -> str:
         return re.sub(r"`[^`]*`", lambda code: code[0].replace(r"\|", "|"), row[0])

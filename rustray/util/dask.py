@@ -6,7 +6,7 @@
     dask.config.set(scheduler=get)
     dask.dataframe.read_parquet("trips").groupby("hour").fare.mean().compute()
 
-Each task of Dask is a task of RustRay. Intermediate results stay in the object store. Dask's progress bars work.
+Each Dask task is a task of RustRay. Intermediate results stay in the object store. Dask's progress bars work.
 The program itself writes the blocks of `dask.array.store`, except to Zarr arrays in files without a lock.
 
 The import changes a default of Dask: `dataframe.shuffle.method` is "tasks". A value that the user has set stays.
@@ -159,7 +159,7 @@ class _Run:
 
     def cancel(self) -> None:
         for ref in list(self._running.values()):
-            with contextlib.suppress(UnsupportedError):  # a cluster of Dask cannot stop a running task
+            with contextlib.suppress(UnsupportedError):  # a Dask cluster cannot stop a running task
                 core.cancel(ref)
 
 

@@ -120,7 +120,7 @@ class _Calls(SimpleQueue[object]):
 
     def __init__(self, processes: int) -> None:
         self.workers: ActorWorkers | None = None
-        self._room = threading.Semaphore(max(processes, 1))
+        self._space = threading.Semaphore(max(processes, 1))
 
     def send(self, task: tuple[int, int, Callable[..., object], tuple[object, ...], object] | None) -> None:
         """Queue a call. The standard library reports an exception as the result of this call."""
@@ -132,9 +132,9 @@ class _Calls(SimpleQueue[object]):
         if function is _helper_reraises_exception:  # the iterable has raised this error
             function(*args)
         self.put((job, index, self._run, (self.workers.pack(function, args, kwargs),), {}))
-        while not self._room.acquire(timeout=0.1) and threading.current_thread()._state == "RUN":  # type: ignore[attr-defined]
+        while not self._space.acquire(timeout=0.1) and threading.current_thread()._state == "RUN":  # type: ignore[attr-defined]
             pass
 
     def _run(self, call: Callable[[], object]) -> object:
-        self._room.release()
+        self._space.release()
         return call()

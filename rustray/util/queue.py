@@ -30,7 +30,7 @@ class Empty(queue.Empty):
 
 
 class Full(queue.Full):
-    """The queue has no room."""
+    """The queue has no space."""
 
 
 class Queue:
@@ -69,35 +69,35 @@ class Queue:
         return self.size() == 0
 
     def full(self) -> bool:
-        """Return whether the queue has no room."""
+        """Return whether the queue has no space."""
         return bool(get(self._actor().full.remote()))
 
     def put(self, item: object, block: bool = True, timeout: float | None = None) -> None:
-        """Add an item. If `block`, wait for room, for at most `timeout` seconds.
+        """Add an item. If `block`, wait for space, for at most `timeout` seconds.
 
-        Raises Full if the queue has no room, and ValueError if `timeout` is negative.
+        Raises Full if the queue has no space, and ValueError if `timeout` is negative.
         """
         ref = self._actor().put.remote(item, _wait_s(block, timeout))
         try:
-            has_room = get(ref, timeout=_limit(block, timeout))
+            has_space = get(ref, timeout=_limit(block, timeout))
         except GetTimeoutError as error:
             cancel(ref)
             raise Full(f"The actor of the queue did not answer. {error}") from None
         except BaseException:
             cancel(ref)  # otherwise the item would be added later
             raise
-        if not has_room:
+        if not has_space:
             raise Full
 
     async def put_async(self, item: object, block: bool = True, timeout: float | None = None) -> None:
         """Like `put`, as a coroutine."""
         ref = self._actor().put.remote(item, _wait_s(block, timeout))
         try:
-            has_room = await ref
+            has_space = await ref
         except BaseException:
             cancel(ref)
             raise
-        if not has_room:
+        if not has_space:
             raise Full
 
     def put_nowait(self, item: object) -> None:
@@ -141,11 +141,11 @@ class Queue:
         return self.get(block=False)
 
     def put_nowait_batch(self, items: Iterable[object]) -> None:
-        """Add all of `items` in order, or raise Full and add none if there is no room for all."""
+        """Add all of `items` in order, or raise Full and add none if there is no space for all."""
         batch = list(items)
-        room = get(self._actor().put_batch.remote(batch))
-        if room >= 0:
-            raise Full(f"The queue has room for {room} more items, not for {len(batch)}.")
+        space = get(self._actor().put_batch.remote(batch))
+        if space >= 0:
+            raise Full(f"The queue has space for {space} more items, not for {len(batch)}.")
 
     def get_nowait_batch(self, num_items: int) -> list[Any]:
         """Remove and return the first `num_items` items, or raise Empty and remove none if there are fewer."""
@@ -205,7 +205,7 @@ def _give_back(actor: ActorHandle, ref: ObjectRef) -> concurrent.futures.Future[
     return done
 
 
-# The actor behind a queue. It has the items, and the calls that wait for an item or for room.
+# The actor behind a queue. It has the items, and the calls that wait for an item or for space.
 #
 # - After the wait for its turn, a call awaits nothing else. So a call that is cancelled or times out changes nothing.
 # - If a call was woken and cannot proceed, it wakes the next call.
@@ -233,7 +233,7 @@ class QueueActor:
         return 0 < self._maxsize <= len(self._items)
 
     async def put(self, item: object, timeout: float | None) -> bool:
-        """Add an item. Return False if there was no room within `timeout` seconds."""
+        """Add an item. Return False if there was no space within `timeout` seconds."""
         if not await _wait_until(self._givers, lambda: not self.full(), timeout):
             return False
         self._items.append(item)
@@ -249,10 +249,10 @@ class QueueActor:
         return (item,)
 
     def put_batch(self, items: list[object]) -> int:
-        """Add all of `items` and return -1. If there is no room for all, add none and return how many fit."""
-        room = self._maxsize - len(self._items)
-        if self._maxsize > 0 and len(items) > room:
-            return max(room, 0)
+        """Add all of `items` and return -1. If there is no space for all, add none and return how many fit."""
+        space = self._maxsize - len(self._items)
+        if self._maxsize > 0 and len(items) > space:
+            return max(space, 0)
         self._items.extend(items)
         for _item in items:
             _wake(self._takers)

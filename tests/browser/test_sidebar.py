@@ -320,7 +320,7 @@ kept.upper()"""
 
 
 def test_connecting_keeps_the_users_code(lab: Lab, page: Page, cluster: Cluster) -> None:
-    write_notebook(lab.notebooks / "kept.ipynb", USERS, "'%rustray init in a text'")
+    write_notebook(lab.notebooks / "kept.ipynb", USERS, "'%rustray init in a string'")
     page.goto(lab.page("kept", "kept.ipynb"))
     connect = card(open_sidebar(page), "shown").get_by_role("button", name="Connect notebook")
     cells = page.locator(".jp-Notebook .jp-CodeCell")

@@ -24,7 +24,7 @@ SHAPES = [
     ),
     ("[cfg, big]", "[cfg, big]", "one.get('a', 0) + one.get(7, 0)"),
 ]
-"""Inputs that travel in their own ways: for the map, for the loop, and a number from the input `one`."""
+"""Inputs that are sent in their own ways: for the map, for the loop, and a number from the input `one`."""
 WEIGHTS = {
     "change": 30,
     "define": 8,

@@ -1,4 +1,4 @@
-"""Starts real clusters of Ray and Dask. These tests run only if their folder is named: `pytest tests/engines`."""
+"""Starts real Ray and Dask clusters. These tests run only if their folder is named: `pytest tests/engines`."""
 
 from __future__ import annotations
 

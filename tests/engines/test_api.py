@@ -1,4 +1,4 @@
-"""Programs on real clusters of Ray and Dask. Only `rustray.init` differs from a program on RustRay's own cluster."""
+"""Programs on real Ray and Dask clusters. Only `rustray.init` differs from a program on RustRay's own cluster."""
 
 from __future__ import annotations
 

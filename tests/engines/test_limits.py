@@ -1,4 +1,4 @@
-"""The options `timeout` and `max_concurrency` on real clusters of Ray and Dask."""
+"""The options `timeout` and `max_concurrency` on real Ray and Dask clusters."""
 
 from __future__ import annotations
 

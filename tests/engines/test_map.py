@@ -1,4 +1,4 @@
-"""`rustray.map` on real clusters of Ray and Dask."""
+"""`rustray.map` on real Ray and Dask clusters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Notebooks on real clusters of Ray and Dask, in a real kernel."""
+"""Notebooks on real Ray and Dask clusters, in a real kernel."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.notebook import Notebook
 @pytest.fixture(scope="module")
 def notebook(address: str) -> Iterator[Notebook]:
     opened = Notebook(PYDEVD_DISABLE_FILE_VALIDATION="1")
-    opened.cell_s = START_S  # each new worker of Ray can take minutes
+    opened.cell_s = START_S  # each new Ray worker can take minutes
     try:
         shown = opened.run(f"%load_ext rustray\nimport rustray, time\nrustray.init({address!r})")
         assert not shown.error and not shown.text["stderr"]

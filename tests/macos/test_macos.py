@@ -1,4 +1,4 @@
-"""RustRay on macOS. On Linux, the programs of these tests run in an imitation: see imitation/sitecustomize.py."""
+"""RustRay on macOS. On Linux, the programs of these tests run in an emulation: see emulation/sitecustomize.py."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def macos() -> Iterator[None]:
         patch.setenv("TMPDIR", temporary)
         patch.delenv("RUSTRAY_RUNTIME_DIR")
         if sys.platform == "linux":
-            patch.setenv("PYTHONPATH", str(Path(__file__).with_name("imitation")))
+            patch.setenv("PYTHONPATH", str(Path(__file__).with_name("emulation")))
         yield
 
 

@@ -178,13 +178,13 @@ class Checks:
                 return any(node.number == number and node.removed is None for node in nodes)
         return False
 
-    def while_away(self, gateway: SimulatedNode) -> Iterator[str]:
+    def while_disconnected(self, gateway: SimulatedNode) -> Iterator[str]:
         """Iterate over the leases that a gateway still has after a long silence, although their workers are idle."""
         for node in self._cluster.nodes:
             for lease, (process, client, _key) in node.agent.leases.here.items() if node.agent else ():
                 worker = node.workers.get(process.client)
                 if ids.node_of(client) == gateway.number and worker is not None and worker.current is None:
-                    yield f"{gateway._name} is away, but has the idle lease {lease:x} on {node._name}"
+                    yield f"{gateway._name} is disconnected, but has the idle lease {lease:x} on {node._name}"
 
     # -- at the end
 

@@ -139,7 +139,7 @@ class VirtualLoop:
             reader.unwatch()
 
     def add_writer(self, fd: int, callback: Callable[..., Any], *args: Any) -> None:
-        raise AssertionError("virtual sockets always have room")
+        raise AssertionError("virtual sockets always have space")
 
     def remove_writer(self, fd: int) -> None:
         pass

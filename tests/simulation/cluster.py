@@ -23,7 +23,7 @@ from tests.simulation.nodes import SimulatedNode, VirtualHost
 from tests.simulation.raft import Disk, Replica
 
 LOOK_S = 0.25
-AWAY_S = 40.0
+DISCONNECTED_S = 40.0
 """Replaces the day for which a head keeps a silent gateway."""
 REST_S = 90.0
 """The cluster must be idle within this time after the last fault."""
@@ -161,7 +161,7 @@ class Cluster:
         self._pass(random.uniform(0.1, 2.0))
         if not driver.alive:  # its program has ended by itself
             return
-        self.trace("fault", f"{gateway._name} is away")
+        self.trace("fault", f"{gateway._name} is disconnected")
         for name in self.names():
             self.network.cut(gateway.name, name)
             self.network.cut(name, gateway.name)
@@ -174,14 +174,14 @@ class Cluster:
             self.heads.pop(address).die()
             self.loop.call_later(3.0, self.start_head, address)
         self._pass(20.0)
-        for problem in self.checks.while_away(gateway):
+        for problem in self.checks.while_disconnected(gateway):
             self.fail(problem)
         self.network.heal()
         for loop in sleeping:
             loop.resume()
         self._rest("after the gateway is back")
         if not driver.alive or any(node.number != number for node, number in numbers.items()):
-            self.fail(f"a node or {driver.name} has ended because a gateway was away")
+            self.fail(f"a node or {driver.name} has ended because a gateway was disconnected")
             self._check()
 
     def _pass(self, seconds: float) -> None:
@@ -279,7 +279,7 @@ class _FailOnLoggedError(logging.Handler):
         self._patches = [
             mock.patch.object(connections, "time", time),
             mock.patch.object(connections, "refuses_connections", self._cluster._refuses_connections),
-            mock.patch.object(node_head, "AWAY_S", AWAY_S),
+            mock.patch.object(node_head, "DISCONNECTED_S", DISCONNECTED_S),
             mock.patch.object(neighbours, "IDLE_S", 1.0),
             mock.patch.object(node_process, "os", SimpleNamespace(getpid=lambda: 1, urandom=bytes)),
             mock.patch.object(monitor, "Monitor", _Monitor),

@@ -216,7 +216,7 @@ class SimulatedDriver:
             "concurrency": 1,
             "groups": {},
             "asynchronous": False,
-            "surroundings": Changes(),
+            "process_context": Changes(),
             **({"arguments": args} if complete else {}),
         }
         self.cluster.checks.on_actor_created(self, actor, spec)

@@ -38,7 +38,7 @@ def bob(hosts: Hosts) -> str:
 
 
 def test_an_existing_environment_from_a_mac_beside_another_user(hosts: Hosts, bob: str) -> None:
-    shutil.copytree(ROOT / "tests/macos/imitation", hosts.shared / "macos")
+    shutil.copytree(ROOT / "tests/macos/emulation", hosts.shared / "macos")
     assert "ann /home/ann/.rustray/ssh-" in run(hosts, "ssh://srv1")
     assert "bob /home/bob/my env 3000000" in run(hosts, bob, "PYTHONPATH=/mnt/macos")
     assert not list(hosts.home("srv1", "bob").glob("my env/lib/*/site-packages/msgspec*"))

@@ -17,9 +17,9 @@ from rustray._storage.store.records import (
     Deliver,
     DropSegment,
     Pull,
-    RoomRefused,
     SendToClient,
     SendToNode,
+    SpaceRefused,
     Spill,
 )
 from tests.support.federation_process import Process
@@ -155,7 +155,7 @@ class NodeSim:
     def on_Delayed(self, action: Delayed) -> None:
         self.jobs.append(lambda: self.ledger.refuse(action.request))
 
-    def on_RoomRefused(self, action: RoomRefused) -> None:
+    def on_SpaceRefused(self, action: SpaceRefused) -> None:
         if action.client in self.processes:
             self.processes[action.client].refused(action.request)
 

@@ -122,7 +122,7 @@ class Bench:
             "concurrency": 1,
             "groups": {},
             "asynchronous": False,
-            "surroundings": Changes(),
+            "process_context": Changes(),
             "code": b"",
             "arguments": b"",
             "handle": HANDLE,

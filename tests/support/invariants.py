@@ -206,7 +206,7 @@ def _check_all_granted(ledger: Ledger) -> None:
     for shape in (*ledger.queues.waiting, *reserved):
         for node in shape.domain.nodes:
             assert not fits_now(shape, node), (
-                f"{node.name} has room for {shape.request}, but the demand waits"
+                f"{node.name} has free capacity for {shape.request}, but the demand waits"
             )
     for lease in ledger.suspended:
-        assert not can_resume(lease), f"lease {lease.number} is suspended, but its node has room"
+        assert not can_resume(lease), f"lease {lease.number} is suspended, but its node has free capacity"

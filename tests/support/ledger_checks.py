@@ -23,20 +23,20 @@ from rustray._storage.store.records import (
     StoredObject,
 )
 from rustray._storage.store.remote_copies import MAX_OFFERS
-from rustray._storage.store.room import Room
+from rustray._storage.store.space import Space
 
 
 def ledger_stats(ledger: ObjectLedger) -> dict[str, int]:
     """The ledger's own statistics, and more."""
-    table, room = ledger._table, ledger._lifecycle.room
+    table, space = ledger._table, ledger._lifecycle.space
     counts = Counter(entry.state for entry in table.entries.values())
     return ledger.stats() | {
         "pending": counts[PENDING],
         "inline": counts[INLINE],
         "spilled": sum(len(segment.blocks) for segment in table.disk.segments.values()),
-        "reserved": sum(block.size for blocks in room.unsealed.values() for block in blocks.values()),
+        "reserved": sum(block.size for blocks in space.unsealed.values() for block in blocks.values()),
         "segments": table.memory.total,
-        "queued": len(room.queue),
+        "queued": len(space.queue),
     }
 
 
@@ -53,7 +53,7 @@ def check_ledger(ledger: ObjectLedger) -> None:
     check_allocator(table.disk)
     assert not table.disk.idle and not table.memory.retired
     assert not table.memory.segments.keys() & table.disk.segments.keys()
-    _check_room(table, lifecycle.room, lifecycle.prefetch.client)
+    _check_space(table, lifecycle.space, lifecycle.prefetch.client)
 
 
 def _check_entry(table: StoreTable, entry: StoredObject) -> None:
@@ -70,8 +70,8 @@ def _check_entry(table: StoreTable, entry: StoredObject) -> None:
     will_be_answered = state < INLINE or state in (SPILLING, PULLING) or waits_for_transfer
     assert not entry.waiting or will_be_answered or not table.is_held(entry), state
     is_moving = state == SPILLING or (state == PULLING and has_block)
-    needs_room = (is_offered and entry.block is None) or (state == SPILLING and entry.spill_block is None)
-    assert (entry.request is not None) == needs_room
+    needs_space = (is_offered and entry.block is None) or (state == SPILLING and entry.spill_block is None)
+    assert (entry.request is not None) == needs_space
     is_used = bool(table.is_held(entry) or entry.waiting or is_moving)
     if entry.remote is not None:
         _check_remote(table, entry, entry.remote)
@@ -127,15 +127,15 @@ def _check_clients(table: StoreTable) -> None:
         assert table.clients.keys() >= entry.holds.keys() | entry.waiting.keys() | entry.readers.keys()
 
 
-def _check_room(table: StoreTable, room: Room, prefetch_client: int) -> None:
-    assert room.spills == sum(entry.state == SPILLING for entry in table.entries.values())
-    assert not room.queue
-    assert room.unsealed.keys() == table.clients.keys() - {node.client for node in table.nodes} - {
+def _check_space(table: StoreTable, space: Space, prefetch_client: int) -> None:
+    assert space.spills == sum(entry.state == SPILLING for entry in table.entries.values())
+    assert not space.queue
+    assert space.unsealed.keys() == table.clients.keys() - {node.client for node in table.nodes} - {
         prefetch_client
     }
     segments = [*table.memory.segments.values(), *table.disk.segments.values()]
     blocks = [block for segment in segments for block in segment.blocks.values()]
-    known = {id(block) for blocks in room.unsealed.values() for block in blocks.values()}
+    known = {id(block) for blocks in space.unsealed.values() for block in blocks.values()}
     for entry in table.entries.values():
         known |= {
             id(block)

@@ -1,6 +1,6 @@
 """A cluster with a virtual clock, for scenarios of the scheduler.
 
-Each method of `Env` sends one event to the scheduler, checks all invariants, and stores the actions as a text in
+Each method of `Env` sends one event to the scheduler, checks all invariants, and stores the actions as a string in
 ``result``. Leases have the numbers 1, 2, 3 in the order of their grants. By default, classes have long tasks, so they
 are at the lowest level.
 """

@@ -60,7 +60,7 @@ class AsyncSolver(Solver):
     async def solve(self):
         await asyncio.sleep(3600)
 """
-solver: dict = {"__name__": "__main__"}  # so the functions travel with their code
+solver: dict = {"__name__": "__main__"}  # so the functions are sent with their code
 exec(compile(FUNCTIONS, "/project/solver.py", "exec"), solver)
 
 

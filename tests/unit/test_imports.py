@@ -19,7 +19,7 @@ MAX_CYCLE = 3
 """Maximum number of modules that import each other. Imports inside functions and for types count too."""
 
 MODULE_IN_TEXT = re.compile(r'''(?<!getLogger\()(?<!ClassVar\[str\] = )"(?:module://)?(rustray\.[\w.]+)"''')
-"""A text that is the name of a module. It counts as an import, because it may reach `importlib.import_module`.
+"""A string that is the name of a module. It counts as an import, because it may reach `importlib.import_module`.
 Names of loggers and of the programs in `deploy.processes` do not count."""
 COMPUTED_NAME = re.compile(r'f"(?:rustray\.[\w.]*|\{__\w+__\}\.)\{')
 BY_NAME = {

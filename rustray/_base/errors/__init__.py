@@ -150,7 +150,7 @@ class PendingCallsLimitExceeded(RustRayError):
 
 
 class ObjectStoreFullError(RustRayError):
-    """The node has no room for the object, neither in memory nor on disk."""
+    """The node has no space for the object, neither in memory nor on disk."""
 
 
 class ObjectLostError(RustRayError):
@@ -216,7 +216,7 @@ class OptionError(RustRayError, ValueError, TypeError):
 
 
 class UnsupportedError(RustRayError, NotImplementedError):
-    """RustRay, or the connected cluster of Ray or Dask, does not support this operation."""
+    """RustRay, or the connected Ray or Dask cluster, does not support this operation."""
 
 
 class SessionError(RustRayError, RuntimeError):

@@ -7,7 +7,7 @@ form that works:
 2. its class, with the arguments and attributes that can be pickled and the `repr` of the others;
 3. only the text, if even the class cannot be pickled.
 
-The outer format is a `_PackedError` in marshal, because workers of Ray and Dask have no msgspec.
+The outer format is a `_PackedError` in marshal, because Ray and Dask workers have no msgspec.
 """
 
 from __future__ import annotations

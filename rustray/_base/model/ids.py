@@ -90,7 +90,7 @@ def task_id(client: int, number: int) -> str:
 
 
 def is_id(text: str) -> bool:
-    """Return whether a text is the hexadecimal id of a task, an object or an actor. No function has such a name."""
+    """Return whether a string is the hexadecimal id of a task, an object or an actor. No function has such a name."""
     return len(text) in (28, 32) and all(digit in "0123456789abcdefABCDEF" for digit in text)
 
 

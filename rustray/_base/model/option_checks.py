@@ -124,7 +124,7 @@ def count(*, least: int) -> Callable[[str, object], int]:
         if not _is_whole(value) or value < least:
             limit = "0, or -1 for no limit" if least < 0 else least
             raise refused(name, value, f"a whole number >= {limit}")
-        return min(value, MAX_INT)  # messages have no room for more, and nothing can count that far
+        return min(value, MAX_INT)  # messages have no space for more, and nothing can count that far
 
     return check
 
@@ -168,7 +168,7 @@ def resources(name: str, value: object) -> dict[str, float]:
 def byte_count(name: str, value: object) -> int:
     """Check a number of bytes. As in Ray, a float such as 1.5e9 is rounded down.
 
-    A text may have a unit, in any case: "8GB" and "8G" are 8 * 10**9 bytes, and "8GiB" and "8Gi" are 8 * 2**30 bytes.
+    A string may have a unit, in any case: "8GB" and "8G" are 8 * 10**9 bytes, and "8GiB" and "8Gi" are 8 * 2**30 bytes.
     """
     value = plain(value)
     if isinstance(value, str) and (

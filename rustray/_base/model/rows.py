@@ -29,7 +29,7 @@ class NodeRow(_NodeName):
     silent_s: float
     pid: NotRequired[int]
     gateway: NotRequired[bool]
-    away: NotRequired[bool]
+    disconnected: NotRequired[bool]
     socket: NotRequired[str]
 
 

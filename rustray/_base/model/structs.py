@@ -1,9 +1,9 @@
-"""The base class of data that travels between processes, and the types of its fields.
+"""The base class of data that is sent between processes, and the types of its fields.
 
 The receiver checks each field against its annotation, including the limits in `Meta`. Events and actions are structs
 too: Python needs a millisecond to define a dataclass, and `init` waits for all definitions.
 
-Workers of Ray and Dask import these classes, but they may not have msgspec. They never encode or decode a frame. So
+Ray and Dask workers import these classes, but they may not have msgspec. They never encode or decode a frame. So
 they get a stand-in that only stores the fields.
 """
 

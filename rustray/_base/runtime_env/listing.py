@@ -29,7 +29,7 @@ _Rules = tuple[tuple[str, str], ...]
 """Folders with the text of their patterns. Later rules take precedence."""
 
 
-def never_travels(path: str, is_folder: bool) -> bool:
+def is_never_synced(path: str, is_folder: bool) -> bool:
     """Return whether a path belongs to Git, has credentials or caches, or is an environment of Python."""
     marks = ("pyvenv.cfg", "conda-meta") if is_folder else ()
     return os.path.basename(path) in _NEVER or any(os.path.exists(f"{path}/{mark}") for mark in marks)
@@ -73,7 +73,7 @@ def walk(
             # Only a link needs a system call.
             is_file = entry.is_file(follow_symlinks=False) or os.path.isfile(entry)
             is_folder = not is_file and os.path.isdir(entry)
-            if never_travels(entry.path, is_folder) or not (is_folder or is_file):
+            if is_never_synced(entry.path, is_folder) or not (is_folder or is_file):
                 continue  # also sockets, pipes and broken links
             path = entry.path + "/" * is_folder
             is_ignored = _is_ignored(rules + last, path)
@@ -128,7 +128,7 @@ def _is_ignored(rules: _Rules, path: str) -> bool:
 
 @functools.lru_cache(1024)
 def _compiled(text: str) -> GitIgnoreSpec:
-    from pathspec import GitIgnoreSpec  # only now, because workers of Ray and Dask may not have it
+    from pathspec import GitIgnoreSpec  # only now, because Ray and Dask workers may not have it
 
     # In pathspec, "data/**" also matches the folder itself. Then "!data/keep" could not include a file again.
     try:

@@ -20,7 +20,7 @@ ROOT = Path("/")
 def usable_cpus(root: Path = ROOT) -> int:
     """Return the number of CPUs that this process may use, at least 1. `root` contains `proc` and `sys`.
 
-    This is the smallest of three limits: the process's CPU affinity, the CPU quotas of its control groups (Docker,
+    This is the smallest of three limits: the process's CPU affinity, the CPU quotas of its cgroups (Docker,
     Kubernetes), and the CPUs that a batch system has allocated on this machine.
     """
     counts = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
@@ -35,7 +35,7 @@ def usable_cpus(root: Path = ROOT) -> int:
 def memory(root: Path = ROOT, own: Callable[[], int] = int) -> tuple[int, int]:
     """Return the used memory and its limit, in bytes.
 
-    The limit is the smallest of these: the machine's memory, the limits of the process's control groups, and the limit
+    The limit is the smallest of these: the machine's memory, the limits of the process's cgroups, and the limit
     of Slurm. The used memory includes other processes with the same limit, but not cached files. If only
     Slurm has the limit, nothing separates the jobs of the machine. Then `own` must return the memory of this job.
     """
@@ -60,11 +60,11 @@ def memory(root: Path = ROOT, own: Callable[[], int] = int) -> tuple[int, int]:
 
 
 def oom_kills(root: Path = ROOT) -> int:
-    """Return how many processes Linux has killed for lack of memory, in this control group or else on this machine."""
+    """Return how many processes Linux has killed for lack of memory, in this cgroup or else on this machine."""
     groups = _limited_groups("memory", root)[:1]
     paths = [group / name for group in groups for name in ("memory.events", "memory.oom_control")]
     for path in (*paths, root / "proc/vmstat"):
-        with contextlib.suppress(OSError):  # each version of control groups has only one of the files
+        with contextlib.suppress(OSError):  # each version of cgroups has only one of the files
             if count := re.search(r"^oom_kill (\d+)", path.read_text(), re.MULTILINE):
                 return int(count[1])
     return 0
@@ -91,7 +91,7 @@ _LIMIT_FILES = {
 
 @cache
 def _limited_groups(controller: str, root: Path) -> tuple[Path, ...]:
-    """Return the folders of the control groups that can have a limit.
+    """Return the folders of the cgroups that can have a limit.
 
     The result is cached, because nodes measure their memory several times a second.
     """
@@ -102,7 +102,7 @@ def _limited_groups(controller: str, root: Path) -> tuple[Path, ...]:
 
 
 def _groups(controller: str, root: Path) -> Iterator[Path]:
-    """Yield the folders of the process's control groups, from its own to the top one, which a container sees as `/`."""
+    """Yield the folders of the process's cgroups, from its own to the top one, which a container sees as `/`."""
     top = root / "sys/fs/cgroup"
     try:
         lines = (root / "proc/self/cgroup").read_text().splitlines()
@@ -121,7 +121,7 @@ def _groups(controller: str, root: Path) -> Iterator[Path]:
 
 
 def _quota(folder: Path) -> float | None:
-    """Return how many CPUs a control group may use, or None if it has no quota."""
+    """Return how many CPUs a cgroup may use, or None if it has no quota."""
     try:
         limit, period = (folder / "cpu.max").read_text().split()
     except (OSError, ValueError):
@@ -133,7 +133,7 @@ def _quota(folder: Path) -> float | None:
 
 
 def _cached(folder: Path) -> int:
-    """Return how much memory of a control group holds files that the kernel can drop."""
+    """Return how much memory of a cgroup holds files that the kernel can drop."""
     try:
         fields = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
     except (OSError, ValueError):

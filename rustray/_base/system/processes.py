@@ -73,7 +73,7 @@ def this_machine() -> Machine:
 
 @functools.cache
 def file_system_view() -> str:
-    """Return a text that is equal in two processes only if each path names the same file for both.
+    """Return a string that is equal in two processes only if each path names the same file for both.
 
     A host name proves nothing: containers and mount namespaces have other files, and names are not unique.
     """

@@ -29,7 +29,7 @@ def peer_is_me(sock: socket.socket) -> bool:
 
 
 def enlarge_buffers(sock: socket.socket) -> None:
-    """Give a Unix socket about as much room as it has on Linux. The default of macOS is 8 KiB."""
+    """Give a Unix socket about as much space as it has on Linux. The default of macOS is 8 KiB."""
     if sys.platform == "darwin":
         with contextlib.suppress(OSError):  # the peer has already closed its socket
             for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):

@@ -105,7 +105,7 @@ def _fit(columns: list[_TextColumn], width: int) -> list[_TextColumn]:
 
 
 def _shorten(text: str, width: int) -> str:
-    """Remove the middle of a text, because both ends of an id are useful."""
+    """Remove the middle of a string, because both ends of an id are useful."""
     if len(text) <= width:
         return text
     end = (width - 1) * 2 // 3

@@ -1,7 +1,7 @@
 """Channels between heads and nodes. A channel is one gRPC stream of messages.
 
 - Messages arrive in the order in which they were sent, and each arrives once. If that is impossible, the channel ends.
-- Messages travel as frames (`wire.frames`), in batches. While gRPC sends one batch, further messages are collected
+- Messages are sent as frames (`wire.frames`), in batches. While gRPC sends one batch, further messages are collected
   for the next batch. A batch of many small messages costs about as much as a single message.
 - Channels between the same two processes share one TCP connection. A *bulk* channel has a connection of its own, so
   large objects do not delay urgent messages.

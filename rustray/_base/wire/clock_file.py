@@ -1,6 +1,6 @@
 """A file through which another process watches the time limits of a worker, and reads its stack.
 
-A task in compiled code may keep the lock of the interpreter, so that no Python code of its worker runs. Therefore the
+A task in compiled code may keep the GIL, so that no Python code of its worker runs. Therefore the
 worker writes its next deadline into the mapped file, and `faulthandler` appends all stacks when `STACK_SIGNAL` arrives.
 Neither needs that lock, or the permission to trace a process. The signal ends a `sleep` or `poll` of C code in the
 thread that receives it.

@@ -1,6 +1,6 @@
 """Encodes and decodes the body of a frame: a list of messages.
 
-The usual format is MessagePack. It has no room for surrogates in texts, which file names can contain, or for integers
+The usual format is MessagePack. It has no space for surrogates in texts, which file names can contain, or for integers
 beyond 64 bits. A list with such a value is encoded with `marshal` instead. The first byte shows the format. Both
 formats create only plain values, so reading a frame never runs code from the sender.
 
@@ -22,7 +22,7 @@ from rustray._base.model import option_checks
 from rustray._base.model.structs import HAS_MSGSPEC, UTF_8, Struct
 from rustray._base.wire.messages import Invalid, Message, messages_of, union_of
 
-if TYPE_CHECKING or HAS_MSGSPEC:  # workers of Ray and Dask import this module, but do not use it
+if TYPE_CHECKING or HAS_MSGSPEC:  # Ray and Dask workers import this module, but do not use it
     import msgspec
 
 T = TypeVar("T")

@@ -3,8 +3,8 @@
 It saves time if the link is much slower than the compression, and if a sample of the batch shrinks. Both are only
 guesses, but a wrong guess costs only time.
 
-A compressed batch is one frame of Zstandard, and the receiver knows it by the first four bytes. Other batches travel as
-they are, without a header, because adding one would copy them. If such a batch happens to begin with the same four
+A compressed batch is one frame of Zstandard, and the receiver knows it by the first four bytes. Other batches are sent
+as they are, without a header, because adding one would copy them. If such a batch happens to begin with the same four
 bytes, it is compressed too.
 """
 

@@ -2,7 +2,7 @@
 
 A frame is a 4-byte little-endian length and a list of messages (`wire.codec`).
 
-A `Connection` sends frames over a local stream socket. File descriptors travel with the frame whose messages mention
+A `Connection` sends frames over a local stream socket. File descriptors are sent with the frame whose messages mention
 them. The receiver takes them from `Connection.fds` in the same order. On macOS, it answers each descriptor with
 a *receipt*, a frame of length 0. The sender keeps a duplicate open until then: see `needs_receipts`.
 """
@@ -182,11 +182,11 @@ class Connection:
         except BlockingIOError:
             return 0
         except OSError as error:
-            # macOS refuses descriptors if the socket has no room for the whole message.
-            no_room = bool(fds) and error.errno == errno.EMSGSIZE
-            if no_room and len(data) > 1:
+            # macOS refuses descriptors if the socket has no space for the whole message.
+            no_space = bool(fds) and error.errno == errno.EMSGSIZE
+            if no_space and len(data) > 1:
                 return self._write(data[:1], fds)
-            if no_room or error.errno in _SHORTAGES:
+            if no_space or error.errno in _SHORTAGES:
                 self.short = True
                 return 0
             if error.errno in (errno.EBADF, errno.ENOTSOCK):

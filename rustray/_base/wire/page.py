@@ -14,7 +14,7 @@ crashed. So the client knows which task was running, although the worker could n
 Numbers are little-endian. If the worker is on another node, a relay copies the number and the pid (`node.relays`).
 
 A worker sends the answers of quick tasks together. Before it starts another task, it *keeps* a copy of each unsent
-answer here. The node reads them if that task crashes, or if it holds the lock of the interpreter for a long time.
+answer here. The node reads them if that task crashes, or if it holds the GIL for a long time.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class LeasePage:
         return number
 
     def begin(self, number: int, unsent: TaskAnswer | None = None) -> bool:
-        """Note the start of a task. Return False if it must not start. Raise ValueError if `unsent` has no room.
+        """Note the start of a task. Return False if it must not start. Raise ValueError if `unsent` has no space.
 
         `unsent` is the answer of the previous task. None means that all answers were sent.
         """

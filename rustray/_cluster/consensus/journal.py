@@ -88,8 +88,8 @@ class Journal:
         return len(self._highest) * self.segment_bytes
 
     @property
-    def room(self) -> float:
-        """The room for records: see `Disk`."""
+    def space(self) -> float:
+        """The space for records: see `Disk`."""
         if self._spare is not None:
             return NOT_FULL
         return 1 - (self._written + len(self._unwritten)) / self.segment_bytes
@@ -441,27 +441,27 @@ def durable_after(data: bytes, offset: int, seed: int) -> int:
 #
 # All sizes here are in segments.
 
-NOT_FULL = 2.0  # the room of a disk that has space for another segment
-STORE = 1.0  # The room that a command with user data needs. No reserve is large enough for it.
-STORE_REST = 0.5  # the room that must remain while such a command is written in several entries
-VOTES = 0.0625  # the room that no command can use
+NOT_FULL = 2.0  # the space of a disk that has space for another segment
+STORE = 1.0  # The space that a command with user data needs. No reserve is large enough for it.
+STORE_REST = 0.5  # the space that must remain while such a command is written in several entries
+VOTES = 0.0625  # the space that no command can use
 
 
 class Disk(NamedTuple):
     """The disk of one head."""
 
-    room: float  # `NOT_FULL`, or the rest of the reserve
+    space: float  # `NOT_FULL`, or the rest of the reserve
     folder: str  # with the head's address, for messages
 
     @property
     def full(self) -> bool:
-        return self.room < STORE
+        return self.space < STORE
 
 
-def common_room(own: Disk, others: Collection[Disk], majority: int) -> float:
-    """Return the room for a command. The leader and a majority of the heads must write the command."""
-    rooms = sorted((disk.room for disk in (own, *others)), reverse=True)
-    return min(own.room, rooms[:majority][-1])
+def common_space(own: Disk, others: Collection[Disk], majority: int) -> float:
+    """Return the space for a command. The leader and a majority of the heads must write the command."""
+    spaces = sorted((disk.space for disk in (own, *others)), reverse=True)
+    return min(own.space, spaces[:majority][-1])
 
 
 def should_step_down(own: Disk, others: Collection[Disk], majority: int) -> bool:

@@ -20,7 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray._base.model.rows import HeadRow
-from rustray._cluster.consensus.journal import STORE, STORE_REST, JournalFull, common_room, should_step_down
+from rustray._cluster.consensus.journal import STORE, STORE_REST, JournalFull, common_space, should_step_down
 from rustray._cluster.consensus.links import READ
 from rustray._cluster.consensus.pysyncobj import Raft, SyncObjConf
 from rustray._cluster.consensus.snapshot import HeadFolder, SavedState, Snapshots
@@ -60,7 +60,7 @@ class Proposal(NamedTuple):
     term: int  # the leader's term when the command was submitted
     operation: str
     entries: list[bytes]
-    room: float  # the disk space that must remain after the command: see `journal`
+    space: float  # the disk space that must remain after the command: see `journal`
 
 
 class _OpenRead(NamedTuple):
@@ -287,9 +287,9 @@ class RaftThread:
         if command.term != self._leading:
             return "not_leader"
         entry = command.entries[self._appended]
-        room = common_room(self._transport.disk, self._transport.disks(), self._majority)
-        must_remain = min(command.room, STORE_REST) if self._appended else command.room
-        if room - len(entry) / self._journal.segment_bytes < must_remain:
+        space = common_space(self._transport.disk, self._transport.disks(), self._majority)
+        must_remain = min(command.space, STORE_REST) if self._appended else command.space
+        if space - len(entry) / self._journal.segment_bytes < must_remain:
             return "read_only"
         index = self._journal.last_index + 1
         try:
@@ -312,7 +312,7 @@ class RaftThread:
     def _check_disks(self, now: float) -> None:
         own = self._transport.disk
         others = self._transport.disks()
-        full = common_room(own, others, self._majority) < STORE
+        full = common_space(own, others, self._majority) < STORE
         self.full_disks = [disk.folder for disk in (own, *others) if disk.full] if full else []
         if should_step_down(own, others, self._majority) and now - self._stepped_down > STEP_DOWN_S:
             self._stepped_down = now

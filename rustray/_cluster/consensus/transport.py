@@ -253,7 +253,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
             # A part of a snapshot does not commit any entry.
             self._onMessageReceived(peer.node, dict(message, commit_index=committed))
             return
-        if not self._has_room(message["entries"]):
+        if not self._has_space(message["entries"]):
             message = dict(message, entries=[])  # the head still acknowledges the leader and votes
         sanitized, match_index = sanitize_append(message, self._journal, committed)
         self._match_index = match_index
@@ -263,11 +263,11 @@ class RaftTransport(Transport):  # type: ignore[misc]
             self._store_membership()
             self._greet_all()
 
-    def _has_room(self, entries: list[Entry]) -> bool:
+    def _has_space(self, entries: list[Entry]) -> bool:
         if not entries or not self._journal.full or index_of(entries[-1]) <= self._journal.last_index:
             return True
         size = sum(len(command) for command, _index, _term in entries)
-        return self._journal.room - size / self._journal.segment_bytes > VOTES
+        return self._journal.space - size / self._journal.segment_bytes > VOTES
 
     def _on_ack(self, peer: _Peer, ack: Message) -> None:
         if ack["term"] != self._raft.raftCurrentTerm:
@@ -324,7 +324,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
 
     @property
     def disk(self) -> Disk:
-        return Disk(self._journal.room, f"{self._journal.folder} (head {self._membership.address})")
+        return Disk(self._journal.space, f"{self._journal.folder} (head {self._membership.address})")
 
     def disks(self) -> list[Disk]:
         """Return the disks of the followers that have answered this leader."""

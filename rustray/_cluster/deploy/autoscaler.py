@@ -120,8 +120,10 @@ class Autoscaler:
     def _fitting(self, request: SlotDemand) -> int:
         """Return how many slots of this kind fit on one node."""
         needed = {name: amount for name, amount in request.resources.items() if amount > 0}
-        rooms = (floor(self._size.get(name, 0.0) / amount + _EPSILON) for name, amount in needed.items())
-        return min(rooms, default=1)
+        free_capacities = (
+            floor(self._size.get(name, 0.0) / amount + _EPSILON) for name, amount in needed.items()
+        )
+        return min(free_capacities, default=1)
 
     def _surplus(self, now: float, active: Sequence[LaunchedNode]) -> list[str]:
         """Return the nodes above the maximum, and idle nodes above the minimum.

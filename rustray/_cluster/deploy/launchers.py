@@ -57,7 +57,7 @@ SRUN = (
 """A shell command that runs its arguments once on each machine of a job, with all of the job's CPUs there. Other steps
 of the job can run at the same time, and the end of one node does not end the others."""
 _ON_EACH_MACHINE = f"""\
-# srun would pass USR1 to all processes, and kill the workers. So the signal travels as a line of input.
+# srun would pass USR1 to all processes, and kill the workers. So the signal is sent as a line of input.
 coproc {SRUN} \\
     sh -c 'exec 3<&0; (read line <&3 && kill -USR1 $$) >/dev/null 2>&1 & exec "$@"' sh "$@" >&2
 step=$!

@@ -97,7 +97,7 @@ class ActorStarts(Part):
         A new actor waits if it would take the last slot that waiting tasks can use. It could keep that slot forever.
         """
         self.unreported.discard(actor)
-        if self._state.actors[actor].state == records.PENDING and self._status.takes_last_room(actor):
+        if self._state.actors[actor].state == records.PENDING and self._status.takes_last_capacity(actor):
             self._paused[actor] = end = self._now() + WAIT_FOR_TASKS_S
             self._wake_at(end)
             return

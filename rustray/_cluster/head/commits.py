@@ -41,7 +41,7 @@ Then = Callable[[Result], None]
 
 _UNKNOWN = frozenset(("unknown_outcome", "not_leader"))
 """Errors of the log after which a command is always submitted again."""
-_NO_ROOM = ("read_only", "busy")
+_NO_SPACE = ("read_only", "busy")
 """Errors of the log if the disks are full, or if too many commands are being committed."""
 _NEED_NOT_WAIT = (Reported, CreateActor, ActorArguments, StartJob)
 """Messages that the head handles while it commits an earlier command of the same node. Either they do not change
@@ -95,14 +95,14 @@ class NodeLinks:
     ----------
     by_name, by_number: the connected nodes. Only `add` and `remove` change them.
     info: `ConnectedNode.info` by node name. It includes nodes that left recently.
-    away: the silent gateways, and the time when each became silent. A new leader has no link to them.
+    disconnected: the silent gateways, and the time when each became silent. A new leader has no link to them.
     """
 
     def __init__(self) -> None:
         self.by_name: dict[str, ConnectedNode] = {}
         self.by_number: dict[NodeNumber, ConnectedNode] = {}
         self.info: dict[str, NodeSpec] = {}
-        self.away: dict[str, float] = {}
+        self.disconnected: dict[str, float] = {}
 
     def add(self, link: ConnectedNode) -> None:
         """Add a node that has joined. A new link replaces the old one of the same node."""
@@ -110,7 +110,7 @@ class NodeLinks:
         self.info[link.name] = link.info
 
     def remove(self, name: str) -> ConnectedNode | None:
-        self.away.pop(name, None)
+        self.disconnected.pop(name, None)
         link = self.by_name.pop(name, None)
         if link is not None:
             self.by_number.pop(link.number, None)
@@ -206,7 +206,7 @@ class Commits:
         self,
         command: Command,
         then: Then = lambda _result: None,
-        retry_on: Collection[str] = _NO_ROOM,
+        retry_on: Collection[str] = _NO_SPACE,
     ) -> None:
         """Commit a command and call `then(result)`.
 
@@ -264,7 +264,7 @@ class Commits:
         return release
 
     def submit_own(
-        self, command: Command, then: Then = lambda _result: None, retry_on: Collection[str] = _NO_ROOM
+        self, command: Command, then: Then = lambda _result: None, retry_on: Collection[str] = _NO_SPACE
     ) -> None:
         """Commit a command that belongs to no message, even while a message is being handled."""
         self._own_commands += 1
@@ -296,11 +296,11 @@ class Commits:
             nonlocal may_be_applied
             if self.closed:
                 return
-            if result.get("error") in _NO_ROOM:  # this refusal says nothing about an earlier attempt
+            if result.get("error") in _NO_SPACE:  # this refusal says nothing about an earlier attempt
                 result = self._log.state.result_of(operation) or result
             error = result.get("error")
             may_be_applied |= error == "unknown_outcome"
-            if error in _UNKNOWN or error in retry_on or may_be_applied and error in _NO_ROOM:
+            if error in _UNKNOWN or error in retry_on or may_be_applied and error in _NO_SPACE:
                 self._postponed.append(submit)
             else:
                 then(result)
@@ -428,5 +428,8 @@ class Part:
         self._status = shared.status
         self._step = shared.step
 
-    def _away_gateways(self) -> set[NodeNumber]:
-        return {self._state.nodes[name].number for name in self._nodes.away.keys() & self._state.nodes.keys()}
+    def _disconnected_gateways(self) -> set[NodeNumber]:
+        return {
+            self._state.nodes[name].number
+            for name in self._nodes.disconnected.keys() & self._state.nodes.keys()
+        }

@@ -8,8 +8,8 @@ A node connects and sends `Join`. The answer is `Joined` or `JoinRefused`.
 - A node is removed after `NODE_TIMEOUT_S` without a message. If the node is still connected and its address
   accepts connections, it counts as hung, and the limit is `HUNG_S`. A removed node that connects again is refused with
   "removed".
-- A gateway can join only while its address accepts connections. A silent gateway is away (`head.nodes`), unless its
-  process has ended: its connection was closed, and its machine refuses new ones.
+- A gateway can join only while its address accepts connections. A silent gateway is disconnected (`head.nodes`), unless
+  its process has ended: its connection was closed, and its machine refuses new ones.
 """
 
 from __future__ import annotations
@@ -224,7 +224,9 @@ class NodeConnections:
             members = self.head.members
             connection.channel.close()
             (members.on_silent if may_return else members.on_node_lost)(connection.name, cause)
-            event = "waiting for the gateway" if connection.name in self.head.nodes.away else "removed"
+            event = (
+                "waiting for the gateway" if connection.name in self.head.nodes.disconnected else "removed"
+            )
             log.warning("%s %s: %s", event, connection.name, cause)
 
     def _on_silent(self, connection: _NodeConnection, silence: float) -> None:

@@ -259,7 +259,7 @@ class FunctionEstimates(Part):
                 keys[key] = None
         for key in keys:
             self._update_scheduler(key)
-        self._step(events.NodeMemory(node, message.room, message.sizes))
+        self._step(events.NodeMemory(node, message.space, message.sizes))
 
     def _function_of(self, key: bytes) -> Estimate | None:
         spec = self._classes.spec_of(key)

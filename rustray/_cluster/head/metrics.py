@@ -183,7 +183,9 @@ class NodeMetrics(Part):
     def on_sample(self, message: UsageSample, node: str) -> None:
         gateway = self._nodes.is_gateway(node)
         self._received[node] = self._wall()
-        self.samples.add(node, message, lambda: self._status.totals(self._away_gateways()), gateway=gateway)
+        self.samples.add(
+            node, message, lambda: self._status.totals(self._disconnected_gateways()), gateway=gateway
+        )
         self.network[node] = message.links
 
     def silence(self, node: str) -> float:

@@ -3,8 +3,9 @@
 A new leader knows the replicated state only. The reports from the nodes add the leases, demands and clients.
 The leader grants no leases until all nodes have reported, or until `SETTLE_S` has passed.
 
-A silent gateway is *away*, and not lost. Its jobs, actors and objects stay for `AWAY_S`. Its clients get no new leases,
-and nodes end each of their leases when its tasks have finished. A gateway never causes the removal of another node.
+A silent gateway is *disconnected*, and not lost. Its jobs, actors and objects stay for `DISCONNECTED_S`. Its clients
+get no new leases, and nodes end each of their leases when its tasks have finished. A gateway never causes the removal
+of another node.
 """
 
 from __future__ import annotations
@@ -159,7 +160,9 @@ class NodeMembership(Part):
         self._commits.submit_own(command, added, retry_on=())
 
     def describe(self, node: NodeRecord) -> NodeUp:
-        return NodeUp(node.number, node.name, node.address, node.is_gateway, node.name in self._nodes.away)
+        return NodeUp(
+            node.number, node.name, node.address, node.is_gateway, node.name in self._nodes.disconnected
+        )
 
     def _on_report(self, link: ConnectedNode, report: NodeReport) -> None:
         """Update jobs, clients, actors and demands. Anything that is missing in the report has ended."""
@@ -241,9 +244,11 @@ class NodeMembership(Part):
             is_hung = self._accepts_connections(self._state.nodes[name].address) is not False
             if now >= (deadline + HUNG_S - NODE_TIMEOUT_S if is_hung else deadline):
                 self.on_silent(name, "it did not join again after a change of the leading head")
-        for name, since in list(self._nodes.away.items()):
-            if now - since > node_head.AWAY_S:
-                self.on_node_lost(name, f"it was away for more than {short_duration(node_head.AWAY_S)}")
+        for name, since in list(self._nodes.disconnected.items()):
+            if now - since > node_head.DISCONNECTED_S:
+                self.on_node_lost(
+                    name, f"it was disconnected for more than {short_duration(node_head.DISCONNECTED_S)}"
+                )
             elif (link := self._nodes.by_name.get(name)) is not None:
                 # In each tick, because a demand may have waited behind a command of this gateway.
                 self._leases.restore_demands(NodeReport(), link.clients)
@@ -252,7 +257,9 @@ class NodeMembership(Part):
 
     def _remove_unreachable(self, now: float) -> None:
         links = {
-            link.number: link for link in self._nodes.by_name.values() if link.name not in self._nodes.away
+            link.number: link
+            for link in self._nodes.by_name.values()
+            if link.name not in self._nodes.disconnected
         }
         gateways = {number for number, link in links.items() if link.info["gateway"]}
         if (chosen := self._unreachable.choose(now, links, self._with_drivers(), gateways)) is not None:
@@ -278,7 +285,7 @@ class NodeMembership(Part):
         ):
             self.on_node_lost(name, cause)
             return
-        self._nodes.away[name] = self._now()
+        self._nodes.disconnected[name] = self._now()
         self._metrics.forget(name)
         self._nodes.to_all(self.describe(node))
         if self._expected.pop(name, None) is not None and not self._expected:

@@ -79,7 +79,7 @@ class Queries(Part):
         on(
             queries.GetResources,
             lambda _, answer: answer(
-                queries.ClusterResources(status.total(), status.available(self._away_gateways()))
+                queries.ClusterResources(status.total(), status.available(self._disconnected_gateways()))
             ),
         )
         on(queries.ListMachines, lambda query, answer: answer(self.machines(set(query.known))))
@@ -127,7 +127,7 @@ class Queries(Part):
 
         `gateways`: include gateways. They have no resources, and end with their drivers.
         """
-        joined = self._status.nodes(self._away_gateways())
+        joined = self._status.nodes(self._disconnected_gateways())
         rows = []
         for node in self._state.nodes.values():
             info = self._nodes.info.get(node.name)
@@ -150,7 +150,7 @@ class Queries(Part):
                 }
                 if node.is_gateway:
                     row["gateway"] = True
-                    row["away"] = node.name in self._nodes.away
+                    row["disconnected"] = node.name in self._nodes.disconnected
                 rows.append(cast(NodeRow, {**(info or {}), **row}))
                 # The versions are long, and only for `machines`.
                 cast("dict[str, object]", rows[-1]).pop("versions", None)

@@ -222,7 +222,7 @@ class VersionIndex:
         return replaced | {oid: version.nodes for oid, version in self.objects().items()}
 
     def names_of_objects(self) -> dict[bytes, str]:
-        """Return a text such as "model (version 3)" for each object."""
+        """Return a string such as "model (version 3)" for each object."""
         return {
             version.object: f"{name} (version {version.number})"
             for (_namespace, name), record in self.names.items()

@@ -165,7 +165,7 @@ class NodeAgent:
         on(client_node.Stacks, self.inspector.on_stacks)
         on(client_node.SetupFailed, lambda message, client: pool.on_setup_failed(client, message.reason))
         on(client_node.SocketLost, lambda _message, client: pool.on_socket_lost(client))
-        on(client_node.Resting, pool.on_resting)
+        on(client_node.WorkerIdle, pool.on_worker_idle)
         on(client_node.ValuesLoaded, pool.on_values_loaded)
         on(client_node.WorkerSpent, lambda _message, client: self.leases.on_spent(client))
         on(client_node.StillBusy, lambda _message, client: pool.on_still_busy(client))
@@ -321,7 +321,7 @@ class NodeAgent:
 
     def on_node_up(self, message: node_head.NodeUp) -> None:
         self.remote_leases.on_node_up(message.number, message.name)
-        self.neighbours.add(message.number, message.address, message.gateway, message.away)
+        self.neighbours.add(message.number, message.address, message.gateway, message.disconnected)
 
     def _on_node_down(self, node: NodeNumber) -> None:
         self.leases.on_node_down(node)
@@ -404,7 +404,7 @@ class NodeAgent:
         self.time_limits.tick()
         self.relays.tick()
         self.neighbours.tick()
-        self.pool.logs.limit([worker.log for worker in self.pool.workers.values() if not worker.is_resting])
+        self.pool.logs.limit([worker.log for worker in self.pool.workers.values() if not worker.is_sleeping])
         now = self._loop.time()
         if now >= self._next_connect and not self.outage.lasts:  # otherwise the requests would pile up
             self._next_connect = now + CONNECT_S
@@ -412,7 +412,7 @@ class NodeAgent:
         if now >= self._next_ping:
             self._next_ping = now + PING_S
             self.neighbours.ping()
-            self.leases.end_of_absent(self.neighbours.away)
+            self.leases.end_of_absent(self.neighbours.disconnected)
             if unreachable := self.neighbours.unreachable():
                 self.head(node_head.Unreachable(unreachable))
 
@@ -420,7 +420,7 @@ class NodeAgent:
         """Workers cannot start because of `reason`. An empty reason means that they can start again."""
         self.head(node_head.WorkersDelayed(reason))
         if reason:
-            self.pool.make_room()
+            self.pool.make_space()
 
     def report(self) -> node_head.NodeReport:
         """Return the state of this node, for a new head or after a lost connection."""

@@ -71,7 +71,7 @@ class WorkerLeases:
 
     @property
     def are_active(self) -> bool:
-        return not all(lease.worker.is_resting for lease in self.here.values())
+        return not all(lease.worker.is_sleeping for lease in self.here.values())
 
     def on_grant(self, grant: node_head.Grant) -> None:
         number = grant.lease
@@ -249,7 +249,7 @@ class WorkerLeases:
             self.on_remote_client_gone(client)
 
     def end_of_absent(self, gateways: Collection[NodeNumber]) -> None:
-        """End the leases of clients that are away, each after its tasks. Call it again until they have ended."""
+        """End the leases of disconnected clients, each after its tasks. Call it again until they have ended."""
         for client, numbers in self.of_remote_clients.items():
             for number in numbers if node_of(client) in gateways else ():
                 if not (worker := self.here[number].worker).is_ending_lease:
@@ -273,7 +273,7 @@ class WorkerLeases:
             self._clients.send(worker.client, client_node.EndLease(number))
         else:
             self._relays.end(
-                relay, client_node.LeaseLost(number, "requeue", "was idle while its client was away")
+                relay, client_node.LeaseLost(number, "requeue", "was idle while its client was disconnected")
             )
             self.close(number)
 
@@ -332,12 +332,12 @@ class GpuSlots:
     def take(self, lease: LeaseNumber, amount: float, appeal: Counter[int]) -> tuple[int, ...]:
         """Return the device numbers for a lease. The scheduler has checked that enough GPUs are free.
 
-        Among the devices with room, those with the highest `appeal` are used.
+        Among the devices with space, those with the highest `appeal` are used.
         """
         if amount <= 0:
             return ()
         if amount < _WHOLE:
-            # Of the devices with enough room, use the fullest one, so that other devices stay whole.
+            # Of the devices with enough space, use the fullest one, so that other devices stay whole.
             fitting = [i for i, free in enumerate(self._free) if free + 1e-9 >= amount]
             chosen = [min(fitting or range(len(self._free)), key=lambda i: (-appeal[i], self._free[i]))]
             share = amount

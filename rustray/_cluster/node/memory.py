@@ -39,7 +39,7 @@ STEADY_S = 0.5
 IDLE_S = 2.0
 """Seconds between two measurements: if memory is almost full, while a task grows, while tasks run, and otherwise."""
 SCARCE = 0.9
-"""From this share of the allowed memory on, resting workers are measured too. One of their threads may be growing."""
+"""From this share of the allowed memory on, idle workers are measured too. One of their threads may be growing."""
 FILLS_PER_S = 2 << 30
 """Bytes that one process can fill in a second."""
 GROWING_S = 0.3
@@ -49,7 +49,7 @@ WORTH_KILLING = 256 << 20
 FREED_S = 0.5
 """The system may need this time to show that a worker's memory is free. Meanwhile, no task or actor is made to fail."""
 AGAIN_S = 60.0
-"""If a task that started within this time after a kill in its class is killed too, the class gets 1.5 times the room.
+"""If a task that started within this time after a kill in its class is killed too, the class gets 1.5 times the space.
 So it finally runs alone, even if the real limit is lower than the limit that this process can see."""
 KERNEL_KILL_S = 3.0
 """A worker that ends by SIGKILL within this time after the kernel has killed a process is that process."""
@@ -83,7 +83,7 @@ def choose_victim(candidates: Sequence[Candidate], limit: int) -> Candidate | No
 
 
 def rivals_of(victim: Candidate, candidates: Sequence[Candidate]) -> list[Candidate]:
-    """Return the tasks that would leave the victim more room if they ended. They must not wait for the victim."""
+    """Return the tasks that would leave the victim more space if they ended. They must not wait for the victim."""
     return [
         each
         for each in candidates
@@ -150,7 +150,7 @@ class MemoryGuard:
         families = {}
         is_scarce = self.used >= SCARCE * self._threshold * self.limit
         for worker in self._pool.workers.values():
-            if worker.is_resting and not is_scarce:
+            if worker.is_sleeping and not is_scarce:
                 continue
             if children := descendants(worker.pid) if worker.pid and worker.used else []:
                 families[worker] = [worker.pid, *children]
@@ -242,7 +242,7 @@ class MemoryGuard:
     def _verdict(
         self, worker: WorkerProcess, victim: Candidate, candidates: list[Candidate]
     ) -> tuple[str, str]:
-        """Return the kind and the text of the termination. Also report that the task needs more room next time."""
+        """Return the kind and the text of the termination. Also report that the task needs more space next time."""
         rivals = rivals_of(victim, candidates)
         text = (
             f"was killed because the memory is full. It used at least {byte_size(worker.size)}, and the limit for all "

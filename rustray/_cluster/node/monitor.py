@@ -123,7 +123,7 @@ class Monitor:
         """Return the percent of the cores that this node, its workers and their child processes use."""
         seconds = {"node": time.process_time()}
         for worker in self._node.pool.workers.values():
-            if worker.pid and not worker.is_resting:
+            if worker.pid and not worker.is_sleeping:
                 seconds[str(worker.pid)] = cpu_use(worker.pid).seconds
         return min(100.0, 100 * sum(self._processes.take(now, seconds).values()) / self._cpus)
 

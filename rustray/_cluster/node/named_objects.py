@@ -219,7 +219,7 @@ class NamedObjects:
     def _receive(self, message: NodeToClient) -> None:
         """Handle an answer of the object store."""
         match message:
-            case client_node.ObjectInBlock() | client_node.ObjectValue() | client_node.NoRoom():
+            case client_node.ObjectInBlock() | client_node.ObjectValue() | client_node.NoSpace():
                 then, *others = self._reading.pop(message.object)
                 for other in others:
                     self._read(message.object, other)  # each of them ends its own reading

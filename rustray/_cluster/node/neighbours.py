@@ -112,7 +112,7 @@ class Neighbours:
         self._nodes: dict[NodeNumber, _Neighbour] = {}
         self._down: set[NodeNumber] = set()
         self.gateways: set[NodeNumber] = set()
-        self.away: set[NodeNumber] = set()
+        self.disconnected: set[NodeNumber] = set()
         """The gateways that do not answer the head. Their messages wait."""
         self._passing: set[asyncio.Task[None]] = set()
         self._probes = Probes(loop, accepts_connections)
@@ -129,10 +129,12 @@ class Neighbours:
 
     # -- the nodes of the cluster ----------------------------------------------------------------------
 
-    def add(self, number: NodeNumber, address: str, is_gateway: bool = False, is_away: bool = False) -> None:
+    def add(
+        self, number: NodeNumber, address: str, is_gateway: bool = False, is_disconnected: bool = False
+    ) -> None:
         if is_gateway:
             self.gateways.add(number)
-        (self.away.add if is_away else self.away.discard)(number)
+        (self.disconnected.add if is_disconnected else self.disconnected.discard)(number)
         if number != self.number and number not in self._down:
             node = self._node(number)
             node.address = address
@@ -144,7 +146,7 @@ class Neighbours:
             return
         self._down.add(number)
         self.gateways.discard(number)
-        self.away.discard(number)
+        self.disconnected.discard(number)
         node = self._nodes.pop(number, None)
         if node is not None:
             self._disconnect(node)
@@ -160,7 +162,7 @@ class Neighbours:
         """The running nodes except this one."""
         return list(self._nodes)
 
-    def may_be_away(self, number: NodeNumber) -> bool:
+    def may_be_disconnected(self, number: NodeNumber) -> bool:
         """Return whether the connection to a node may fail for hours, because one of its ends is a gateway."""
         return number in self.gateways or self.number in self.gateways
 
@@ -356,7 +358,7 @@ class Neighbours:
         for node in self._nodes.values():
             self._acknowledge(node)
             is_idle = node.connected and not node.outbox and node.last_sent < limit
-            if is_idle and node.channel is not None and not self.may_be_away(node.number):
+            if is_idle and node.channel is not None and not self.may_be_disconnected(node.number):
                 node.channel.close()
                 self._forget_channel(node)
 
@@ -380,7 +382,7 @@ class Neighbours:
 
     def _is_unreachable(self, node: _Neighbour) -> bool:
         silence = self._loop.time() - node.last_answer
-        if not node.outbox or node.number in self.away or silence < UNREACHABLE_S - 3 * PROBE_S:
+        if not node.outbox or node.number in self.disconnected or silence < UNREACHABLE_S - 3 * PROBE_S:
             return False
         is_cut_off = self._probes.answer(node.address) is False
         return silence > (UNREACHABLE_S if is_cut_off else BUSY_S)

@@ -35,9 +35,9 @@ from rustray._storage.store.records import (
     DropSegment,
     InvalidRequest,
     Pull,
-    RoomRefused,
     SendToClient,
     SendToNode,
+    SpaceRefused,
     Spill,
 )
 from rustray._storage.store.shared_memory import SegmentFile, StoreError, copy_range, create_segment
@@ -51,7 +51,7 @@ log = logging.getLogger(__name__)
 FileRange = tuple[int, int, int]
 """A file descriptor, and an offset and a size in bytes."""
 
-ROOM_S = 3.0
+SPACE_S = 3.0
 """Seconds that a request waits if memory and disk are full. Clients need a moment to report that references
 or arrays were deleted."""
 IO_THREADS = 4
@@ -101,18 +101,18 @@ class StoreService:
         self._locate = locate
         self._send = send
         self._neighbours = neighbours
-        room = store_capacity(capacity)
-        if capacity and capacity > room:
+        space = store_capacity(capacity)
+        if capacity and capacity > space:
             log.warning(
                 "This node may use %.0f MiB of memory. Its object store uses %.0f MiB and spills other objects to disk",
                 memory()[1] / 2**20,
-                room / 2**20,
+                space / 2**20,
             )
         if folder := memory_folder():
             log.info(
-                "the object store keeps up to %.0f MiB in files without a name in %s", room / 2**20, folder
+                "the object store keeps up to %.0f MiB in files without a name in %s", space / 2**20, folder
             )
-        self.ledger = ObjectLedger(room)
+        self.ledger = ObjectLedger(space)
         if not neighbours.is_alone:
             keep_big_buffers()
             self.ledger.federation.join(neighbours.number, neighbours.older)
@@ -213,7 +213,7 @@ class StoreService:
         if puller is None:
             hello = PullHello(self._neighbours.number)
             dial = partial(self._neighbours.open_bulk, action.node, hello)
-            is_patient = self._neighbours.may_be_away(action.node)
+            is_patient = self._neighbours.may_be_disconnected(action.node)
             puller = self._pullers[action.node] = Puller(self._loop, dial, self._on_pulled, is_patient)
         puller.pull(action.oid, (self._segments[action.segment], action.offset, action.size))
 
@@ -311,7 +311,7 @@ class StoreService:
                 self.restored += payload.size
             message = client_node.ObjectInBlock(oid, payload)
         elif status == STORE_FULL:
-            message = client_node.NoRoom(
+            message = client_node.NoSpace(
                 oid, error_packing.pack_system_error(ObjectStoreFullError(str(payload)))
             )
         elif status == OWNER_DIED:
@@ -325,12 +325,12 @@ class StoreService:
         self._send(action.client, message)
 
     def _do_rare(self, action: Action) -> None:
-        if isinstance(action, RoomRefused):
+        if isinstance(action, SpaceRefused):
             error = error_packing.pack_system_error(ObjectStoreFullError(action.text))
             self._send(action.client, client_node.Answer(action.request, error=error))
         elif isinstance(action, Delayed):
             request = action.request
-            self._loop.call_later(ROOM_S, lambda: self.do(self.ledger.refuse(request)))
+            self._loop.call_later(SPACE_S, lambda: self.do(self.ledger.refuse(request)))
         elif isinstance(action, CreateSegment):
             if action.is_on_disk:
                 self._do_in_thread(partial(self._create, action))

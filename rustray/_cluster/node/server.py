@@ -33,7 +33,7 @@ from rustray._base.wire.builds import VERSIONS, with_remedy
 from rustray._base.wire.messages import Message
 from rustray._base.wire.messages.directions import NodeToHead
 from rustray._base.wire.messages.node_head import (
-    AWAY_S,
+    DISCONNECTED_S,
     ActorExited,
     Draining,
     Join,
@@ -70,7 +70,7 @@ REASON_S = 2.0
 LONELY_S = 30.0
 """Seconds after which a gateway without a driver ends."""
 LAST_SEARCH_S = 30.0
-"""After a sleep of more than `AWAY_S`, a gateway looks for a head for this many seconds. It may have slept as well."""
+"""After a sleep of more than `DISCONNECTED_S`, a gateway waits this many seconds for a head, which may have slept."""
 DRAIN_S = 60.0
 """Maximum number of seconds that a draining node waits for its tasks, and for other nodes to copy its objects."""
 EVACUATE_S = 0.2
@@ -314,8 +314,8 @@ class NodeProcess(Daemon[NodeSettings]):
     def _check_absence(self, searched_s: float) -> None:
         """End a gateway whose job the cluster no longer keeps. The cluster itself may have stopped since then."""
         assert self._link is not None
-        if searched_s > LAST_SEARCH_S and self._link.absent_s > AWAY_S:
-            self._end_programs(f"no head has answered for more than {short_duration(AWAY_S)}")
+        if searched_s > LAST_SEARCH_S and self._link.absent_s > DISCONNECTED_S:
+            self._end_programs(f"no head has answered for more than {short_duration(DISCONNECTED_S)}")
 
     def has_own_driver(self) -> bool:
         """Return whether this is a gateway with a connected driver."""
@@ -407,8 +407,8 @@ class NodeHost:
         """Return the resources of the node. A gateway has none."""
         if not self._settings.resources:
             return {}
-        room = store_capacity(self._settings.object_store_memory)
-        return {**self._settings.resources, "object_store_memory": float(room)}
+        space = store_capacity(self._settings.object_store_memory)
+        return {**self._settings.resources, "object_store_memory": float(space)}
 
     def make_agent(
         self,

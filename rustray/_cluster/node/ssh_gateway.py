@@ -47,7 +47,10 @@ class SshGateway(NodeProcess):
     def __init__(self, settings: SshSettings, zygote_pid: int, zygote_socket: socket.socket) -> None:
         super().__init__(settings, zygote_pid, zygote_socket)
         self._target = SshTarget.parse(settings.ssh)
-        self._far_end: Access = {"module": "rustray._cluster.deploy.ssh.far_end", "gateway": self._name}
+        self._remote_agent: Access = {
+            "module": "rustray._cluster.deploy.ssh.remote_agent",
+            "gateway": self._name,
+        }
         self._dial = self._dial_through_link
         self._login: Login | None = None
         self._multiplexer: Multiplexer | None = None
@@ -61,7 +64,7 @@ class SshGateway(NodeProcess):
 
         settings = self.settings
         self._login = Login(self._target)
-        details = {**self._far_end, "address": settings.ssh.partition("?")[0]}
+        details = {**self._remote_agent, "address": settings.ssh.partition("?")[0]}
         asking = partial(self._login.ask, "connect", settings.packages, self.report_progress, **details)
         access = await asyncio.to_thread(asking)
         settings.heads = access["heads"]
@@ -75,7 +78,7 @@ class SshGateway(NodeProcess):
         gateway = split_address(self._own_address)
         while self._login is not None:
             link = await asyncio.open_connection(sock=self._login.socket.dup())
-            # The far end cannot choose the address, so it reaches nothing else on this machine.
+            # The remote agent cannot choose the address, so it reaches nothing else on this machine.
             self._multiplexer = Multiplexer(link, lambda _address: asyncio.open_connection(*gateway), 1)
             self._set_trouble("")
             await self._multiplexer.run()
@@ -89,7 +92,7 @@ class SshGateway(NodeProcess):
         self._close_login()
         try:
             login = self._login = Login(self._target)
-            await asyncio.to_thread(partial(login.ask, "rejoin", **self._far_end, **access["rejoin"]))
+            await asyncio.to_thread(partial(login.ask, "rejoin", **self._remote_agent, **access["rejoin"]))
         except ClusterStoppedError:
             self._close_login()
             self._end_programs(f"the cluster on {self._target.destination} has stopped")

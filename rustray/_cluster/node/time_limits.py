@@ -19,7 +19,7 @@ class TimeLimits:
 
     def tick(self) -> None:
         for worker in self._pool.workers.values():
-            if not (worker.is_resting or worker in self._checks) and (deadline := _missed_deadline(worker)):
+            if not (worker.is_sleeping or worker in self._checks) and (deadline := _missed_deadline(worker)):
                 self._checks[worker] = asyncio.ensure_future(self._kill(worker, deadline))
 
     async def _kill(self, worker: WorkerProcess, deadline: Deadline) -> None:

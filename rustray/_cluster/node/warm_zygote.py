@@ -44,7 +44,7 @@ from rustray._cluster.node import zygote
 from rustray._pickling.integrations.random_seeds import renew_after_fork
 from rustray._pickling.integrations.settings.task_settings import task_settings
 from rustray._pickling.serialization.modules import has_packages, is_installed
-from rustray._runtime.client.surroundings import Changes, Surroundings, working_directory
+from rustray._runtime.client.process_context import Changes, ProcessContext, working_directory
 from rustray._runtime.worker import process
 from rustray._runtime.worker.output import TaskOutput, WorkerLog
 from rustray._runtime.worker.process_state import ProcessState
@@ -71,7 +71,7 @@ def run(fd: int, preload: Preload, main_zygote: int) -> NoReturn:
         runtime_env.apply(env)
         process.prepare(place["warnings"])
         TaskOutput(lambda: None, {}, WorkerLog(1)).install()
-        ProcessState(Surroundings(), env).enter(changes)
+        ProcessState(ProcessContext(), env).enter(changes)
         WarmZygote(main_zygote).serve(fd, preload)
     except ConnectionClosed:
         pass  # the node no longer needs this process

@@ -30,10 +30,10 @@ from rustray._base.system.files import write_private
 from rustray._base.wire.clock_file import add_suspension, clock_path, read_deadline
 from rustray._base.wire.messages.client_node import (
     ProgramImports,
-    Resting,
     RetireWorker,
     Terminate,
     ValuesLoaded,
+    WorkerIdle,
 )
 from rustray._base.wire.messages.node_head import JobInfo
 from rustray._base.wire.messages.node_zygote import Fork
@@ -205,7 +205,7 @@ class WorkerPool:
             if now - worker.idle_since > RETIRE_AFTER_S:
                 self.retire(worker)
 
-    def make_room(self) -> None:
+    def make_space(self) -> None:
         """Retire one worker, because the system allows no additional processes and another worker must start."""
         self.warm.end_all()
         idle = [worker for worker in self._idle_workers() if worker.pid]
@@ -319,10 +319,10 @@ class WorkerPool:
                 "opened, and close each one only once.",
             )
 
-    def on_resting(self, message: Resting, client: ClientNumber) -> None:
+    def on_worker_idle(self, message: WorkerIdle, client: ClientNumber) -> None:
         worker = self._clients.connected[client].worker
         if worker is not None:
-            worker.is_resting = message.is_resting
+            worker.is_sleeping = message.is_sleeping
 
     def on_values_loaded(self, message: ValuesLoaded, client: ClientNumber) -> None:
         worker = self._clients.connected[client].worker

@@ -345,7 +345,7 @@ def _start_interpreter(fd: int, settings: dict[str, object]) -> NoReturn:
     """Replace this process by a new interpreter that runs the worker. This takes much longer than a fork."""
     from rustray._cluster.deploy import processes
 
-    with tempfile.TemporaryFile() as file:  # a pipe has room for 64 KiB only
+    with tempfile.TemporaryFile() as file:  # a pipe has space for 64 KiB only
         file.write(json.dumps(settings).encode() + b"\n")
         file.seek(0)
         os.dup2(file.fileno(), 0)

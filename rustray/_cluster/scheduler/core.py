@@ -34,7 +34,7 @@ _PLACES_GROUPS = _PERIODIC | {
     events.PlacementGroupAdded,
     events.PlacementGroupRemoved,
 }
-"""Events after which a waiting placement group may have room."""
+"""Events after which a waiting placement group may have free capacity."""
 
 
 class Scheduler:
@@ -124,7 +124,7 @@ class Scheduler:
         if previous is not None:
             self._remove_node(previous)
         node = self.ledger.add_node(event.node, event.total, event.labels)
-        node.memory_room = event.memory_room
+        node.free_memory = event.free_memory
         self._groups.node_added(node)
         for lease in event.leases:
             self._on_lease_adopted(lease)
@@ -152,7 +152,7 @@ class Scheduler:
     def _on_node_memory(self, event: events.NodeMemory) -> None:
         node = self.ledger.nodes.by_name.get(event.node)
         if node is not None:
-            self._memory.on_report(node, event.room, event.sizes)
+            self._memory.on_report(node, event.free_capacity, event.sizes)
 
     # -- jobs, classes and demands
 

@@ -101,7 +101,7 @@ def _first_reservation(shape: Shape) -> Reservation | None:
 
 
 def can_resume(lease: Lease) -> bool:
-    """Return whether a suspended lease without a reservation has room to continue."""
+    """Return whether a suspended lease without a reservation has free capacity to continue."""
     cls = lease.demand.cls
     takes = NOTHING if lease.blocked else cls.shape.lent
     if lease.reservation is not None:
@@ -118,7 +118,7 @@ def suspended_rank(lease: Lease) -> Rank:
 
 
 def _grant_shape(ledger: Ledger, shape: Shape) -> bool:
-    """Grant one lease of the shape. Return False if no demand waits for it, or if no node has room."""
+    """Grant one lease of the shape. Return False if no demand waits for it, or if no node has free capacity."""
     if shape.reservations and (reservation := _first_reservation(shape)) is not None:
         node = ledger.nodes.best(shape, reservation.demand.near)
         if node is None:
@@ -133,7 +133,7 @@ def _grant_shape(ledger: Ledger, shape: Shape) -> bool:
 def _grant_first(ledger: Ledger, shape: Shape, node: Node | None) -> bool:
     """Grant a lease to the first demand that waits for the shape.
 
-    `node` has room. Another node is used if it suits the demand better.
+    `node` has free capacity. Another node is used if it suits the demand better.
     """
     ledger.queues.update_ranks(shape)
     job = shape.jobs.first()

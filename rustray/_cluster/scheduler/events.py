@@ -93,14 +93,14 @@ class NodeAdded(Struct, frozen=True):
     ----------
     total: the resources of the node.
     leases: leases that the node has already. They are counted before new leases are granted.
-    memory_room: see `NodeMemory`.
+    free_memory: see `NodeMemory`.
     """
 
     node: str
     total: Resources
     labels: Mapping[str, str] = {}
     leases: tuple[LeaseAdopted, ...] = ()
-    memory_room: float = float("inf")
+    free_memory: float = float("inf")
 
 
 class NodeDraining(Struct, frozen=True):
@@ -113,7 +113,7 @@ class NodeMemory(Struct, frozen=True):
     """The bytes that all tasks of a node may use together, and their present sizes."""
 
     node: str
-    room: int
+    free_capacity: int
     sizes: Mapping[LeaseNumber, WorkerSize] = {}
 
 
@@ -198,7 +198,7 @@ class DemandChanged(Struct, frozen=True):
 
     Leases above this number are idle. The client keeps them until another demand needs them.
 
-    `near`: bytes of the tasks' arguments on each node. If these nodes have room, they are used first.
+    `near`: bytes of the tasks' arguments on each node. If these nodes have free capacity, they are used first.
     """
 
     key: bytes

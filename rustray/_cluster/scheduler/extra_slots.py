@@ -64,7 +64,7 @@ def _has_slot(demand: Demand, node: Node, extra: list[Lease]) -> bool:
 
 def _has_memory(cls: SchedulingClass, host: Node) -> bool:
     """Tasks that fit one after the other must not fail together. So an unknown task counts like the largest one."""
-    if cls.shape.memory is not None or host.memory_room == inf:
+    if cls.shape.memory is not None or host.free_memory == inf:
         return host.has_memory(cls.shape)
     if not cls.retriable and any(lease.is_watched for lease in host.large):
         return False

@@ -8,7 +8,7 @@ head must carry out.
   free, because the job is charged for the bundle.
 - A reservation takes resources that are available, or that revoked leases will return. If a waiting worker takes its
   CPU back and too little is left, the latest reservations of the node are cancelled.
-- Permanent leases leave enough room on a node for each of its suspended leases to continue.
+- Permanent leases leave enough free capacity on a node for each of its suspended leases to continue.
 """
 
 from __future__ import annotations

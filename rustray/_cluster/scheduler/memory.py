@@ -37,8 +37,8 @@ class MemoryPlanner:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
 
-    def on_report(self, host: Node, room: int, sizes: Mapping[LeaseNumber, WorkerSize]) -> None:
-        host.memory_room = room
+    def on_report(self, host: Node, free_capacity: int, sizes: Mapping[LeaseNumber, WorkerSize]) -> None:
+        host.free_memory = free_capacity
         for number, size in sizes.items():
             if (lease := self._ledger.leases.get(number)) is not None:
                 lease.size = size.size
@@ -83,13 +83,13 @@ class MemoryPlanner:
         if shape.memory == 0 or any(node.has_memory(shape) for node in nodes.hosts(shape)):
             return False
         places = list(nodes.hosts(shape))
-        most = max((node.machine.memory_room for node in places), default=0)
+        most = max((node.machine.free_memory for node in places), default=0)
         has_turn = any(node.machine.memory_turn is demand for node in places)
         if has_turn or demand.held or demand.cls.job.exceeds_limit(shape.cpus):
             return True
         for node in places:
             host = node.machine
-            is_largest = host.memory_room >= most - abs(most) / 10
+            is_largest = host.free_memory >= most - abs(most) / 10
             running = (lease.takes for lease in host.large if lease.node is node and not lease.blocked)
             if is_largest and host.memory_turn is None and node.covers(shape.kept, sum(running, NOTHING)):
                 host.memory_turn = demand
@@ -112,16 +112,16 @@ class MemoryPlanner:
                 ledger.queues.starved.put(turn, (ledger.now + UNUSED_S, turn.turn))
 
     def tick(self) -> None:
-        """End turns, make room on full nodes, and report the classes that memory limits."""
+        """End turns, free capacity on full nodes, and report the classes that memory limits."""
         for host in self._ledger.nodes.by_name.values():
             if host.memory_turn is not None:
                 self._end_turn(host, host.memory_turn)
             if host.memory_turn is not None or host.memory_left < 0:
-                self._make_room(host)
+                self._make_capacity(host)
             for lease in host.large:
                 self._report_limit(lease.demand, lease.node)
 
-    def _make_room(self, host: Node) -> None:
+    def _make_capacity(self, host: Node) -> None:
         """Revoke large leases until the others fit, and also the demand that has the turn. Idle leases are first."""
         turn = host.memory_turn
         staying = [lease for lease in host.large if lease.revoked_at < 0]

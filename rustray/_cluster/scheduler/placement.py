@@ -137,9 +137,9 @@ class Nodes:
         return self.groups.setdefault(constraint.group, Domain())
 
     def best(self, shape: Shape, near: Iterable[str] = ()) -> Node | None:
-        """Return the node for a lease that starts now, or None if no node has room.
+        """Return the node for a lease that starts now, or None if no node has free capacity.
 
-        `near`: names of preferred nodes, the best first. Other nodes are used if these have no room.
+        `near`: names of preferred nodes, the best first. Other nodes are used if these have no free capacity.
         """
         constraint = shape.constraint
         if constraint.node and (not constraint.soft or shape.target is not None):
@@ -282,14 +282,14 @@ def fits_now(shape: Shape, node: Node) -> bool:
         return False
     if (node.host is not None and node.host.draining) or not node.has_memory(shape):
         return False
-    if shape.permanent and node.suspending and not leaves_room(shape.lent, node):
+    if shape.permanent and node.suspending and not leaves_capacity(shape.lent, node):
         return False
     if shape.constraint is ANYWHERE:
         return node.domain is shape.domain
     return node.placed and could_run(shape, node)
 
 
-def leaves_room(lent: Resources, node: Node) -> bool:
+def leaves_capacity(lent: Resources, node: Node) -> bool:
     """Return whether each suspended lease could still continue if a permanent lease took the resources `lent`."""
     for name, units in lent.items():
         left = node.total[name] - node.permanent.get(name, 0) - units
@@ -354,21 +354,23 @@ class Bundles(NamedTuple, Generic[N]):
     taken: Mapping[N, int]
 
 
-def place_bundles(strategy: str, bundles: Bundles[N], room: Room[N]) -> dict[int, N] | None:
-    """Return a node for each bundle, or None if there is no room for all of them."""
+def place_bundles(strategy: str, bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
+    """Return a node for each bundle, or None if there is no free capacity for all of them."""
     if strategy == STRICT_PACK:
-        return _on_one_node(bundles, room)
+        return _on_one_node(bundles, free_capacity)
     if strategy == STRICT_SPREAD:
-        return _on_separate_nodes(bundles, room)
-    # If the preferred method finds no room, the last method may still find some.
-    preferred = _packed(bundles, room) if strategy == PACK else _one_by_one(bundles, room, _count)
-    return preferred if preferred is not None else _one_by_one(bundles, room, _left_over)
+        return _on_separate_nodes(bundles, free_capacity)
+    # If the preferred method finds no free capacity, the last method may still find some.
+    preferred = (
+        _packed(bundles, free_capacity) if strategy == PACK else _one_by_one(bundles, free_capacity, _count)
+    )
+    return preferred if preferred is not None else _one_by_one(bundles, free_capacity, _left_over)
 
 
-def _by_size(requests: Mapping[int, Resources], room: Room[N]) -> list[int]:
+def _by_size(requests: Mapping[int, Resources], free_capacity: Room[N]) -> list[int]:
     """Return the indices of the bundles, the largest bundle first."""
     total: dict[str, int] = {}
-    for available in room.values():
+    for available in free_capacity.values():
         for name, units in available.items():
             total[name] = total.get(name, 0) + max(0, units)
 
@@ -379,9 +381,9 @@ def _by_size(requests: Mapping[int, Resources], room: Room[N]) -> list[int]:
     return sorted(requests, key=lambda index: (-size(index), index))
 
 
-def _on_one_node(bundles: Bundles[N], room: Room[N]) -> dict[int, N] | None:
+def _on_one_node(bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
     total = sum(bundles.requests.values(), Resources())
-    for node, available in room.items():
+    for node, available in free_capacity.items():
         if (
             all(other == node for other in bundles.taken)
             and total.fits(available)
@@ -391,14 +393,14 @@ def _on_one_node(bundles: Bundles[N], room: Room[N]) -> dict[int, N] | None:
     return None
 
 
-def _packed(bundles: Bundles[N], room: Room[N]) -> dict[int, N] | None:
-    """Fill the nodes one by one: first nodes with bundles of the group, then nodes with room for the most bundles."""
-    order = _by_size(bundles.requests, room)
-    fitting = {node: len(_fill(order, node, room[node], bundles)) for node in room}
+def _packed(bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
+    """Fill the nodes one by one: first nodes with bundles of the group, then nodes that fit the most bundles."""
+    order = _by_size(bundles.requests, free_capacity)
+    fitting = {node: len(_fill(order, node, free_capacity[node], bundles)) for node in free_capacity}
     plans: dict[int, N] = {}
-    for node in sorted(room, key=lambda node: (-bundles.taken.get(node, 0), -fitting[node])):
+    for node in sorted(free_capacity, key=lambda node: (-bundles.taken.get(node, 0), -fitting[node])):
         rest = [index for index in order if index not in plans]
-        plans |= dict.fromkeys(_fill(rest, node, room[node], bundles), node)
+        plans |= dict.fromkeys(_fill(rest, node, free_capacity[node], bundles), node)
         if len(plans) == len(order):
             return plans
     return None
@@ -418,13 +420,13 @@ def _fill(order: Sequence[int], node: N, available: Mapping[str, int], bundles: 
 
 
 def _one_by_one(
-    bundles: Bundles[N], room: Room[N], rank: Callable[[Resources, Mapping[str, int], int], float]
+    bundles: Bundles[N], free_capacity: Room[N], rank: Callable[[Resources, Mapping[str, int], int], float]
 ) -> dict[int, N] | None:
     """Place each bundle on the node that fits and has the lowest rank."""
-    left = {node: dict(available) for node, available in room.items()}
+    left = {node: dict(available) for node, available in free_capacity.items()}
     counts = Counter(bundles.taken)
     plans: dict[int, N] = {}
-    for index in _by_size(bundles.requests, room):
+    for index in _by_size(bundles.requests, free_capacity):
         request = bundles.requests[index]
         fitting = [node for node in left if request.fits(left[node]) and bundles.allowed(index, node)]
         if not fitting:
@@ -445,18 +447,20 @@ def _left_over(request: Resources, available: Mapping[str, int], _count: int) ->
     return max(((available[name] - units) / units for name, units in request.items()), default=0.0)
 
 
-def _on_separate_nodes(bundles: Bundles[N], room: Room[N]) -> dict[int, N] | None:
-    free = [node for node in room if node not in bundles.taken]
+def _on_separate_nodes(bundles: Bundles[N], free_capacity: Room[N]) -> dict[int, N] | None:
+    free = [node for node in free_capacity if node not in bundles.taken]
     if len(free) < len(bundles.requests):
         return None
     placed: dict[N, int] = {}
-    for index in _by_size(bundles.requests, room):
-        if not _place(index, free, placed, bundles, room):
+    for index in _by_size(bundles.requests, free_capacity):
+        if not _place(index, free, placed, bundles, free_capacity):
             return None
     return {index: node for node, index in placed.items()}
 
 
-def _place(index: int, free: Sequence[N], placed: dict[N, int], bundles: Bundles[N], room: Room[N]) -> bool:
+def _place(
+    index: int, free: Sequence[N], placed: dict[N, int], bundles: Bundles[N], free_capacity: Room[N]
+) -> bool:
     """Give the bundle a node. If necessary, move other bundles along the shortest path to a node without a bundle."""
     previous: dict[N, N | None] = {}
     queue: list[tuple[int, N | None]] = [(index, None)]
@@ -464,7 +468,7 @@ def _place(index: int, free: Sequence[N], placed: dict[N, int], bundles: Bundles
     for moving, leaves in queue:
         request = bundles.requests[moving]
         for node in free:
-            if node in previous or not request.fits(room[node]) or not bundles.allowed(moving, node):
+            if node in previous or not request.fits(free_capacity[node]) or not bundles.allowed(moving, node):
                 continue
             previous[node] = leaves
             if node in placed:

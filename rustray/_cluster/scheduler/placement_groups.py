@@ -5,8 +5,8 @@ job is charged for the bundle, other leases are revoked for it, and the bundle i
 the group, the bundle is like a separate node.
 
 - A group that fits takes its resources immediately. The other groups collect their bundles, one group at a time: each
-  bundle waits for room on one node and keeps it. So groups cannot deadlock, and small groups cannot starve a large
-  group.
+  bundle waits for free capacity on one node and keeps it. So groups cannot deadlock, and small groups cannot starve a
+  large group.
 - Tasks of a group start when all bundles are reserved. If a node is lost later, the tasks on other nodes continue,
   and the lost bundles are placed again.
 - The resources of a removed group are released when the last lease in it is returned.
@@ -222,7 +222,7 @@ class Groups:
     # -- the leases that reserve bundles
 
     def _request(self, bundle: Bundle, host: Node) -> None:
-        """Let the bundle wait for room on `host`."""
+        """Let the bundle wait for free capacity on `host`."""
         group = bundle.group
         ledger = self._ledger
         key = b"bundle" + group.id + bundle.index.to_bytes(4, "big")
@@ -234,7 +234,7 @@ class Groups:
         ledger.set_demand(bundle.demand, 1)
 
     def _take(self, bundle: Bundle, host: Node) -> None:
-        """Reserve the bundle on `host`, which has room."""
+        """Reserve the bundle on `host`, which has free capacity."""
         self._request(bundle, host)
         assert bundle.demand is not None
         self._ledger.grant(bundle.demand, host)
@@ -281,7 +281,7 @@ class Groups:
         later: Room = {}
         for group in list(self._waiting)[:GROUPS_PER_STEP]:
             is_collecting = group is self._collecting
-            plan = self._plan(group, self._room_now(nodes, group if is_collecting else None))
+            plan = self._plan(group, self._capacity_now(nodes, group if is_collecting else None))
             if plan is not None:
                 if is_collecting:
                     self._stop_collecting()
@@ -295,7 +295,7 @@ class Groups:
                 if not self._can_collect():
                     self._stop_collecting()
             elif self._collecting is None:
-                later = later or {node: _room_without_tasks(node) for node in nodes}
+                later = later or {node: _capacity_without_tasks(node) for node in nodes}
                 plan = self._plan(group, later)
                 if plan is None:  # actors or other groups are in the way, or the group is too large
                     del self._waiting[group]
@@ -326,7 +326,7 @@ class Groups:
         now = self._ledger.now
         if group.strategy not in (PACK, SPREAD) or now >= self.wait_until.get(group, inf):
             return False
-        better = self._plan(group, self._room_soon(nodes))
+        better = self._plan(group, self._capacity_soon(nodes))
         if better is None:
             return False
         placed = [bundle.host for bundle in group.bundles if bundle.node.placed]
@@ -355,7 +355,7 @@ class Groups:
                 return False
             if not bundle.is_reserved:
                 _add(wanted.setdefault(bundle.host, {}), bundle.request)
-        return all(Resources(sums).fits(_room_without_tasks(host)) for host, sums in wanted.items())
+        return all(Resources(sums).fits(_capacity_without_tasks(host)) for host, sums in wanted.items())
 
     def _stop_collecting(self) -> None:
         assert self._collecting is not None
@@ -363,7 +363,7 @@ class Groups:
         for bundle in group.missing:
             self._release(bundle)
 
-    def _plan(self, group: Group, room: Room | dict[Node, Resources]) -> dict[Bundle, Node] | None:
+    def _plan(self, group: Group, free_capacity: Room | dict[Node, Resources]) -> dict[Bundle, Node] | None:
         taken: dict[Node, int] = {}
         for bundle in group.bundles:
             if bundle.node.placed and bundle.host is not None:
@@ -376,30 +376,30 @@ class Groups:
             lambda index, node: meets(node.labels, selectors[index]),
             taken,
         )
-        plan = place_bundles(group.strategy, bundles, room)
+        plan = place_bundles(group.strategy, bundles, free_capacity)
         return None if plan is None else {group.bundles[index]: node for index, node in plan.items()}
 
     def _nodes(self) -> list[Node]:
         return [node for node in self._ledger.nodes.by_name.values() if not node.draining]
 
-    def _room_now(self, nodes: Iterable[Node], collecting: Group | None) -> Room:
+    def _capacity_now(self, nodes: Iterable[Node], collecting: Group | None) -> Room:
         """Return the available resources. The reserved bundles of the collecting group are available to it."""
-        room = {node: dict(node.available) for node in nodes}
+        free_capacity = {node: dict(node.available) for node in nodes}
         for bundle in collecting.missing if collecting is not None else ():
-            if bundle.host in room and bundle.is_reserved:
-                _add(room[bundle.host], bundle.request)
-        return room
+            if bundle.host in free_capacity and bundle.is_reserved:
+                _add(free_capacity[bundle.host], bundle.request)
+        return free_capacity
 
-    def _room_soon(self, nodes: Iterable[Node]) -> Room:
+    def _capacity_soon(self, nodes: Iterable[Node]) -> Room:
         """Return the resources that are available once idle leases, revoked leases and removed groups are gone."""
-        room = {node: node.expected() for node in nodes}
+        free_capacity = {node: node.expected() for node in nodes}
         for lease in self._idle_leases():
-            if lease.node in room:
-                _add(room[lease.node], lease.takes)
+            if lease.node in free_capacity:
+                _add(free_capacity[lease.node], lease.takes)
         for bundle in self._removed:
-            if bundle.host in room:
-                _add(room[bundle.host], bundle.request)
-        return room
+            if bundle.host in free_capacity:
+                _add(free_capacity[bundle.host], bundle.request)
+        return free_capacity
 
     def _idle_leases(self) -> Iterator[Lease]:
         """Iterate over leases that are probably idle. Only the number of idle leases of each client is known."""
@@ -446,14 +446,14 @@ class Groups:
         return "the cluster is too small for all of its bundles"
 
 
-def _room_without_tasks(node: Node) -> dict[str, int]:
+def _capacity_without_tasks(node: Node) -> dict[str, int]:
     """Return the resources that are available on a node when all tasks have ended. Actors and bundles remain."""
-    room = dict(node.total)
+    free_capacity = dict(node.total)
     for lease in node.leases.values():
         if lease.demand.cls.pinned:
             for name, units in lease.takes.items():
-                room[name] -= units
-    return room
+                free_capacity[name] -= units
+    return free_capacity
 
 
 def _add(sums: dict[str, int], amounts: Mapping[str, int]) -> None:

@@ -27,7 +27,7 @@ GRACE_S = 0.01
 """Seconds between revoking a lease and suspending its worker."""
 MAX_SUSPENDED = 6
 """A node can have this number of suspended workers, plus one for each of its CPUs. For tasks of the same tier the limit
-is half as high, and for the most urgent tasks twice as high. So there is always room for more urgent tasks."""
+is half as high, and for the most urgent tasks twice as high. So there is always free_capacity for more urgent tasks."""
 RECHECK_S = (0.1, 0.1, 0.1, 1.0)
 """Seconds between two checks of a patient reservation, by level. A quick class may get an extra slot later."""
 
@@ -105,7 +105,7 @@ class Preemption:
                 next_check = min(next_check, due)
                 for lease in chosen:
                     leases.remove(lease)
-                    if _has_room(reservation):
+                    if _has_capacity(reservation):
                         self._ledger.order_stop(lease)
                         for name, units in lease.demand.cls.shape.lent.items():
                             left[name] += units
@@ -142,12 +142,12 @@ class Preemption:
             return
         for reservation in list(node.reservations):
             is_new = reservation.lease is None and not reservation.urgent
-            if is_new and not _has_room(reservation):
+            if is_new and not _has_capacity(reservation):
                 self._ledger.cancel(reservation)
 
 
-def _has_room(reservation: Reservation) -> bool:
-    """Return whether the node can have one more suspended worker. A worker that resumes in exchange makes room."""
+def _has_capacity(reservation: Reservation) -> bool:
+    """Return whether the node can have one more suspended worker. A worker that resumes in exchange frees capacity."""
     node = reservation.node
     most = MAX_SUSPENDED + node.total.get(CPU, 0) // UNIT
     if not (reservation.urgent or reservation.more_urgent):

@@ -61,7 +61,7 @@ SMALL_BYTES = 64 << 20
 RAMP_BYTES = 1 << 30
 """The memory that a task without measurements may add before its node reports it."""
 ALONE = 1.25
-"""A class runs alone on any node if it exceeds the room by at most this factor, because estimates are not exact."""
+"""A class runs alone on any node if it exceeds the free capacity by at most this factor: estimates are not exact."""
 
 NOTHING = Resources()
 
@@ -145,7 +145,7 @@ class Node(LeaseHolder):
     """Lent resources of leases and reservations that cannot be suspended."""
     suspending: dict[int, Lease] = field(default_factory=dict)
     """Suspended leases and leases whose suspension was ordered."""
-    memory_room: float = inf
+    free_memory: float = inf
     """Bytes that the tasks of this node and of its bundles may use together. See `memory`."""
     memory_counted: int = 0
     """The sum of their `Lease.bytes`."""
@@ -169,7 +169,7 @@ class Node(LeaseHolder):
 
     @property
     def memory_left(self) -> float:
-        return self.memory_room - self.memory_counted
+        return self.free_memory - self.memory_counted
 
     def has_memory(self, shape: Shape) -> bool:
         """Return whether the memory allows one more lease of the shape."""
@@ -181,8 +181,8 @@ class Node(LeaseHolder):
             return True
         if shape.memory is None:
             return host.memory_left >= SMALL_BYTES or not host.large
-        room = host.memory_left if host.large else ALONE * host.memory_room
-        return shape.memory <= room and turn in (None, shape)
+        free_capacity = host.memory_left if host.large else ALONE * host.free_memory
+        return shape.memory <= free_capacity and turn in (None, shape)
 
     def reservations_in_order(self) -> list[Reservation]:
         """Return the reservations, the earliest first. Patient reservations are last."""

@@ -47,14 +47,14 @@ class SchedulerStatus:
         self._ledger = ledger
         self.groups = groups
 
-    def nodes(self, away: Collection[NodeNumber] = ()) -> dict[str, NodeUse]:
+    def nodes(self, disconnected: Collection[NodeNumber] = ()) -> dict[str, NodeUse]:
         """Return the use of each node.
 
         Resources of idle leases count as available, because another client can have them immediately. The clients
-        on the gateways in `away` have no demand, but their leases are not idle: each ends after its tasks.
+        on the gateways in `disconnected` have no demand, but their leases are not idle: each ends after its tasks.
         """
         idle: dict[str, Counter[str]] = {}
-        for lease in self._idle(away):
+        for lease in self._idle(disconnected):
             if lease.node.host is not None:
                 continue  # only tasks of the same placement group can use it
             idle.setdefault(lease.node.name, Counter()).update(lease.demand.cls.shape.request)
@@ -73,14 +73,14 @@ class SchedulerStatus:
             for node in self._ledger.nodes.by_name.values()
         }
 
-    def totals(self, away: Collection[NodeNumber] = ()) -> LeaseTotals:
+    def totals(self, disconnected: Collection[NodeNumber] = ()) -> LeaseTotals:
         levels = [row["waiting"] for row in self.queues()]
         return {
             "waiting": sum(levels),
             "levels": levels,
             "suspended": len(self._ledger.suspended),
             "leases": len(self._ledger.leases),
-            "idle": sum(1 for _lease in self._idle(away)),
+            "idle": sum(1 for _lease in self._idle(disconnected)),
         }
 
     def queues(self) -> list[LevelRow]:
@@ -100,19 +100,19 @@ class SchedulerStatus:
     def knows(self, key: bytes) -> bool:
         return key in self._ledger.classes
 
-    def _idle(self, away: Collection[NodeNumber]) -> Iterator[Lease]:
+    def _idle(self, disconnected: Collection[NodeNumber]) -> Iterator[Lease]:
         for cls in self._ledger.classes.values():
             for demand in cls.demands.values():
-                if node_of(demand.client) not in away:
+                if node_of(demand.client) not in disconnected:
                     unused = (lease for lease in demand.leases.values() if not lease.blocked)
                     yield from islice(unused, max(0, demand.idle))
 
     def total(self) -> dict[str, float]:
         return visible(self._ledger.nodes.total)
 
-    def available(self, away: Collection[NodeNumber] = ()) -> dict[str, float]:
+    def available(self, disconnected: Collection[NodeNumber] = ()) -> dict[str, float]:
         free = dict.fromkeys(self.total(), 0.0)
-        for node in self.nodes(away).values():
+        for node in self.nodes(disconnected).values():
             for name, amount in node["available"].items():
                 free[name] += amount
         return free
@@ -156,7 +156,7 @@ class SchedulerStatus:
             for demand in waiting
         ]
 
-    def takes_last_room(self, key: bytes) -> bool:
+    def takes_last_capacity(self, key: bytes) -> bool:
         """Return whether an actor would permanently take the only slot that waiting tasks can use.
 
         `key` is the class of an actor without a lease. Only tasks of the same job and at least the same priority count.
@@ -173,9 +173,9 @@ class SchedulerStatus:
             ):
                 continue
             hosts = list(nodes.hosts(cls.shape))
-            rooms = [node for node in hosts if _has_room(node, cls.shape.lent)]
-            if len(rooms) == 1 and rooms == list(nodes.hosts(actor.shape)):
-                if not _has_room(rooms[0], cls.shape.lent, actor.shape.lent):
+            free_capacities = [node for node in hosts if _has_capacity(node, cls.shape.lent)]
+            if len(free_capacities) == 1 and free_capacities == list(nodes.hosts(actor.shape)):
+                if not _has_capacity(free_capacities[0], cls.shape.lent, actor.shape.lent):
                     return True
         return False
 
@@ -296,8 +296,8 @@ def start_s(ledger: Ledger, demand: Demand, ahead: Sequence[Demand]) -> float | 
     slots = []
     for node in ledger.nodes.hosts(shape):
         for lease in node.unsuspended_leases():
-            room = {name: node.free.get(name, 0) + units for name, units in lease.takes.items()}
-            if lease.demand is not demand and shape.request.fits({**node.free, **room}):
+            free_capacity = {name: node.free.get(name, 0) + units for name, units in lease.takes.items()}
+            if lease.demand is not demand and shape.request.fits({**node.free, **free_capacity}):
                 slots.append(_end_s(lease, demand, ledger.now))
     slots = sorted(end for end in slots if end < inf)
     if not slots:
@@ -320,7 +320,7 @@ def _end_s(lease: Lease, demand: Demand, now: float) -> float:
     return end
 
 
-def _has_room(node: Node, lent: Resources, taken: Resources = NOTHING) -> bool:
+def _has_capacity(node: Node, lent: Resources, taken: Resources = NOTHING) -> bool:
     """Return whether `lent` fits on the node in addition to its permanent leases and the resources `taken`."""
     return all(
         units <= node.total.get(name, 0) - node.permanent.get(name, 0) - taken.get(name, 0)

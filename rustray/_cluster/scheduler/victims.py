@@ -16,7 +16,7 @@ from math import ceil
 from rustray._base.model.resources import CPU, Resources
 from rustray._cluster.scheduler import fairness
 from rustray._cluster.scheduler.ledger import Ledger
-from rustray._cluster.scheduler.placement import is_allowed, leaves_room
+from rustray._cluster.scheduler.placement import is_allowed, leaves_capacity
 from rustray._cluster.scheduler.records import (
     NOTHING,
     Demand,
@@ -93,11 +93,11 @@ class SlotRequest:
             self.resources = shape.lent
 
     def allows(self, node: Node) -> bool:
-        """Return whether the node could be used if it had room."""
+        """Return whether the node could be used if it had free capacity."""
         if self.lease is not None:
             return node is self.lease.node
         shape = self.demand.cls.shape
-        if shape.permanent and node.suspending and not leaves_room(shape.lent, node):
+        if shape.permanent and node.suspending and not leaves_capacity(shape.lent, node):
             return False
         return is_allowed(shape, node) and node.has_memory(shape)
 

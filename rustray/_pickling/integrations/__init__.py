@@ -37,7 +37,7 @@ class SettingsAccess(NamedTuple):
 
 
 def class_not_sendable(cls: type, description: str) -> NotSendable:
-    """Return the error of a `check_class`. `description` is a text such as "a Struct of msgspec"."""
+    """Return the error of a `check_class`. `description` is a string such as "a Struct of msgspec"."""
     return NotSendable(
         f"the class {cls.__name__} is {description}, and such a class cannot be sent with its code. Define it in a "
         "module that the workers can import, or create and use it only inside the task."

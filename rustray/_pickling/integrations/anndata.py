@@ -1,4 +1,4 @@
-"""AnnData: a slice travels without its parent."""
+"""AnnData: a slice is serialized without its parent."""
 
 from __future__ import annotations
 

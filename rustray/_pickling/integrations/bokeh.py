@@ -1,4 +1,4 @@
-"""Bokeh: figures travel in Bokeh's own format, and cells show them if the notebook does."""
+"""Bokeh: figures are serialized in Bokeh's own format, and cells show them if the notebook does."""
 
 from __future__ import annotations
 

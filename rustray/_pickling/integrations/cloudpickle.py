@@ -25,7 +25,7 @@ def is_importable(value: object, name: str | None = None) -> bool:
     return place is not None and not cloudpickle._is_registered_pickle_by_value(place[0])
 
 
-travels_by_name: Callable[[object], bool] = cloudpickle._should_pickle_by_reference
+is_pickled_by_name: Callable[[object], bool] = cloudpickle._should_pickle_by_reference
 """Returns whether the pickle of a function, class or module contains only its name."""
 
 

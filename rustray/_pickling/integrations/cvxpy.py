@@ -6,8 +6,8 @@ and returns a wrong optimum. See findings/cvxpy-variables-of-two-processes-are-o
 The numbers must fit into 31 bits, so random numbers alone would collide now and then. Therefore:
 
 1. Each process continues to count at a random number. So nearly all objects can keep their number in other processes.
-2. A number travels with the process that has created it. If the number has another meaning in the receiver, the object
-   gets a new number there. All its copies get the same one, and it has its old number again when it returns.
+2. A number is serialized with the process that has created it. If the number has another meaning in the receiver, the
+   object gets a new number there. All its copies get the same one, and it has its old number again when it returns.
 3. The counter skips the numbers of received objects.
 """
 

@@ -1,4 +1,4 @@
-"""ipywidgets: a widget travels with its traits and attributes, but without the callbacks that were added to it."""
+"""ipywidgets: a widget is serialized with its traits and attributes, but without callbacks that were added later."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class _State(NamedTuple):
 def _reduce_widget(widget: Widget) -> Reduced:
     """Reduce a widget to its state. Its `__init__` and its validators must not run again: they could change values.
 
-    Only those callbacks travel that are methods of the widget. A button needs one of them for its clicks.
+    Only those callbacks are serialized that are methods of the widget. A button needs one of them for its clicks.
     """
 
     def own(callbacks: list[object]) -> list[object]:

@@ -3,7 +3,7 @@
 A task logs with the levels of the program. If a handler of the program only prints, the task prints with its format, so
 the line appears with the task's other output. For all other handlers, the task sends its records to the program.
 
-The settings travel with the code of each function, and with each map and cell.
+The settings are serialized with the code of each function, and with each map and cell.
 """
 
 from __future__ import annotations
@@ -142,7 +142,7 @@ class _Sender(logging.Handler):
 
 
 def _identity(handler: logging.Handler) -> str:
-    """Return a text that is the same for the same handler in another process."""
+    """Return a string that is the same for the same handler in another process."""
     return (
         f"{type(handler).__name__} {type(handler.formatter).__name__} {getattr(handler, 'baseFilename', '')}"
     )

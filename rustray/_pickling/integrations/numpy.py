@@ -1,4 +1,4 @@
-"""NumPy: the data of arrays travels in buffers next to the pickle, so that readers share it."""
+"""NumPy: the data of arrays is serialized in buffers next to the pickle, so that readers share it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""NumPy's `memmap`: a writable view of a file travels as its place in the file, so that writes reach the file.
+"""NumPy's `memmap`: a writable view of a file is serialized as its place in the file, so that writes reach the file.
 
 The receiver maps the same file, or raises an error. It must be on the same machine. A network file system writes whole
 pages, so two machines would overwrite each other's elements.

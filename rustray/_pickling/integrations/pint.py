@@ -55,7 +55,7 @@ def _reduce_units(registry: pint.UnitRegistry) -> Reduced:
 
 
 def _changed_options(registry: pint.UnitRegistry) -> str:
-    """Return the name of a setting that changes results and does not travel, or ""."""
+    """Return the name of a setting that changes results and is not serialized, or ""."""
     changed = {
         "system of units": registry.default_system != "mks",
         "active context": bool(registry._active_ctx.contexts),

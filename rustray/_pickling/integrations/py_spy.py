@@ -69,7 +69,7 @@ class Recording:
 
 
 def _without_lock(stack: Stack) -> Stack:
-    """Remove the calls with which Python passes the lock of the interpreter to the sampling thread and back."""
+    """Remove the calls with which Python passes the GIL to the sampling thread and back."""
     for at, (caller, frame) in enumerate(itertools.pairwise(stack), 1):
         if (
             caller.line

@@ -1,4 +1,4 @@
-"""traitlets: the traits and handlers of an importable class travel as their names.
+"""traitlets: the traits and handlers of an importable class are serialized as their names.
 
 The metaclass lists all inherited traits and handlers in each subclass. Copies of these handlers would bring copies of
 the library's global variables. In ipywidgets 8.1, one of them has all widgets of the process.
@@ -12,7 +12,7 @@ from typing import Any
 from traitlets import BaseDescriptor
 
 from rustray._pickling.integrations import Reduced, Reducer
-from rustray._pickling.integrations.cloudpickle import travels_by_name
+from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -22,7 +22,7 @@ def find_reducer(kind: type) -> Reducer | None:
 def _reduce_descriptor(descriptor: Any) -> Reduced:
     owner = descriptor.this_class
     name = descriptor.name
-    if owner is not None and vars(owner).get(name) is descriptor and travels_by_name(owner):
+    if owner is not None and vars(owner).get(name) is descriptor and is_pickled_by_name(owner):
         return _descriptor, (owner, name)
     return descriptor.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
 

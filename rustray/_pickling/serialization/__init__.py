@@ -162,9 +162,9 @@ def _aligned_copy(buffer: bytes | bytearray | memoryview) -> memoryview:
     """Return a writable copy at an address that is a multiple of `ALIGNMENT`."""
     import ctypes
 
-    room = bytearray(len(buffer) + ALIGNMENT - 1)
-    start = -ctypes.addressof(ctypes.c_char.from_buffer(room)) % ALIGNMENT
-    copy = memoryview(room)[start : start + len(buffer)]
+    space = bytearray(len(buffer) + ALIGNMENT - 1)
+    start = -ctypes.addressof(ctypes.c_char.from_buffer(space)) % ALIGNMENT
+    copy = memoryview(space)[start : start + len(buffer)]
     copy[:] = buffer
     return copy
 

@@ -19,9 +19,9 @@ from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.cloudpickle import travels_by_name
+from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.classes import travels_by_value
+from rustray._pickling.serialization.classes import is_pickled_by_value
 from rustray._pickling.serialization.global_names import (
     attribute_chains,
     code_names,
@@ -55,7 +55,7 @@ def is_internal(name: str) -> bool:
 
 
 class Address(NamedTuple):
-    """Where another process finds a variable: under `key` in the definition at `path` of an own module."""
+    """Where another process finds a variable: under `key` in the definition at `path` of a local module."""
 
     module: str
     path: Path
@@ -72,8 +72,8 @@ class Variable:
     Attributes
     ----------
     value: the value at the time of the search.
-    address: None unless the import of an own module has created the owner.
-    is_sent: whether a snapshot sets it in the worker's module. Other variables travel inside their owner.
+    address: None unless the import of a local module has created the owner.
+    is_sent: whether a snapshot sets it in the worker's module. Other variables are serialized inside their owner.
     """
 
     owner: Any
@@ -142,7 +142,7 @@ class Bindings:
     ----------
     variables: in the order in which they were found.
     namespaces: the classes, functions and modules of which all variables count, also those that are added later.
-    modules: the own modules that a worker needs. submodules: the names of the installed ones that the code names.
+    modules: the local modules that a worker needs. submodules: the names of the installed ones that the code names.
     code: all that was passed to `add`, and the code that it uses, by id.
     """
 
@@ -196,12 +196,12 @@ class Bindings:
             if path:  # other pickles find the definition by this name
                 self._follow(own.module, path[0])
         if issubclass(type(value), ModuleType):
-            if home is not None or not travels_by_name(value):
+            if home is not None or not is_pickled_by_name(value):
                 self._visit_namespace(value)
             elif _is_folder(value):
                 self._waiting += vars(value).values()
         elif issubclass(type(value), type):
-            if home is not None or travels_by_value(value):
+            if home is not None or is_pickled_by_value(value):
                 self._waiting += type(value), *value.__bases__
                 self._follow(value, "__bases__")
                 self._waiting += _named_classes(value, home[0].module) if home else ()
@@ -211,8 +211,8 @@ class Bindings:
         elif home is not None and modules.with_variables(value.__globals__) is None:
             # A library has made this function, so its closure has the library's state.
             self._waiting += [*map(_content, value.__closure__ or ()), *vars(value).values()]
-        elif home is not None or modules.find(value.__module__) or not travels_by_name(value):
-            # A function of an own module travels by value unless the import has defined it, whatever its name is.
+        elif home is not None or modules.find(value.__module__) or not is_pickled_by_name(value):
+            # A function of a local module is serialized by value unless the import has defined it, under any name.
             self._visit_function(value)
 
     def _visit_namespace(self, owner: Any) -> None:
@@ -246,7 +246,7 @@ class Bindings:
             if not _SEARCHES.isdisjoint(names) or {"sys", "modules"} <= names:
                 self._waiting.append(shared.module)
         if not _IMPORTS.isdisjoint(names) or {"sys", "modules"} <= names:
-            # The code finds a module by a text: one in the code or in a variable, or a name in its own package.
+            # The code finds a module by a string: one in the code or in a variable, or a name in its own package.
             texts = [*code.co_consts, *map(variables.get, used)]
             self._waiting += [own.module for own in map(modules.find, texts) if own is not None]
             package = [
@@ -306,7 +306,7 @@ class Bindings:
         """Add what the code uses of the module in its global variable `name`."""
         if modules.home_of(module) is None and "__path__" in vars(module):
             self._find_submodules(module.__name__, code_names(code))
-        if not travels_by_name(module):
+        if not is_pickled_by_name(module):
             self._waiting.append(module)
         elif modules.home_of(module) is not None or _is_folder(module):
             for chain in attribute_chains(code).get(name, [()]):
@@ -363,5 +363,5 @@ def _named_classes(cls: type, module: ModuleType) -> list[object]:
 
 
 def _is_folder(module: ModuleType) -> bool:
-    """Return whether this is a package without an __init__.py. It may contain own modules."""
+    """Return whether this is a package without an __init__.py. It may contain local modules."""
     return "__path__" in vars(module) and not vars(module).get("__file__")

@@ -19,7 +19,7 @@ from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.integrations.registry import check_class
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import ABSENT, ATOMS, Bindings, Variable, is_code, is_internal
-from rustray._pickling.serialization.classes import travels_by_value
+from rustray._pickling.serialization.classes import is_pickled_by_value
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.pickler import DigestPickler
 
@@ -99,7 +99,11 @@ class _Hasher(DigestPickler):
         if value is int:
             return NotImplemented
         if is_code(value):
-            if issubclass(type(value), type) and id(value) not in self._ignored and travels_by_value(value):
+            if (
+                issubclass(type(value), type)
+                and id(value) not in self._ignored
+                and is_pickled_by_value(value)
+            ):
                 check_class(value)
             if self._bindings is not None:
                 self._bindings.add(value)

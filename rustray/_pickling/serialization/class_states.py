@@ -12,7 +12,7 @@ import types
 from itertools import chain
 from typing import Any
 
-from rustray._pickling.integrations.cloudpickle import travels_by_name
+from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
 from rustray._pickling.serialization.annotations import CLASS_ANNOTATIONS, identify_annotations
 from rustray._pickling.serialization.global_names import global_names, with_inner
 
@@ -74,7 +74,7 @@ def _add_class(cls: type, items: Snapshot, seen: set[int]) -> bool:
         return False
     items += id(cls), *identify_annotations(cls)
     for base in cls.__bases__:
-        if not (base is object or travels_by_name(base)) and not _add_class(base, items, seen):
+        if not (base is object or is_pickled_by_name(base)) and not _add_class(base, items, seen):
             return False
     for name, value in cls.__dict__.items():
         if name in GENERATED or name in CLASS_ANNOTATIONS:
@@ -130,9 +130,9 @@ def _add_reference(value: object, items: Snapshot, seen: set[int]) -> bool:
     """Add an object that a method uses. Return False if it is not code, because other code may replace its value."""
     if isinstance(value, types.ModuleType):
         items.append(id(value))
-        return travels_by_name(value)
+        return is_pickled_by_name(value)
     if isinstance(value, (type, types.FunctionType)):
-        if travels_by_name(value):
+        if is_pickled_by_name(value):
             items.append(id(value))
             return True
         return (

@@ -35,10 +35,10 @@ from rustray._pickling.integrations.cloudpickle import (
     class_arguments,
     class_attributes,
     identity_of,
+    is_pickled_by_name,
     known_identity,
     set_class_attributes,
     track,
-    travels_by_name,
 )
 from rustray._pickling.integrations.registry import check_class, integration
 from rustray._pickling.serialization import modules
@@ -166,11 +166,11 @@ def received_classes() -> list[type]:
     return [cls for cls in by_identity.values() if cls.__module__ == "__main__"]
 
 
-def travels_by_value(cls: type) -> bool:
+def is_pickled_by_value(cls: type) -> bool:
     if modules.home_of(cls) is None and modules.find(cls.__module__):
-        # The worker's import of this own module gives another class, even if the name is the same.
+        # The worker's import of this local module gives another class, even if the name is the same.
         return True
-    return cls.__module__ != "builtins" and not travels_by_name(cls)
+    return cls.__module__ != "builtins" and not is_pickled_by_name(cls)
 
 
 def reduce_class(cls: type, complete: bool) -> Reduced:
@@ -367,7 +367,7 @@ def _repeated(cls: type, name: str, value: object) -> object:
     base = _base_with(cls, name)
     if base is None or vars(base)[name] is not value or is_constant(value):
         return value
-    return value if method_code(value) is not None and travels_by_value(base) else _Inherited
+    return value if method_code(value) is not None and is_pickled_by_value(base) else _Inherited
 
 
 def _base_with(cls: type, name: str) -> type | None:
@@ -420,7 +420,7 @@ def _enum_arguments(cls: type[Enum]) -> tuple[object, ...]:
     members = {name: member.value for name, member in cls.__members__.items()}
     boundary = getattr(cls, "_boundary_", None)  # only flags have one
     arguments = cls.__bases__, cls.__name__, cls.__qualname__, cls.__module__, members, boundary
-    # A member of `class Unit(str, Enum)` is a text. With its own `__new__`, this text may differ from its value.
+    # A member of `class Unit(str, Enum)` is a string. With its own `__new__`, this text may differ from its value.
     data_type: Any = next((kind for kind in (int, float, str, bytes) if issubclass(cls, kind)), None)
     data = {name: data_type.__getnewargs__(each)[0] for name, each in cls.__members__.items() if data_type}
     return (*arguments, data) if data and data != members else arguments

@@ -1,6 +1,6 @@
-"""Finds the global variables that a function uses, and the variables that a text may name.
+"""Finds the global variables that a function uses, and the variables that a string may name.
 
-Some libraries find variables of the caller by names in a text: `df.query("a > @limit")`, formulas of statsmodels, or
+Some libraries find variables of the caller by names in a string: `df.query("a > @limit")`, formulas of statsmodels, or
 SQL of DuckDB and Polars. The compiler does not see these names.
 
 Most texts in a function are labels and messages. So only explicit forms name a variable there. A cell is searched more
@@ -60,7 +60,7 @@ def global_names(function: FunctionType) -> GlobalNames:
 
 
 def names_in_text(text: str) -> set[str]:
-    """Return the variables that a text in a cell may name as an expression, a formula or a query."""
+    """Return the variables that a string in a cell may name as an expression, a formula or a query."""
     if len(text) > MAX_TEXT:
         return set()
     nodes = _parse(text.replace("@", ""))
@@ -72,7 +72,7 @@ def names_in_text(text: str) -> set[str]:
 
 
 def names_in_expression(text: str) -> set[str]:
-    """Return the names in a text for `globals()` or `eval`."""
+    """Return the names in a string for `globals()` or `eval`."""
     return _names(_parse(text)) if len(text) <= MAX_TEXT else set()
 
 

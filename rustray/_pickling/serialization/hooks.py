@@ -63,7 +63,7 @@ class collecting:
 
 
 class NotedCode(threading.local):
-    """`with noted_code as found:` collects the definitions of own modules that this thread pickles by their names."""
+    """`with noted_code as found:` collects the definitions of local modules that this thread pickles by their names."""
 
     def __init__(self) -> None:
         self.found: set[Any] | None = None

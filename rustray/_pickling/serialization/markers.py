@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable
 from types import ModuleType
 
-from rustray._pickling.integrations.cloudpickle import travels_by_name
+from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
 
 _MIN_LIMIT = 1000
 
@@ -46,7 +46,7 @@ class _Markers:
                 for path, module in reversed(modules.items())
                 if type(module) is ModuleType and module.__name__ == path != "__main__"
                 for name, value in vars(module).copy().items()
-                if type(value) is object and travels_by_name(module)
+                if type(value) is object and is_pickled_by_name(module)
             }
             self._homes = len(modules), homes
         home = self._homes[1].get(id(marker))

@@ -1,11 +1,11 @@
-"""The program's own modules: those that pip has not installed. A worker imports them as the program has imported them.
+"""The program's local modules: those that pip has not installed. A worker imports the same source as the driver.
 
 An import does more than define variables: it configures libraries, creates locks and registers classes. So a worker
 runs each module itself, and a snapshot then replaces its variables (`serialization.snapshot`).
 
 1. Each process records the source of a module when it imports it. A later edit of the file changes nothing.
 2. Snapshots carry these sources. A worker that has imported another version reloads the module.
-3. The import gives the same functions and classes in both processes. These *definitions* travel as their paths.
+3. The import gives the same functions and classes in both processes. These *definitions* are serialized as their paths.
 
 A module that was imported before RustRay is recorded when RustRay is imported.
 """
@@ -34,7 +34,7 @@ import cloudpickle
 
 from rustray._base.errors import DeserializationError, sources
 from rustray._base.system.modules import is_importing
-from rustray._pickling.integrations.cloudpickle import is_importable, travels_by_name
+from rustray._pickling.integrations.cloudpickle import is_importable, is_pickled_by_name
 
 Path = tuple[str, ...]
 """The way from a module to a definition, such as ("Model", "size", "fget"). The module itself has the path ()."""
@@ -54,7 +54,7 @@ _INSTALLED = tuple(
 
 def is_installed(name: str, file: str) -> bool:
     """Return whether pip or Python has installed this module."""
-    # The workers of Ray have a copy of cloudpickle in a plain folder. It cannot pickle itself by value.
+    # The Ray workers have a copy of cloudpickle in a plain folder. It cannot pickle itself by value.
     if name.partition(".")[0] == "cloudpickle":
         return True
     return file.startswith(_INSTALLED) or "-packages/" in file or has_packages(root_of(name, file))
@@ -125,7 +125,7 @@ class OwnModule:
     @property
     def is_copied(self) -> bool:
         """Whether each pickle has its own copy of the module's code, as after `register_pickle_by_value`."""
-        return not travels_by_name(self.module)
+        return not is_pickled_by_name(self.module)
 
     @functools.cached_property
     def _imported_words(self) -> set[str]:
@@ -226,7 +226,7 @@ generation = 0
 
 
 def find(name: object) -> OwnModule | None:
-    """Return the record of an own module whose import has ended, or None."""
+    """Return the record of a local module whose import has ended, or None."""
     if type(name) is not str or (spec := _spec_of(sys.modules.get(name))) is _others.get(name):
         return None
     own = _own.get(name)
@@ -241,7 +241,7 @@ def find(name: object) -> OwnModule | None:
 
 
 def with_variables(variables: Mapping[str, object]) -> OwnModule | None:
-    """Return the own module whose global variables these are, or None."""
+    """Return the local module whose global variables these are, or None."""
     own = find(variables.get("__name__"))
     return own if own is not None and vars(own.module) is variables else None
 
@@ -256,7 +256,7 @@ def shared_by(function: FunctionType) -> OwnModule | None:
 
 
 def home_of(value: Any) -> tuple[OwnModule, Path] | None:
-    """Return the module and the path of a definition or of an own module. Return None for any other value."""
+    """Return the module and the path of a definition or of a local module. Return None for any other value."""
     if issubclass(type(value), type | FunctionType):
         find(value.__module__)
     elif issubclass(type(value), ModuleType):
@@ -265,7 +265,7 @@ def home_of(value: Any) -> tuple[OwnModule, Path] | None:
 
 
 def all_own() -> list[OwnModule]:
-    """Return the own modules, in the order in which their imports have ended."""
+    """Return the local modules, in the order in which their imports have ended."""
     for name in sys.modules.copy().keys() - _others.keys():
         find(name)
     return [own for name, own in _own.copy().items() if find(name) is own]
@@ -276,7 +276,7 @@ def reloaded() -> list[OwnModule]:
 
 
 def definition(module: str, path: Path) -> Any:
-    """Return a definition of an own module, which is imported if necessary."""
+    """Return a definition of a local module, which is imported if necessary."""
     importlib.import_module(module)
     own = find(module)
     if own is None or path not in own.definitions:
@@ -288,7 +288,7 @@ def definition(module: str, path: Path) -> Any:
 
 
 def unimported(name: str) -> tuple[CodeType, str] | None:
-    """Return the code and the package of an own module that this process has not imported. Nothing is run."""
+    """Return the code and the package of a local module that this process has not imported. Nothing is run."""
     spec = _find_spec(name)
     if spec is None or not _is_own_file(name, spec):
         return None
@@ -410,7 +410,7 @@ class _Loader(SourceFileLoader):
 
 
 class _Finder:
-    """Gives own modules a `_Loader`. `carried` has the sources from the last snapshot."""
+    """Gives local modules a `_Loader`. `carried` has the sources from the last snapshot."""
 
     def __init__(self) -> None:
         self.carried: dict[str, Source] = {}
@@ -448,7 +448,7 @@ _finder = _Finder()
 
 
 def install() -> None:
-    """Record the own modules of this process from now on."""
+    """Record the local modules of this process from now on."""
     finders: list[Any] = sys.meta_path
     # `%reload_ext rustray` calls this again. With two entries, the finder would ask itself without end.
     if _finder not in finders:
@@ -460,7 +460,7 @@ def install() -> None:
 
 
 def pack_sources(used: Iterable[OwnModule]) -> bytes:
-    """Return the sources of these modules, and of the own modules that their imports may need."""
+    """Return the sources of these modules, and of the local modules that their imports may need."""
     return _packed(tuple(all_own()), frozenset(used))
 
 

@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from types import FunctionType
 from typing import Any, TypeVar
 
-from rustray._pickling.serialization.classes import reduce_class, travels_by_value
+from rustray._pickling.serialization.classes import is_pickled_by_value, reduce_class
 from rustray._pickling.serialization.pickler import ByValuePickler, OnArrival
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ class SharingPickler(ByValuePickler):
                 name: variables[name] for name in ("__name__", "__package__", "__file__") if name in variables
             }
             self.globals_ref[id(variables)] = OnArrival(_find_namespace, id(variables), module)
-        elif issubclass(type(value), type) and travels_by_value(value):
+        elif issubclass(type(value), type) and is_pickled_by_value(value):
             # The methods in its last pickle have their own variables.
             return reduce_class(value, complete=True)
         return super().reducer_override(value)

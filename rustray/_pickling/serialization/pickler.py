@@ -42,7 +42,7 @@ from rustray._pickling.serialization.annotations import (
     reduce_annotate,
     without_annotations,
 )
-from rustray._pickling.serialization.classes import reduce_class, travels_by_value
+from rustray._pickling.serialization.classes import is_pickled_by_value, reduce_class
 from rustray._pickling.serialization.global_names import global_names, imported_modules
 from rustray._pickling.serialization.hooks import (
     collecting,
@@ -237,7 +237,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
                 reduced = with_cells(reduced, tuple(empty for _cell, empty in pairs))
             return _with_source(value, reduced)
         if issubclass(kind, type):
-            if travels_by_value(value):
+            if is_pickled_by_value(value):
                 return reduce_class(value, complete=value is self.complete)
             return super().reducer_override(value)
         reducer = reducers.get(kind)
@@ -262,7 +262,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
                 sent[name] = _ENVIRON
 
     def _sends_mentioned(self, value: object) -> bool:
-        """Return whether to send a variable that only a text names. The text may have another meaning."""
+        """Return whether to send a variable that only a string names. The text may have another meaning."""
         return can_be_pickled(value)
 
 
@@ -327,7 +327,7 @@ class DigestPickler(ByValuePickler):
 
     def reducer_override(self, value: Any) -> object:
         if issubclass(type(value), type):
-            if travels_by_value(value):
+            if is_pickled_by_value(value):
                 return str, (identity_of(value),)
             return cloudpickle.Pickler.reducer_override(self, value)
         if class_name(type(value)) == PER_WORKER:

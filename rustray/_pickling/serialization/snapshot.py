@@ -2,9 +2,9 @@
 
 Tasks, new actors, maps and cells send their code in this way.
 
-1. The functions and classes of `__main__` travel with copies of their global variables (`pickler`).
-2. The worker imports the program's own modules (`modules`). The snapshot then replaces the variables that the code can
-   read in these modules, in their classes and in their functions (`bindings`).
+1. The functions and classes of `__main__` are serialized with copies of their global variables (`pickler`).
+2. The worker imports the program's local modules (`modules`). The snapshot then replaces the variables that the code
+   can read in these modules, in their classes and in their functions (`bindings`).
 3. A part of such a variable that cannot be pickled, such as a lock, comes from the worker's import.
 4. All values are in one pickle, so two names for one object are still two names for one object.
 5. A process has each module and class only once. So one `Copy` of a snapshot is active at a time, and a worker undoes
@@ -59,8 +59,8 @@ class Snapshot:
 
     Attributes
     ----------
-    pieces, buffers: the pickle of the value, the variables for own modules, and the random generators.
-    sources: of the own modules, or b"" if the code uses none. imports: the modules to import first.
+    pieces, buffers: the pickle of the value, the variables for local modules, and the random generators.
+    sources: of the local modules, or b"" if the code uses none. imports: the modules to import first.
     constants: the variables with numbers and texts. They are set first, because a `__setstate__` may read them.
     compiled: see `OwnModule.compiled`, by the name of the module.
     is_shared: whether tasks with other snapshots may run at the same time in the worker's process.
@@ -234,7 +234,7 @@ class _Pickler(ByValuePickler):
             return modules.definition, (home[0].name, home[1])
         if class_name(type(value)) == NUMBA_FUNCTION:
             return integration("numba").reduce_dispatcher(value, _short_hash(value))
-        if issubclass(type(value), type) and classes.travels_by_value(value):
+        if issubclass(type(value), type) and classes.is_pickled_by_value(value):
             # Include the methods, because they share their global variables with the other functions.
             return classes.reduce_class(value, complete=True)
         shared = modules.shared_by(value) if type(value) is FunctionType else None
@@ -274,7 +274,7 @@ class _Pickler(ByValuePickler):
         return tuple, ((rows, _Rest()),)
 
     def find_unpicklable(self) -> bool:
-        """Add to `imported` what the own modules have that cannot be pickled. Return whether there was anything."""
+        """Add to `imported` what the local modules have that cannot be pickled. Return whether there was anything."""
         count = len(self.imported)
         for variable in self.bindings.variables:
             if variable.address is None:
@@ -373,7 +373,7 @@ class Copy:
         self._sources = snapshot.sources
         self._compiled = snapshot.compiled
         self._is_shared = snapshot.is_shared
-        self._modules: set[str] | None = None  # the own modules at the last start
+        self._modules: set[str] | None = None  # the local modules at the last start
         self._is_outdated = False
         self._variables: list[Variable] = []
         self._undo: dict[tuple[int, str | int], tuple[Variable, object]] = {}

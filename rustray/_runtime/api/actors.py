@@ -43,7 +43,7 @@ from rustray._runtime.client.arguments import PackedArguments
 from rustray._runtime.client.imports import import_key
 from rustray._runtime.client.records import Entry, failed_argument, returns_of, with_dependencies
 from rustray._runtime.client.scheduling_classes import (
-    changed_surroundings,
+    changed_process_context,
     class_environment,
     placement_fields,
 )
@@ -274,7 +274,7 @@ def create_actor(
     if session.project.before_submit is not None and not ids.is_internal_code(cls.name):
         session.project.before_submit()
     handle = describe_handle(cls, options)
-    surroundings = changed_surroundings(session)
+    process_context = changed_process_context(session)
     spec: ActorSpec = {
         "name": cls.name,
         "registered": options.name or "",
@@ -288,8 +288,8 @@ def create_actor(
         "resources": options.resource_request(),
         "runtime_env": env,
         "env_key": env_key,
-        "import_key": import_key(surroundings),
-        "surroundings": surroundings,
+        "import_key": import_key(process_context),
+        "process_context": process_context,
         "project": session.project.packed,
         "code": code.pickle,
         "handle": handle,

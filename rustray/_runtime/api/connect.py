@@ -31,6 +31,7 @@ from rustray._runtime.api.functions import driver_environment
 from rustray._runtime.client import session as this_process
 from rustray._runtime.client.imports import ImportReporter
 from rustray._runtime.client.node_backend import NodeBackend
+from rustray._runtime.client.process_context import ProcessContext
 from rustray._runtime.client.session import (
     Session,
     current,
@@ -39,7 +40,6 @@ from rustray._runtime.client.session import (
     set_auto_init,
     set_current,
 )
-from rustray._runtime.client.surroundings import Surroundings
 from rustray._runtime.console import cells, wait_warnings
 from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import Output, terminal
@@ -136,7 +136,7 @@ def init(
         - a session folder, or the socket of a node.
         - "ssh://[USER@]HOST[:PORT]": a server with an SSH login. This installs RustRay and this program's packages
           there, and starts a cluster. Options follow as in "ssh://login?on=slurm&max=8". See docs/how-to/ssh.md.
-        - "ray://HOST:PORT" or "dask://HOST:PORT": a cluster of Ray or Dask. "ray" and "dask" start a new cluster on
+        - "ray://HOST:PORT" or "dask://HOST:PORT": a Ray or Dask cluster. "ray" and "dask" start a new cluster on
           this machine. If RAY_ADDRESS is set, "ray" connects to that cluster. See docs/engines.md.
     num_cpus, num_gpus, resources: resources of a new cluster; by default all resources of this machine.
     object_store_memory: shared memory for objects of a new cluster, in bytes or as "2GB"; by default 30 % of all.
@@ -358,7 +358,7 @@ def _connect(
         "options": from_plain(terms, JobOptions),
         **driver_environment(),
     }
-    surroundings = Surroundings()
+    process_context = ProcessContext()
     if runtime_env:
         prepared = runtime_envs.prepare(runtime_env, os.path.dirname(path))
         hello["environment"]["runtime_env"] = prepared
@@ -370,10 +370,10 @@ def _connect(
     session.start(CONNECT_TIMEOUT_S)
     session.info["runtime_env"] = hello["environment"]["runtime_env"]
     session.info["socket"] = path
-    session.surroundings = surroundings
+    session.process_context = process_context
     session.has_own_server = _server is not None
     session.code.modules.update_packages = update_packages
-    session.on_tick.append(ImportReporter(session.send, surroundings).tick)
+    session.on_tick.append(ImportReporter(session.send, process_context).tick)
     files = None
     if _server is None or registry.heads_of(os.path.dirname(path)):
         from rustray._runtime.project.program import ProgramFiles  # an embedded server has no other machines
@@ -387,7 +387,7 @@ def _connect(
 
 
 def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) -> Session:
-    """Connect to a cluster of Ray or Dask."""
+    """Connect to a Ray or Dask cluster."""
     engines = importlib.import_module(
         "rustray._runtime.engines.connect"
     )  # only now, because it imports Ray or Dask

@@ -52,7 +52,7 @@ def debug(error: BaseException | ObjectRef | MapResults[object]) -> None:
     ------
     OptionError: the user's code has not raised an exception in a task.
     ObjectLostError: the frames are gone, and the call cannot run again.
-    UnsupportedError: the cluster is a cluster of Ray or Dask.
+    UnsupportedError: the cluster is a Ray or Dask cluster.
 
     Example
     -------
@@ -68,7 +68,7 @@ def debug(error: BaseException | ObjectRef | MapResults[object]) -> None:
             f"debug() needs the exception of a failed task, or its ref, but got {type_text(error)}."
         )
     if not session.backend.is_native:
-        raise UnsupportedError("Workers of Ray and Dask keep no frames for a debugger. Use %xmode Verbose.")
+        raise UnsupportedError("Ray and Dask workers keep no frames for a debugger. Use %xmode Verbose.")
     name = (failed.callers[-1] if failed.callers else failed).function_name
     repeat = failed._repeat or session.cell_repeats.get(name)
     while True:

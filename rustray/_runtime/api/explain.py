@@ -65,7 +65,7 @@ def explain(
     Parameters
     ----------
     task: the ref or generator that a task returned, the results of a map, an actor handle or a placement group. For a
-        list of refs, the first unfinished task is explained. A text is the name of a function, actor class, map or
+        list of refs, the first unfinished task is explained. A string is the name of a function, actor class, map or
         cell, or an id from `ref.hex()` or `ref.task_id()`. Without an argument, the longest running tasks of the
         cluster are explained.
 

@@ -113,7 +113,7 @@ class Explanation:
             self.computes = None
             self._activity = "suspended"
         if inspection.is_held:
-            self._activity += " in compiled code that holds the lock of the interpreter"
+            self._activity += " in compiled code that holds the GIL"
         if view is not None:
             self.input = view.input or self.input
             self.stack = view.stack

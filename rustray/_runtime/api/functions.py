@@ -20,8 +20,8 @@ from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.snapshot import Taken
+from rustray._runtime.client import process_context
 from rustray._runtime.client import session as this_process
-from rustray._runtime.client import surroundings
 from rustray._runtime.client.functions import signature_of
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Target, num_returns_of, returns_of
@@ -83,7 +83,7 @@ class RemoteFunction:
         self._pickled: _PickledFunction | None = None  # only the origin has it
         self._fixed: Taken | None = None  # see `_fix`
         self._change: Callable[[], str | None] = _no_change
-        self._surroundings = -1  # their revision in `_target`
+        self._process_context = -1  # their revision in `_target`
         self._signature, self._least, self._most = signature_of(function)
 
     def __call__(self, *args: object, **kwargs: object) -> Any:
@@ -132,7 +132,7 @@ class RemoteFunction:
             session is None
             or session is not self._session
             or session.hooks.placement_group != self._placement_group
-            or self._surroundings != surroundings.revision
+            or self._process_context != process_context.revision
             or count != len(sys.modules)
             or mark() != seen
             or self._change() is not None
@@ -153,7 +153,7 @@ class RemoteFunction:
         """Register the function with the session. This is repeated when something that its tasks use changes."""
         session = this_process.auto_init()
         session.check_open()
-        revision = surroundings.revision
+        revision = process_context.revision
         code = self._fixed
         if code is None:
             code, watch = self._snapshot(session)
@@ -169,7 +169,7 @@ class RemoteFunction:
         self._template.code = code if code.generators or code.classes else None
         self._session = session
         self._placement_group = session.hooks.placement_group
-        self._surroundings = revision
+        self._process_context = revision
         session.code.on_expiry(self)
         return session, target
 

@@ -100,7 +100,7 @@ class Fingerprint:
         for title, value in subject.values.items():
             hasher.add_plain(title, value)
         hasher.finish()
-        _add_surroundings(hasher, options, subject.settings)
+        _add_process_context(hasher, options, subject.settings)
         self.digest = hasher.finish()[:KEY_BYTES]
         self.parts = hasher.parts
         self.variables = hasher.variables
@@ -132,7 +132,7 @@ def differences(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[s
     return list(dict.fromkeys(name.partition("\n")[0] + " has changed" for name in names))
 
 
-def _add_surroundings(hasher: PartHasher, options: TaskOptions, settings: Mapping[str, Settings]) -> None:
+def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Mapping[str, Settings]) -> None:
     hasher.add_plain("the version of Python", (sys.version, os.uname().machine), is_code=True)
     hasher.add_plain("the version of RustRay", sys.modules["rustray"].__version__, is_code=True)
     hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type), is_code=True)
@@ -149,7 +149,7 @@ def _add_surroundings(hasher: PartHasher, options: TaskOptions, settings: Mappin
     engine = dict(info["engine_env"][0]) if "engine_env" in info else {}
     own = dict(runtime_env.RuntimeEnv(options.runtime_env))
     # Intel's libraries set these variables when they are imported.
-    changed = session.surroundings.changes().variables if session and session.surroundings else ()
+    changed = session.process_context.changes().variables if session and session.process_context else ()
     changed = [(name, value) for name, value in changed if not name.startswith("KMP_")]
     hasher.add_plain(
         "an environment variable", (changed, [env.get("env_vars") for env in (job, engine, own)])

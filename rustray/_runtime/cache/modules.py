@@ -44,7 +44,7 @@ def is_own(top: str) -> bool:
 def package_versions(top: str) -> dict[str, bytes] | None:
     """Return a hash of each package that provides a top-level module, and of each package that these require.
 
-    Return None for an own module: it is not a part of Python, of RustRay or of an installed package.
+    Return None for a local module: it is not a part of Python, of RustRay or of an installed package.
     """
     spec = find_spec(top)
     if spec is None:
@@ -93,7 +93,7 @@ def _providers(folder: str, _changed: int) -> dict[str, list[importlib.metadata.
 
 
 def read_module(name: str, file: str) -> CodeFacts:
-    """Read the source of an own module. Raises Uncacheable if workers may have another version of it."""
+    """Read the source of a local module. Raises Uncacheable if workers may have another version of it."""
     if (own := modules.find(name)) is not None:
         return _compiled(own.source.text)
     if os.stat(file).st_ctime > STARTED:

@@ -23,7 +23,7 @@ from rustray._pickling.integrations.cloudpickle import identity_of, is_importabl
 from rustray._pickling.serialization.annotations import reduce_annotate
 from rustray._pickling.serialization.bindings import ABSENT, Bindings, is_code, is_internal, namespace_of
 from rustray._pickling.serialization.class_states import GENERATED
-from rustray._pickling.serialization.classes import state_of, travels_by_value
+from rustray._pickling.serialization.classes import is_pickled_by_value, state_of
 from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.modules import DISPATCHER
 from rustray._pickling.serialization.pickler import reduce_dispatcher
@@ -215,7 +215,7 @@ class PartHasher(ValueHasher):
             self._write(name, self._add_global(variables, name))
 
     def _add_class(self, cls: type) -> None:
-        if travels_by_value(cls):
+        if is_pickled_by_value(cls):
             self._substitute(identity_of(cls).encode())
         self._write(cls.__module__, cls.__qualname__, _ADDRESS.sub("", str(cls.__doc__)))
         state = {name: value for name, value in state_of(cls).items() if name not in _IGNORED}
@@ -248,7 +248,7 @@ class PartHasher(ValueHasher):
             self.libraries.add("importlib")
 
     def _use_module(self, name: str) -> bool:
-        """Add the parts for a module and for the modules that it imports. Return whether it is an own module."""
+        """Add the parts for a module and for the modules that it imports. Return whether it is a local module."""
         if name not in self._is_own:
             parent = name.rpartition(".")[0]
             self._is_own[name] = self._use_module(parent) if parent else self._use_package(name)

@@ -78,7 +78,7 @@ class Arguments:
         """Pack the arguments of a call of `name`, and pin the objects that they refer to.
 
         `signature` is a function with the same parameters. Errors name the parameter that cannot be pickled.
-        `code` is the snapshot of the function, if it has random generators or classes of own modules. RustRay's own
+        `code` is the snapshot of the function, if it has random generators or classes of local modules. RustRay's own
         actors, which are `is_internal`, do not run the code in their arguments.
         """
         deps: list[tuple[Position, Entry]] = []

@@ -232,7 +232,7 @@ class Blocks:
 
 
 def _block_of(reply: Reply, index: int) -> tuple[int, int] | None:
-    """Return segment and offset of a block that was requested in advance. None if the node had no room for it."""
+    """Return segment and offset of a block that was requested in advance. None if the node had no space for it."""
     blocks = reply.response
     if not isinstance(blocks, Allocated) or index >= blocks.count:
         return None

@@ -54,7 +54,7 @@ class Futures:
     def asyncio_future_of(self, ref: ObjectRef, loop: asyncio.AbstractEventLoop) -> asyncio.Future[Any]:
         self._link.check_open()
         future: asyncio.Future[Any] = loop.create_future()
-        self._table.take_no_room(ref._entry)
+        self._table.take_no_space(ref._entry)
 
         def resolve() -> None:
             # `await f.remote()` keeps no reference. This closure keeps `ref` until the value is here.
@@ -62,7 +62,7 @@ class Futures:
             # This runs in the event loop and must not block. So it first requests a block that is not in memory.
             with self._table.lock:
                 in_store = entry.state == BLOCK
-                if in_store and not (entry.reading or entry.no_room) and self._link.ended is None:
+                if in_store and not (entry.reading or entry.no_space) and self._link.ended is None:
                     if not future.done():
                         self._table.want([entry])
                         entry.add_waiter(settled)

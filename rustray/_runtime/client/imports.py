@@ -23,7 +23,7 @@ from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.modules import is_installed
 from rustray._runtime.client import clock
 from rustray._runtime.client.functions import code_of
-from rustray._runtime.client.surroundings import Changes, Surroundings
+from rustray._runtime.client.process_context import Changes, ProcessContext
 
 SWITCH_VARIABLE = "RUSTRAY_WARM_WORKERS"
 """The value "0" turns warm workers off. "+name,name" adds packages to `TESTED`."""
@@ -90,11 +90,11 @@ def _origins(variables: dict[str, object]) -> Iterator[str]:
 
 
 class ImportReporter:
-    """Sends `ProgramImports` when a driver has not changed its modules and surroundings for `QUIET_S`."""
+    """Sends `ProgramImports` when a driver has not changed its modules and process context for `QUIET_S`."""
 
-    def __init__(self, send: Callable[[ProgramImports], None], surroundings: Surroundings) -> None:
+    def __init__(self, send: Callable[[ProgramImports], None], process_context: ProcessContext) -> None:
         self._send = send
-        self._surroundings = surroundings
+        self._process_context = process_context
         self._state: object = None
         self._names = 0
         self._due = inf
@@ -104,7 +104,7 @@ class ImportReporter:
         if os.environ.get(SWITCH_VARIABLE) == "0":
             return
         try:
-            changes = self._surroundings.changes()._replace(settings=call_settings.read(_PRECISIONS))
+            changes = self._process_context.changes()._replace(settings=call_settings.read(_PRECISIONS))
         except KeyError:  # another thread has just removed a variable
             return
         now = clock.now()

@@ -121,7 +121,7 @@ class ClientLease:
             self.has_function = True
             code = target.code
             function = UseFunction(
-                code.key, code.pickle, code.name, target.key, pickle.dumps(code.surroundings)
+                code.key, code.pickle, code.name, target.key, pickle.dumps(code.process_context)
             )
             self.connection.send([function, RunTasks(batch, self.project.packed)])
 
@@ -186,7 +186,7 @@ class ClientLease:
             self.state = STALLED
             self.connection.send([ReturnTasks()])
         elif len(self.in_flight) > 1 and now - self.oldest_since > WITHDRAW_AFTER_S and not self.is_withdrawn:
-            # The task holds the lock of the interpreter, or it is suspended.
+            # The task holds the GIL, or it is suspended.
             if self.state is not CLOSED and self.page.started in self.in_flight:
                 self.state = REVOKED
                 self.is_withdrawn = True

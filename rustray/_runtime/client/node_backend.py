@@ -116,7 +116,7 @@ class NodeBackend:
             client_node.ObjectInBlock,
             lambda message: objects.on_object(message.object, BLOCK, message.location),
         )
-        on(client_node.NoRoom, lambda message: objects.on_no_room(message.object, message.error))
+        on(client_node.NoSpace, lambda message: objects.on_no_space(message.object, message.error))
         on(client_node.ObjectsFreed, lambda message: self._on_freed(message.objects))
         on(client_node.RecoverObject, lambda message: tasks.on_recover(message.object))
         on(

@@ -247,9 +247,9 @@ class ObjectTable:
             self._inherited.append(entry.id)  # first, because the node must know it before the reading ends
         self.view_dropped.append(entry)
 
-    def take_no_room(self, entry: Entry) -> bytes | None:
-        """Return and forget the error of `on_no_room`, so that the next read requests the object again."""
-        error, entry.no_room = entry.no_room, None
+    def take_no_space(self, entry: Entry) -> bytes | None:
+        """Return and forget the error of `on_no_space`, so that the next read requests the object again."""
+        error, entry.no_space = entry.no_space, None
         return error
 
     def await_again(self, entry: Entry, task: Task | None = None) -> None:
@@ -343,13 +343,13 @@ class ObjectTable:
         for call in tuple(self.on_failure):
             call(entry)
 
-    def on_no_room(self, oid: bytes, error: bytes) -> None:
-        """The node has no room for an object of another node. The object exists, so a later `get` can work."""
+    def on_no_space(self, oid: bytes, error: bytes) -> None:
+        """The node has no space for an object of another node. The object exists, so a later `get` can work."""
         with self.lock:
             entry = self.entries.get(oid)
             if entry is not None and entry.asked:
                 entry.asked = False
-                entry.no_room = error
+                entry.no_space = error
                 entry.settle(BLOCK, None)
 
     def want(self, entries: Iterable[Entry]) -> None:
@@ -361,7 +361,7 @@ class ObjectTable:
                     continue
                 if entry.state == BLOCK and not entry.reading or entry.state == PENDING and not entry.owned:
                     entry.asked = True
-                    entry.no_room = None
+                    entry.no_space = None
                     asked.append(Want(entry.id))
         if asked:
             self.flush_releases()  # the end of an old reading must arrive before a new one begins

@@ -26,7 +26,7 @@ class ProjectState(NamedTuple):
     folder: str
     """The working directory of `init`."""
     path: list[str]
-    """The folders with the program's own modules."""
+    """The folders with the program's local modules."""
     proofs: dict[str, str]
     """For each folder, the text for `project.folders.is_shared`."""
 

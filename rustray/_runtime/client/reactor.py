@@ -84,8 +84,8 @@ class Reactor:
         self._on_background = on_background
         self.shield = Shield(self.wake)
         self._next_tick = 0.0
-        self._poll_s = TICK_S  # longer during a rest
-        self._on_rest_end: Callable[[], None] | None = None
+        self._poll_s = TICK_S  # longer while an idle worker sleeps
+        self._on_sleep_end: Callable[[], None] | None = None
         self.had_events = False  # set by each event
         self.alarm = NEVER  # set by the thread that has the turn
         self._closed = False
@@ -292,8 +292,8 @@ class Reactor:
             timeout = min(timeout, max(0.0, self.alarm - clock.now()))
         for key, events in self._selector.select(timeout):
             self.had_events = True
-            if self._on_rest_end is not None:
-                self.end_rest()
+            if self._on_sleep_end is not None:
+                self.end_sleep()
             key.data(events)
         if self.alarm < NEVER and (now := clock.now()) >= self.alarm:
             self.alarm = NEVER
@@ -307,15 +307,15 @@ class Reactor:
                 self._update_events(connection)
             self._call_handler(self._on_tick)
 
-    def rest(self, seconds: float, on_end: Callable[[], None]) -> None:
+    def sleep(self, seconds: float, on_end: Callable[[], None]) -> None:
         """Tick only every `seconds`, until the next event. `on_end` is called before its handler. Call it in a tick."""
         self._poll_s = seconds
-        self._on_rest_end = on_end
+        self._on_sleep_end = on_end
 
-    def end_rest(self) -> None:
-        on_end = self._on_rest_end
+    def end_sleep(self) -> None:
+        on_end = self._on_sleep_end
         self._poll_s = TICK_S
-        self._on_rest_end = None
+        self._on_sleep_end = None
         if on_end is not None:
             on_end()
 

@@ -81,8 +81,8 @@ class Entry:
     """Whether the node knows the object, because its reference or its value has left this process."""
     passed: bool = False  # whether this process may have passed on the borrowed reference
     asked: bool = False  # whether this process has requested the value from the node and has no answer yet
-    no_room: bytes | None = None
-    """The packed error of the last request if the node had no room for the value."""
+    no_space: bytes | None = None
+    """The packed error of the last request if the node had no space for the value."""
     node: NodeNumber = NO_NODE  # in the state BLOCK, the number of another node that has created the value
     reading: bool = False  # whether the node keeps the block in memory for this process
     views: int = 0  # live views into the block
@@ -92,7 +92,7 @@ class Entry:
     size: int = 0  # bytes of a result that was created on another node
     repeat: Callable[[], object] | None = None  # only after a failure: see `Tasks.repeat`
     definitions: Collection[object] = ()
-    """The code of own modules that the value may contain. A task that reads the value needs its variables."""
+    """The code of local modules that the value may contain. A task that reads the value needs its variables."""
 
     @property
     def ready(self) -> bool:

@@ -39,7 +39,7 @@ MAX_AGE = 10
 
 Keep = Callable[[Packed], ObjectRef]
 """Stores a pickled value in another process, which then owns the object. The objects of a gateway are out of reach
-while it is away."""
+while it is disconnected."""
 
 
 class StoredPart(NamedTuple):
@@ -151,7 +151,7 @@ class RepeatedParts:
         for (ref, size), pairs in similar.items():
             # A worker on another node copies the whole object. So at least half of it must be needed.
             if 2 * sum(len(parts[at]) for at, _position in pairs) >= size:
-                with suppress(RustRayError):  # the store has no room to read it from the disk
+                with suppress(RustRayError):  # the store has no space to read it from the disk
                     old = _read(ref)
                     found |= {at: StoredPart(ref, to) for at, to in pairs if same_bytes(parts[at], old[to])}
         return found

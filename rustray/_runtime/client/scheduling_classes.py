@@ -1,4 +1,4 @@
-"""The scheduling class of tasks, and its parts that actors share: placement, environment and surroundings."""
+"""The scheduling class of tasks, and its parts that actors share: placement, environment and process context."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from rustray._base.model.strategies import PlacementGroupSchedulingStrategy, con
 from rustray._base.wire.messages.specs import ClassSpec, InGroup, PlacingSpec
 from rustray._pickling import serialization
 from rustray._pickling.integrations.settings import call_settings
-from rustray._runtime.client import surroundings
+from rustray._runtime.client import process_context
 from rustray._runtime.client.functions import Code
 from rustray._runtime.client.imports import import_key
+from rustray._runtime.client.process_context import UNCHANGED, Changes
 from rustray._runtime.client.records import Target
 from rustray._runtime.client.session import Session
-from rustray._runtime.client.surroundings import UNCHANGED, Changes
 
 KEY_BYTES = 16
 
@@ -51,8 +51,8 @@ def scheduling_class(
     resources = options.resource_request()
     env, env_key = environment or class_environment(session, options.runtime_env)
     placement = placement_fields(session, options)
-    changes = changes or changed_surroundings(session)
-    folder = surroundings.folder_number()  # a worker enters the folder only at the start of a lease
+    changes = changes or changed_process_context(session)
+    folder = process_context.folder_number()  # a worker enters the folder only at the start of a lease
     named = repr((session.info["job"], sorted(resources.items()), placement, changes, folder, limit)).encode()
     class_key = key_of(key + env_key + named)
     spec: ClassSpec = {
@@ -100,9 +100,9 @@ def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> P
     return spec
 
 
-def changed_surroundings(session: Session) -> Changes:
+def changed_process_context(session: Session) -> Changes:
     """Return how the working directory, the variables and the settings differ from those of a new worker."""
-    changes = UNCHANGED if session.surroundings is None else session.surroundings.changes()
+    changes = UNCHANGED if session.process_context is None else session.process_context.changes()
     settings = call_settings.current()
     return changes._replace(settings=settings) if settings else changes
 

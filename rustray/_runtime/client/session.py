@@ -25,11 +25,11 @@ from rustray._runtime.client.borrowing import Sharing
 from rustray._runtime.client.describe import TaskDescriber
 from rustray._runtime.client.node_link import ClientInfo, HeadContact, NodeLink, Requests, UserWaits
 from rustray._runtime.client.objects import ObjectRef, ObjectTable
+from rustray._runtime.client.process_context import ProcessContext
 from rustray._runtime.client.reactor import Reactor
 from rustray._runtime.client.records import OutputReceiver, Target, WorkerHooks
 from rustray._runtime.client.repeated_parts import RepeatedParts
 from rustray._runtime.client.snapshots import Snapshots
-from rustray._runtime.client.surroundings import Surroundings
 from rustray._runtime.client.tasks import Tasks
 from rustray._runtime.client.values import Reader, Writer
 
@@ -52,7 +52,7 @@ class Session:
 
     has_own_server = False
     """Whether this process has started the server of its cluster."""
-    surroundings: Surroundings | None = None
+    process_context: ProcessContext | None = None
     """None if workers do not follow the working directory and the environment variables of this process."""
 
     def __init__(

@@ -30,9 +30,9 @@ from rustray._pickling.serialization.pickler import OnArrival
 from rustray._pickling.serialization.snapshot import Copy, Taken
 from rustray._runtime.client.functions import LimitedCalls
 from rustray._runtime.client.modules import ModuleChanges
+from rustray._runtime.client.process_context import note_change
 from rustray._runtime.client.records import INLINE_LIMIT, packed_size
 from rustray._runtime.client.repeated_parts import Keep, RepeatedParts
-from rustray._runtime.client.surroundings import note_change
 
 STORED_BYTES = 1 << 20
 """The code of a function or class is stored as an object from this size. In a message, it would delay later ones."""
@@ -127,7 +127,7 @@ class Snapshots:
                 print(SLOW_VARIABLE.format(name, self._seconds[name]), file=sys.stderr)
 
     def addition(self, definitions: Collection[object]) -> Taken:
-        """Return the snapshot for definitions of own modules that a pickle contains only by their names."""
+        """Return the snapshot for definitions of local modules that a pickle contains only by their names."""
         key = frozenset(definitions)
         watched = self._additions.get(key)
         if watched is None or watched.watch.change() is not None:

@@ -212,8 +212,8 @@ class SchedulingClass:
                     best = lease
             if best is None:
                 return
-            room = (1 if self.code.is_batch else self.run_times.depth) - len(best.in_flight)
-            if room <= 0 or not queue:
+            space = (1 if self.code.is_batch else self.run_times.depth) - len(best.in_flight)
+            if space <= 0 or not queue:
                 if len(best.in_flight) >= BUSY_TASKS:
                     self._may_collect = BATCH  # an answer comes within milliseconds
                 return
@@ -221,7 +221,7 @@ class SchedulingClass:
                 bring_forward(queue, best.node)
                 self._send_to(best, 1)
             else:
-                self._send_to(best, min(room, max(1, share)))
+                self._send_to(best, min(space, max(1, share)))
 
     def _send_to(self, lease: ClientLease, count: int) -> None:
         queue = self.queue

@@ -99,7 +99,7 @@ class Reader:
                 if entry.state == PENDING
                 or entry.state == BLOCK
                 and not entry.reading
-                and not (is_second and entry.no_room)
+                and not (is_second and entry.no_space)
             ]
             if not missing:
                 return
@@ -157,12 +157,12 @@ class Reader:
             parts = self.block_parts(entry)
             if parts is not None:
                 return self.read(*parts)
-            if no_room := self._table.take_no_room(entry):
-                raise error_packing.unpack_error(no_room)
+            if no_space := self._table.take_no_space(entry):
+                raise error_packing.unpack_error(no_space)
             self.wait_for([entry], None)
 
     def packed(self, ref: ObjectRef) -> tuple[bytes | memoryview, Sequence[Any]] | None:
-        """Wait for an object, and return (pickle, buffers). None if it has failed, or if the store has no room."""
+        """Wait for an object, and return (pickle, buffers). None if it has failed, or if the store has no space."""
         entry = ref._entry
         if entry.state != VALUE:
             self.wait_for([entry], None)
@@ -173,7 +173,7 @@ class Reader:
     def parts_of(self, entry: Entry) -> tuple[bytes | memoryview, list[memoryview]]:
         """Return (pickle, buffers) of a large value that exists, without unpickling it. Raises the errors of `get`."""
         while (parts := self.block_parts(entry)) is None:
-            if error := entry.payload if entry.state == ERROR else self._table.take_no_room(entry):
+            if error := entry.payload if entry.state == ERROR else self._table.take_no_space(entry):
                 raise error_packing.unpack_error(error)
             self.wait_for([entry], None, KEEP_SLOT_S)
         return parts

@@ -214,6 +214,6 @@ def cut_line(line: str, columns: int) -> str:
         name, percent, drawing, rest = match.groups()
         if columns - len(percent + drawing + rest) - 1 < min(len(name), SHORT_NAME):
             drawing = ""
-        room = max(SHORT_NAME, columns - len(percent + drawing + rest) - 1)
-        line = (name if len(name) <= room else f"{name[: room - 1]}…") + percent + drawing + rest
+        space = max(SHORT_NAME, columns - len(percent + drawing + rest) - 1)
+        line = (name if len(name) <= space else f"{name[: space - 1]}…") + percent + drawing + rest
     return line if len(line) < columns else line[: max(0, columns - 2)] + "…"

@@ -1,4 +1,4 @@
-"""RustRay's API on clusters of Ray and Dask. `rustray.init("ray://HOST:PORT")` calls `connect`.
+"""RustRay's API on Ray and Dask clusters. `rustray.init("ray://HOST:PORT")` calls `connect`.
 
 The public functions, the notebook and the workers use the same `Session` as on RustRay's own clusters. But there is no
 RustRay node: `engines.backend` passes tasks, actors and large values to an `Engine`.

@@ -1,4 +1,4 @@
-"""Connects a program to a cluster of Ray or Dask. Only this module loads the module of an engine."""
+"""Connects a program to a Ray or Dask cluster. Only this module loads the module of an engine."""
 
 from __future__ import annotations
 

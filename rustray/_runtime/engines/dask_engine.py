@@ -475,7 +475,7 @@ def create_actor(packed: bytes) -> _DaskActor:
 
 
 class _DaskActor:
-    """An actor of Dask that contains an actor of RustRay. Its methods run in the event loop of the worker."""
+    """An Dask actor that contains an actor of RustRay. Its methods run in the event loop of the worker."""
 
     def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
         self._hosted = HostedActor(DaskEngine, actor, spec, payload)
@@ -521,7 +521,7 @@ def _by_value(function: str) -> Callable[..., object]:
         module = importlib.import_module("rustray._runtime.engines.dask_engine")
         if getattr(module, "BUILD", None) != build:
             raise module.errors.VersionMismatchError(
-                "Another program has sent another build of RustRay to the workers of Dask. Use one build for all "
+                "Another program has sent another build of RustRay to the Dask workers. Use one build for all "
                 "programs of this cluster, and restart this program or kernel."
             )
         return getattr(module, function)(*args)

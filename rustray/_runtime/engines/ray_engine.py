@@ -1,4 +1,4 @@
-"""Runs tasks on Ray. The process is a driver of Ray, a Ray Client, or a worker of Ray."""
+"""Runs tasks on Ray. The process is a driver of Ray, a Ray Client, or a Ray worker."""
 
 from __future__ import annotations
 
@@ -425,7 +425,7 @@ def _options(spec: ClassSpec) -> dict[str, object]:
 
 
 class _RayActor:
-    """An actor of Ray that contains an actor of RustRay. It runs one call after another."""
+    """An Ray actor that contains an actor of RustRay. It runs one call after another."""
 
     def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
         self.hosted = HostedActor(RayEngine, actor, spec, payload)

@@ -1,4 +1,4 @@
-"""What travels between a submitter and a worker of another engine, inside the arguments and results of its tasks.
+"""What is sent between a submitter and a worker of another engine, inside the arguments and results of its tasks.
 
 A reference that leaves a process is sent together with its *source*: where the receiver finds the value. The engine
 counts the references to its own objects, so a process only has to keep the sources of the objects that it uses.

@@ -45,7 +45,7 @@ def grid(**values: Iterable[object]) -> list[Point]:
 
     Raises
     ------
-    OptionError: a value is a text, or is not iterable.
+    OptionError: a value is a string, or is not iterable.
 
     Example
     -------
@@ -250,7 +250,9 @@ class Inputs:
                 if self._iterator is not None and not self.has_keys:
                     shown = label(value) if item.size > KEPT_BYTES else _kept(value, item)
                 if item.size >= INLINE_LIMIT and session.info.get("on_gateway"):
-                    item.buffers = [bytes(buffer) for buffer in item.buffers]  # the gateway may be away later
+                    item.buffers = [
+                        bytes(buffer) for buffer in item.buffers
+                    ]  # the gateway may be disconnected later
                 elif item.size >= INLINE_LIMIT:
                     item = session.writer.put_pickled(
                         Packed(item.pickle, [memoryview(one) for one in item.buffers], item.refs)

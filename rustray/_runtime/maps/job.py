@@ -54,7 +54,7 @@ RECENT_S = 1.0
 LINE_OVERDUE_S = 2.5
 """If a worker does not report the line of a long element for this many seconds, its node is asked."""
 OLDEST = 3
-AWAY_S = 2.0
+DISCONNECTED_S = 2.0
 """The program saves results in the cache. If a kernel asks for none for this long, the cell server does it."""
 
 
@@ -122,7 +122,7 @@ class MapJob:
             options,
             request.content,
             request.environment,
-            changes=request.surroundings,
+            changes=request.process_context,
             is_batch=True,
             recipes=request.recipes,
         )
@@ -225,7 +225,7 @@ class MapJob:
                     tasks=self._oldest(),
                     batches=batches,
                     window=Plan.window(workers),
-                    room=self._plan.room(workers),
+                    space=self._plan.space(workers),
                 )
                 if count > MANY_BATCHES:
                     time.sleep(GROWING_S)
@@ -315,7 +315,7 @@ class MapJob:
     def _save(self, is_last: bool) -> None:
         """Save the results that no kernel takes. At the end, nobody can wait to see whether one does."""
         self._unsaved = [row for row in self._unsaved if row[0] >= self._received]
-        if self._cache is None or not (is_last or time.monotonic() > self._asked + AWAY_S):
+        if self._cache is None or not (is_last or time.monotonic() > self._asked + DISCONNECTED_S):
             return
         try:
             for _number, piece, outcome, chunk, part in self._unsaved:

@@ -102,7 +102,7 @@ class Plan(Generic[C]):
         """Return how many batches may exist. They are more than the workers, so that the cluster can add workers."""
         return 2 * max(workers, 1) + 2
 
-    def room(self, workers: int) -> int:
+    def space(self, workers: int) -> int:
         return max(0, self.window(workers) * self._count(self._longest_s(workers)) - self.waiting)
 
     def _longest_s(self, workers: int) -> float:

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from rustray._runtime.cache.fingerprints import Key
     from rustray._runtime.cache.observer import Reads
     from rustray._runtime.client.cancellation import Stopped
+    from rustray._runtime.client.process_context import Changes
     from rustray._runtime.client.scheduling_classes import ClassEnvironment
-    from rustray._runtime.client.surroundings import Changes
     from rustray._runtime.maps.random_numbers import Seeded
     from rustray._runtime.maps.saved import Recorder
     from rustray._runtime.workspaces.job import Ranks
@@ -50,7 +50,7 @@ _scalars: dict[type, _Scalar] = {}
 
 
 class Item:
-    """A pickled input or value. Simple values travel in other forms: see `encode`."""
+    """A pickled input or value. Simple values are sent in other forms: see `encode`."""
 
     __slots__ = ("buffers", "pickle", "refs")
 
@@ -102,11 +102,11 @@ def are_plain(values: Sequence[Any]) -> bool:
 
 
 def encode(value: Any, name: str) -> object:
-    """Return a value as it travels. `name` is for errors.
+    """Return a value as it is sent. `name` is for errors.
 
     One pickle for each tiny value would take longer than its element. So numbers, short texts, and small tuples and
-    dicts of them travel as they are. A scalar of NumPy is the list of its type's name and its number. All other values
-    are items. Only an item with more than `COPIED_BYTES` still shares memory with the value.
+    dicts of them are sent as they are. A scalar of NumPy is the list of its type's name and its number. All other
+    values are items. Only an item with more than `COPIED_BYTES` still shares memory with the value.
     """
     kind = type(value)
     if kind is dict and len(value) < MAX_PARTS and _is_flat((*value, *value.values())):
@@ -210,8 +210,8 @@ class MapRequest:
     Attributes
     ----------
     code: the pickled `batch.BatchRunner`.
-    content: the key of its run times. environment, surroundings, recipes: see `scheduling_class`.
-    cache, host: where a cell server saves results while its kernel is away, and the machine of this cache.
+    content: the key of its run times. environment, process_context, recipes: see `scheduling_class`.
+    cache, host: where a cell server saves results while its kernel is disconnected, and the machine of this cache.
     cell_names: see `text.file_names`. A cell server names the lines of errors, but does not unpickle their functions.
     """
 
@@ -221,7 +221,7 @@ class MapRequest:
     options: TaskOptions
     content: bytes | None
     environment: ClassEnvironment
-    surroundings: Changes
+    process_context: Changes
     cache: Recorder | None
     host: str
     cell_names: dict[str, str]
@@ -308,7 +308,7 @@ class Chunk:
     keys, addresses: only with the cache, see `saved.Recorder`.
     is_plain: whether no item needs `decode`.
     source: None, or an encoded array or `Groups` with all inputs. Then each item is a position in it.
-    added: the variables for the code of own modules in the items.
+    added: the variables for the code of local modules in the items.
     is_last: whether the map has no further inputs.
     """
 
@@ -351,7 +351,7 @@ class Report:
     running: the elements that run, or that ran at the stop.
     tasks: the ids of the oldest tasks, each with its long element or None.
     batches: the number of running tasks. window: the number of tasks that should exist.
-    room: how many more inputs keep the workers busy.
+    space: how many more inputs keep the workers busy.
     notes: sentences for the user.
     expected_s: the run time of earlier runs of a cell without `--map`.
     """
@@ -362,7 +362,7 @@ class Report:
     tasks: Sequence[tuple[str, int | None]] = ()
     batches: int = 0
     window: int = 1
-    room: int = 1
+    space: int = 1
     notes: Sequence[str] = ()
     stopped: Stopped | None = None
     expected_s: float | None = None

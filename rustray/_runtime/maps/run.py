@@ -32,7 +32,7 @@ from rustray._runtime.client.functions import LimitedCalls
 from rustray._runtime.client.objects import definitions_of
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.repeated_parts import Keep
-from rustray._runtime.client.scheduling_classes import changed_surroundings, class_environment
+from rustray._runtime.client.scheduling_classes import changed_process_context, class_environment
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.batch import BatchRunner
@@ -252,7 +252,7 @@ class MapRun(MapReader):
         )
         code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
         cache = self._reuse.cache if self._reuse and not is_copy else None
-        surroundings = changed_surroundings(session)
+        process_context = changed_process_context(session)
         request = MapRequest(
             id,
             layout,
@@ -260,7 +260,7 @@ class MapRun(MapReader):
             options,
             work.content,
             environment,
-            surroundings=surroundings,
+            process_context=process_context,
             cache=cache,
             host=os.uname().nodename,
             cell_names=dict(cell_names),
@@ -346,9 +346,9 @@ class MapRun(MapReader):
             report = state.report
             unfinished = inputs.count - state.done - len(state.errors)
             # Inputs with a length are sent early, so that the map survives a restart of the kernel.
-            room = report.room if inputs.expected is None else max(report.room, inputs.expected + 1)
+            space = report.space if inputs.expected is None else max(report.space, inputs.expected + 1)
             most = max(
-                (report.window + 1) * inputs.group, min(room, int(AHEAD_BYTES / (self._input_bytes + 1)))
+                (report.window + 1) * inputs.group, min(space, int(AHEAD_BYTES / (self._input_bytes + 1)))
             )
             count = min(count, most - unfinished)
             if count <= 0:
@@ -386,7 +386,7 @@ class MapRun(MapReader):
         return not chunk.is_last
 
     def _addition(self, definitions: set[object], read: Read) -> Seeded | None:
-        """Return the snapshot for the code of own modules in the inputs so far."""
+        """Return the snapshot for the code of local modules in the inputs so far."""
         for ref in () if read.is_plain else refs_in(read.items):
             definitions.update(definitions_of(ref))
         if not definitions <= self._definitions:

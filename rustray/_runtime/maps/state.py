@@ -269,7 +269,7 @@ class MapState:
         return row
 
     def name_of(self, index: int) -> str:
-        """Return a text such as "run_7.csv", "i=5" or "a=1 b=2". A number alone would look like a count."""
+        """Return a string such as "run_7.csv", "i=5" or "a=1 b=2". A number alone would look like a count."""
         value = self.inputs[index]
         parts = self.arguments(index)
         if len(parts) > 1 or isinstance(value, Number | Point):

@@ -1,11 +1,12 @@
-"""Lets a program's modules and small files follow it to machines that do not share its folders.
+"""Syncs a driver's modules and small files to machines that do not share its folders.
 
 ```
  program ── changed files ──▶ file server ── changed files ──▶ the copy of a node ◀── tasks read and write
          ◀─ written files ───        ◀─ written files ───
 ```
 
-The file server is a detached actor, so tasks get their files while the program is away, and written files wait for it.
+The file server is a detached actor, so tasks get their files while the program is disconnected, and written files wait
+for it.
 
 1. Each task carries the `ProjectState` of its submitter. Before the task starts, the copy is at least that new.
 2. A worker sends written files to the file server before its result. The notice `FilesWritten` informs the submitters.

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from importlib.util import cache_from_source
 from pathlib import Path
 
-from rustray._base.runtime_env.listing import never_travels
+from rustray._base.runtime_env.listing import is_never_synced
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import files
 from rustray._runtime.project.file_server import Contents, FileServerClient, ProjectFileServer, Version
@@ -160,7 +160,7 @@ class Copy:
         return []
 
     def _remove_rest(self, path: str) -> list[str]:
-        """Remove a deleted folder that has only files that never travel. Tasks would still see it."""
+        """Remove a deleted folder that has only files that are never synced. Tasks would still see it."""
         target = self.top + path.rstrip("/")
         with contextlib.suppress(OSError):  # it had no such files, or a task is writing there
             if os.path.islink(target) or not all(_stays(f"{target}/{name}") for name in os.listdir(target)):
@@ -192,7 +192,7 @@ class Copy:
             stamp = files.stamp_of(status)
             if stamp == old_stamp or old is not None and path.endswith("/"):
                 continue
-            note = f"is too large to travel, and stays on {host} in {self.top + path}"
+            note = f"is too large to be synced, and stays on {host} in {self.top + path}"
             # Its time tells versions apart.
             file = File("", status.st_mtime_ns, note=note)
             content = b""
@@ -293,4 +293,4 @@ class Copy:
 
 def _stays(path: str) -> bool:
     """Return whether a file or folder that a task has created stays on its node."""
-    return os.path.basename(path).startswith(".") or never_travels(path, os.path.isdir(path))
+    return os.path.basename(path).startswith(".") or is_never_synced(path, os.path.isdir(path))

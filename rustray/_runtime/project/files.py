@@ -24,7 +24,7 @@ Stamp = tuple[int, int, int, int]
 
 
 class File(NamedTuple):
-    """A version of a file. Without a `digest`, its content does not travel, and `note` has the reason."""
+    """A version of a file. Without a `digest`, its content is not synced, and `note` has the reason."""
 
     digest: str
     size: int = 0

@@ -23,7 +23,7 @@ from rustray._base.runtime_env.listing import CODE, IGNORE_FILE, included_names,
 from rustray._base.system.files import module_path
 from rustray._base.wire.builds import FOLDER as RUSTRAY
 from rustray._pickling.serialization.modules import is_installed, root_of
-from rustray._runtime.client.surroundings import working_directory
+from rustray._runtime.client.process_context import working_directory
 from rustray._runtime.project.files import Stamp, is_inside, projects_folder, stamp_of
 
 MAX_FILE_BYTES = 25 << 20
@@ -91,7 +91,7 @@ def named_roots(env: PreparedEnv | None) -> list[Root]:
 
 
 def module_roots() -> list[Root]:
-    """Return the roots for the program's own modules, in the order in which `import` finds their folders."""
+    """Return the roots for the program's local modules, in the order in which `import` finds their folders."""
     entries = [os.path.join(working_directory(), entry, "") for entry in module_path()]
     roots = [Root(os.path.normpath(entry), "*") for entry in entries if not is_installed("", entry)]
     by_value = cloudpickle.list_registry_pickle_by_value()
@@ -188,7 +188,7 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
                 watch(folder)
                 names.insert(0, name)  # a link does not hide a credential
             files.append((stamp_of(status), path, is_ignored, names))
-    largest, room = (MAX_BYTES, MAX_BYTES) if root.is_named else (MAX_FILE_BYTES, MAX_FOLDER_BYTES)
+    largest, space = (MAX_BYTES, MAX_BYTES) if root.is_named else (MAX_FILE_BYTES, MAX_FOLDER_BYTES)
     included = included_names(project) + included_names(top)
     for stamp, path, is_ignored, names in sorted(files):
         is_module = path.endswith(_MODULES)
@@ -197,10 +197,10 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
             note = SECRET
         elif is_ignored:
             note = IGNORED
-        elif stamp[0] > min(largest, room) and not is_module:
+        elif stamp[0] > min(largest, space) and not is_module:
             note = TOO_LARGE
         else:
-            room -= stamp[0]
+            space -= stamp[0]
         yield path, (stamp, note)
 
 

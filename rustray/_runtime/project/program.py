@@ -17,7 +17,7 @@ from rustray._base.system.processes import this_machine
 from rustray._base.system.watch import FolderWatch
 from rustray._base.text import byte_size, counted
 from rustray._base.wire.messages.queries import FindActor, SendProject
-from rustray._runtime.client import surroundings
+from rustray._runtime.client import process_context
 from rustray._runtime.client.project import ProjectState
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
@@ -42,7 +42,7 @@ class ProgramFiles:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._link = session.project
-        self._folder = surroundings.working_directory()
+        self._folder = process_context.working_directory()
         self._id = os.urandom(8).hex()
         self._project = hashlib.sha256(
             repr((this_machine().host, os.getuid(), self._folder)).encode()
@@ -88,7 +88,7 @@ class ProgramFiles:
         with self._lock:
             self._used |= dict.fromkeys(folders.named_roots(env))
             if not (env or self._session.info["runtime_env"] or {}).get("cwd"):
-                self._used |= dict.fromkeys(folders.data_roots(surroundings.working_directory()))
+                self._used |= dict.fromkeys(folders.data_roots(process_context.working_directory()))
             if self._link.state is not None or self._machines.exist:
                 self._refresh(must_scan=True, starts=is_detached and self._machines.is_gateway)
 
@@ -115,7 +115,7 @@ class ProgramFiles:
                 self._session.on_end.append(self._request)  # type: ignore[arg-type]
                 threading.Thread(target=self._run, name="rustray-files", daemon=True).start()
             if self._seen != (
-                seen := (len(sys.modules), len(self._used), surroundings.revision, [*sys.path])
+                seen := (len(sys.modules), len(self._used), process_context.revision, [*sys.path])
             ):
                 self._seen = seen
                 modules = folders.module_roots()

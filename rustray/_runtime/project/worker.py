@@ -16,9 +16,9 @@ from rustray._base.system.watch import FolderWatch
 from rustray._base.wire.messages.client_node import SetupFailed
 from rustray._base.wire.messages.queries import ListJobs, SendProject
 from rustray._base.wire.messages.tasks import FilesWritten, Notice, Printed
+from rustray._runtime.client.process_context import Changes
 from rustray._runtime.client.project import ProjectState
 from rustray._runtime.client.session import Session
-from rustray._runtime.client.surroundings import Changes
 from rustray._runtime.project import files
 from rustray._runtime.project.copies import Copy
 from rustray._runtime.project.file_server import WAIT_S, FileServerClient, ProjectFileServer
@@ -47,12 +47,12 @@ class WorkerFiles:
         self._host = socket.gethostname()
 
     def enter(self, changes: Changes) -> Changes:
-        """Return the surroundings of a call as they are on this machine."""
+        """Return the process context of a call as they are on this machine."""
         self.before_task()
-        assert self._session.surroundings is not None
+        assert self._session.process_context is not None
         return changes._replace(
             folder=changes.folder and self._place(changes.folder),
-            old_folder=self._session.surroundings.folder,
+            old_folder=self._session.process_context.folder,
             variables=[(name, text) for name, text in changes.variables if not OF_MACHINE.fullmatch(name)],
         )
 
@@ -144,8 +144,8 @@ class WorkerFiles:
         self._copy = copy
         self._link.before_submit = self.after_task
         self._link.explain = self._explain
-        assert self._session.surroundings is not None
-        self._session.surroundings.copy = copy.top
+        assert self._session.process_context is not None
+        self._session.process_context.copy = copy.top
         copy.remove_unused_copies()
         self._guard = Guard(
             copy,
@@ -167,7 +167,7 @@ class WorkerFiles:
     def _set_up(self, state: ProjectState | None) -> None:
         """Enter the working directory, and apply the rest of the runtime environment. Its variables are set."""
         info = self._session.info
-        start = self._session.surroundings
+        start = self._session.process_context
         assert start is not None
         if state is not None:
             os.makedirs(self._place(state.folder), exist_ok=True)

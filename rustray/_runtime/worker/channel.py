@@ -37,8 +37,8 @@ from rustray._base.wire.messages.tasks import (
     size_of,
 )
 from rustray._base.wire.page import LeasePage
+from rustray._runtime.client.process_context import UNCHANGED, Changes
 from rustray._runtime.client.records import Entry, Running, WorkerHooks
-from rustray._runtime.client.surroundings import UNCHANGED, Changes
 from rustray._runtime.console.transcript import STREAMS
 
 FLUSH_S = 0.001
@@ -97,7 +97,7 @@ class Channel:
     """How many values of each generator were taken, by the number of its task."""
     function: bytes = b""  # the key of the function of a lease
     name: str = ""  # the name of this function
-    surroundings: Changes = UNCHANGED
+    process_context: Changes = UNCHANGED
     """The working directory and the variables of its tasks. Each lease has its own object."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
     # Any thread appends to these two lists without the lock: first a run time, then its result.

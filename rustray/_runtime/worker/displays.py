@@ -11,7 +11,7 @@ MAX_CHARS = 10 << 20
 
 
 def packed(content: dict[str, Any]) -> str:
-    """Return the content of a message as JSON. A display that cannot be sent is replaced by a text."""
+    """Return the content of a message as JSON. A display that cannot be sent is replaced by a string."""
     try:
         text = json.dumps(content, default=_plain)
     except (TypeError, ValueError) as error:

@@ -18,7 +18,7 @@ class _Function:
     name: str  # for messages
     class_keys: set[bytes] = field(default_factory=set)  # the scheduling classes that may still use it
     loaded: Any = None
-    surroundings: object = None  # of the tasks that have used `loaded`
+    process_context: object = None  # of the tasks that have used `loaded`
 
 
 class LoadedFunctions:
@@ -63,10 +63,10 @@ class LoadedFunctions:
         self._functions = {key: one for key, one in before.items() if one.class_keys or key in leased}
         return len(self._functions) < len(before)
 
-    def load(self, key: bytes, surroundings: object = None) -> Callable[..., object]:
-        """Return the function for the next task. What earlier tasks have loaded may depend on the `surroundings`."""
+    def load(self, key: bytes, process_context: object = None) -> Callable[..., object]:
+        """Return the function for the next task. What earlier tasks have loaded may depend on the `process_context`."""
         function = self._functions[key]
-        if function.loaded is None or function.surroundings != surroundings:
-            function.surroundings = surroundings
+        if function.loaded is None or function.process_context != process_context:
+            function.process_context = process_context
             function.loaded = serialization.deserialize(function.code)
         return function.loaded.for_call() if type(function.loaded) is ReceivedCode else function.loaded  # type: ignore[no-any-return]

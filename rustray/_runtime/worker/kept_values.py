@@ -152,7 +152,7 @@ class KeptVariables:
 
     def _copy(self, value: object) -> object:
         used, limit = memory()
-        room = min(MAX_COPIED, (limit - used) // 8) - self._copied
+        budget = min(MAX_COPIED, (limit - used) // 8) - self._copied
         others: list[object] = []
 
         def replace(part: Any) -> int | None:
@@ -172,7 +172,7 @@ class KeptVariables:
             ):
                 others.append(NotKept(part))
                 self._incomplete.add(id(value))
-            elif _is_array(type(part)) and getattr(part, "nbytes", 0) > room:
+            elif _is_array(type(part)) and getattr(part, "nbytes", 0) > budget:
                 raise MemoryError
             else:
                 return None
@@ -183,7 +183,7 @@ class KeptVariables:
         writer = _Writer(file, 5, buffer_callback=buffers.append)
         writer.replace = replace
         writer.dump(value)
-        if (size := file.tell() + sum(buffer.raw().nbytes for buffer in buffers)) > room:
+        if (size := file.tell() + sum(buffer.raw().nbytes for buffer in buffers)) > budget:
             raise MemoryError
         self._copied += size
         file.seek(0)

@@ -96,7 +96,7 @@ class RunMetrics:
         self._send = send
         self._functions: dict[str, _FunctionRuns] = {}
         self._events: deque[tuple[float, float, str, str, int, int, str]] = deque()
-        self._room = EVENTS
+        self._space = EVENTS
         self._ended = self._ended_reported = 0
         self._cpu = 0.0
         self._peak = 0
@@ -144,8 +144,8 @@ class RunMetrics:
         self._ended += 1
         if self._reported:
             self._due = 0.0  # the task may be shown as running, so report its end soon
-        if self._room > 0 or spent > LONG_S or ((error or cancelled) and self._room > -EVENTS):
-            self._room -= 1
+        if self._space > 0 or spent > LONG_S or ((error or cancelled) and self._space > -EVENTS):
+            self._space -= 1
             if cancelled:
                 outcome = CANCELLED
             elif error:
@@ -209,7 +209,7 @@ class RunMetrics:
         for _ in range(len(self._events)):
             start, spent, name, outcome, client, number, text = self._events.popleft()
             events.append(Event(start, spent, "", 0, name, outcome, _task_id(client, number), text))
-        self._room = EVENTS
+        self._space = EVENTS
         self.quick = {}
         rows = []
         for name, function in list(self._functions.items()):

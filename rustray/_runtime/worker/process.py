@@ -52,9 +52,9 @@ from rustray._runtime.client import snapshots
 from rustray._runtime.client.actor_target import call_name
 from rustray._runtime.client.cancellation import awaits_results
 from rustray._runtime.client.node_backend import NodeBackend
+from rustray._runtime.client.process_context import Changes, ProcessContext
 from rustray._runtime.client.records import OwnActor, Running, WorkerHooks
 from rustray._runtime.client.session import Session, set_current
-from rustray._runtime.client.surroundings import Changes, Surroundings
 from rustray._runtime.console import wait_warnings
 from rustray._runtime.console.output import Output
 from rustray._runtime.worker import main_module
@@ -63,13 +63,13 @@ from rustray._runtime.worker.channel import FLUSH_S, Channel, Inbox, OwnerChanne
 from rustray._runtime.worker.executor import Executor, Exit, Find, cancellation
 from rustray._runtime.worker.failures import kept_failures
 from rustray._runtime.worker.function_cache import FUNCTIONS_KEPT, LoadedFunctions
+from rustray._runtime.worker.idle import IdleSleep
 from rustray._runtime.worker.inspection import read_stacks
 from rustray._runtime.worker.interruption import Interruption
 from rustray._runtime.worker.metrics import RunMetrics
 from rustray._runtime.worker.output import TaskOutput
 from rustray._runtime.worker.process_exit import clean_up, exit_process, flush_files
 from rustray._runtime.worker.process_state import ProcessState
-from rustray._runtime.worker.rest import Rest
 from rustray._runtime.worker.time_limits import Clocks
 
 LAST_SEND_S = 2.0
@@ -98,8 +98,8 @@ class Worker:
         """The function of the last task."""
         self._function = b""
         """The key of the function of the lease whose task ran last."""
-        self._surroundings: Changes | None = None
-        """The surroundings of the lease whose task ran last."""
+        self._process_context: Changes | None = None
+        """The process context of the lease whose task ran last."""
         self._inbox = Inbox()
         self._output = TaskOutput(self._main_task, self._channels)
         hooks = self._hooks = WorkerHooks(
@@ -138,7 +138,7 @@ class Worker:
         self._executor = Executor(
             session, self._interruption, self._output, self._metrics, clocks=self._clocks
         )
-        self._rest = Rest(
+        self._idle_sleep = IdleSleep(
             session.reactor,
             session.send,
             lambda: bool(self._running_tasks()) or awaits_results(session) or kept_failures.is_large,
@@ -212,10 +212,10 @@ class Worker:
         kept_failures.worker = self._session.client
         os.register_at_fork(after_in_child=self._abandon)
         self._output.install()
-        self._session.surroundings = Surroundings()
+        self._session.process_context = ProcessContext()
         info = self._session.info
         self._state = ProcessState(
-            self._session.surroundings, info.get("runtime_env") or {}, bool(info.get("gpus"))
+            self._session.process_context, info.get("runtime_env") or {}, bool(info.get("gpus"))
         )
         if info["is_elsewhere"]:
             from rustray._runtime.project.worker import WorkerFiles
@@ -291,15 +291,15 @@ class Worker:
         self._hooks.placement_group = channel.group
         self._function = channel.function
         try:
-            self._enter(channel.surroundings)
-            self._surroundings = channel.surroundings
+            self._enter(channel.process_context)
+            self._process_context = channel.process_context
             self._find = self._find_function
         except RuntimeEnvSetupError as error:
-            self._surroundings = None
+            self._process_context = None
             self._find = functools.partial(_refuse, str(error))
 
     def _find_function(self, _call: Call) -> Callable[..., object]:
-        function = self._functions.load(self._function, self._surroundings)
+        function = self._functions.load(self._function, self._process_context)
         self._found = function
         count, mark, seen = task_settings.watch
         if count != len(sys.modules) or mark() != seen:
@@ -318,7 +318,7 @@ class Worker:
             channel.send(TasksReturned([call.number]))
             self._inbox.return_tasks(channel)
             return
-        if is_task and channel.surroundings is not self._surroundings:
+        if is_task and channel.process_context is not self._process_context:
             self._switch_to(channel)
         end: Exit | None = None
         try:
@@ -409,7 +409,7 @@ class Worker:
     def _add_function(self, channel: Channel, function: UseFunction) -> None:
         channel.function = function.key
         channel.name = function.name
-        channel.surroundings = pickle.loads(function.surroundings)
+        channel.process_context = pickle.loads(function.process_context)
         with self._inbox.lock:
             self._functions.add(function.key, function.code, function.name, function.class_key, channel.lease)
             if len(self._durations) > 2 * FUNCTIONS_KEPT:
@@ -466,7 +466,7 @@ class Worker:
         if self._interruption.current is not None or self._actor is not None:
             self._output.tick(now)
             self._flush()
-        self._rest.tick(now)
+        self._idle_sleep.tick(now)
 
     def _check_sockets(self) -> None:
         """Let the node end this process if it cannot send results. Otherwise, the submitter would wait forever."""
@@ -511,7 +511,7 @@ class Worker:
             owner=OwnerChannel(self._session.send, actor, spec["name"]),
             leave=self._leave,
             exit_soon=self._exit_soon,
-            enter=lambda: self._enter(spec["surroundings"]),
+            enter=lambda: self._enter(spec["process_context"]),
         )
         self._metrics.idle_title = spec["name"]
         self._hooks.hosted_actor = OwnActor(actor, spec)

@@ -46,7 +46,7 @@ def exit_process(code: int, finished: bool) -> NoReturn:
         import ctypes
 
         # The interpreter cannot end while threads run, so call `exit` of the C library. It runs the exit handlers of
-        # libraries such as HDF5, which close their files. `PyDLL` keeps the lock of the interpreter meanwhile.
+        # libraries such as HDF5, which close their files. `PyDLL` keeps the GIL meanwhile.
         ctypes.PyDLL(None).exit(code)
     sys.exit(code)
 

@@ -21,8 +21,8 @@ from rustray._base.runtime_env import PreparedEnv, forget_shown_warnings
 from rustray._pickling.integrations.asyncio import forget_closed_loop
 from rustray._pickling.integrations.random_seeds import RandomSeeds
 from rustray._pickling.integrations.settings.task_settings import task_settings
-from rustray._runtime.client import surroundings
-from rustray._runtime.client.surroundings import Changes, Surroundings, counted, working_directory
+from rustray._runtime.client import process_context
+from rustray._runtime.client.process_context import Changes, ProcessContext, counted, working_directory
 
 after_task: list[Callable[[], object]] = []
 """Functions that are called once, after the result of the current task is packed."""
@@ -34,7 +34,7 @@ class ProcessState:
     `start` has the working directory and the variables of the job. `env` is the worker's runtime environment.
     """
 
-    def __init__(self, start: Surroundings, env: PreparedEnv, has_gpus: bool = False) -> None:
+    def __init__(self, start: ProcessContext, env: PreparedEnv, has_gpus: bool = False) -> None:
         self._start = start
         self._folder = start.folder
         self._variables = start.variables
@@ -43,7 +43,7 @@ class ProcessState:
         self._fixed = {*env.get("env_vars", ()), *(["CUDA_VISIBLE_DEVICES"] if has_gpus else ())}
         """The variables that the options of the task have set. They take precedence over the program's variables."""
         self._handlers = {number: signal.getsignal(number) for number in signal.valid_signals()}
-        self._revision = surroundings.revision
+        self._revision = process_context.revision
         for name in ("signal", "alarm", "setitimer"):
             setattr(signal, name, counted(getattr(signal, name), "signal"))
         self._seeds = RandomSeeds()
@@ -111,14 +111,14 @@ class ProcessState:
     def restore(self) -> None:
         while after_task:
             after_task.pop()()
-        if self._revision != surroundings.revision:
+        if self._revision != process_context.revision:
             self._set_variables()
             signal.setitimer(signal.ITIMER_REAL, 0)
             for number, handler in self._handlers.items():
                 if signal.getsignal(number) != handler:
                     signal.signal(number, handler)
             self._set_folder()
-            self._revision = surroundings.revision
+            self._revision = process_context.revision
         self._seeds.renew()
         if "asyncio" in sys.modules:
             forget_closed_loop()

@@ -1,6 +1,6 @@
-"""Samples the stacks of the tasks inside `rustray.profile`. The samples travel as a notice of their task.
+"""Samples the stacks of the tasks inside `rustray.profile`. The samples are sent as a notice of their task.
 
-A thread reads the stacks. It needs the lock of the interpreter, so it sees no compiled functions, and it sees a loop
+A thread reads the stacks. It needs the GIL, so it sees no compiled functions, and it sees a loop
 only at its calls and at its last line. So py-spy takes over in a longer task, if it is installed and permitted.
 
 pyinstrument would not show the right lines. It samples only when a function is called or returns, so the time of a loop

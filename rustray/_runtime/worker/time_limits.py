@@ -143,7 +143,7 @@ class Clock:
         if not was_running:
             return
         self._used += now - self._began
-        if now >= self.deadline and self.frames is None:  # compiled code has kept the lock of the interpreter
+        if now >= self.deadline and self.frames is None:  # compiled code has kept the GIL
             self.frames = last_stack(self._file.path, self._thread) if now > self.deadline + GRACE_S else []
 
     @contextlib.contextmanager

@@ -94,7 +94,7 @@ class Workspace:
     ------
     OptionError: the workspace exists with other options.
     InfeasibleError: the cluster is too small.
-    UnsupportedError: the cluster is a cluster of Ray or Dask.
+    UnsupportedError: the cluster is a Ray or Dask cluster.
 
     Example
     -------
@@ -121,7 +121,7 @@ class Workspace:
         """Call the function in each rank, with the dict of the rank's variables. Return its value.
 
         With `ranks`, return a list with the value of each rank. If one rank raises an exception, the others are
-        interrupted, and this method raises the exception. The function travels like the function of a task.
+        interrupted, and this method raises the exception. The function is sent like the function of a task.
 
         Raises
         ------
@@ -319,15 +319,17 @@ def _check_size(name: str, options: Options) -> None:
     bundle = _bundle(options)
     count = options["ranks"] or 1
 
-    def room(size: Mapping[str, float]) -> int:
+    def free_capacity(size: Mapping[str, float]) -> int:
         # The small addition undoes the rounding of fractions such as 0.1.
         fitting = (math.floor(size.get(one, 0) / amount + 1e-9) for one, amount in bundle.items())
         return min(fitting, default=count)
 
-    fitting = sum(room(node["resources"]) for node in query(ListNodes()))
-    if fitting < count and not any(not launch.size or room(launch.size) for launch in query(ListLaunches())):
+    fitting = sum(free_capacity(node["resources"]) for node in query(ListNodes()))
+    if fitting < count and not any(
+        not launch.size or free_capacity(launch.size) for launch in query(ListLaunches())
+    ):
         raise InfeasibleError(
-            f"The workspace {name!r} needs {count} × {amounts(bundle)}, but the nodes of the cluster have room for "
+            f"The workspace {name!r} needs {count} × {amounts(bundle)}, but the nodes have capacity for "
             f"{fitting}. Request less, or add nodes first. rustray.status() shows their resources."
         )
 

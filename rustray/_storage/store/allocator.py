@@ -70,7 +70,7 @@ class Allocator:
         return disk
 
     def allocate(self, size: int, client: ClientNumber | None, count: int = 1) -> Block | None:
-        """Return a block in an existing segment, or None if there is no room.
+        """Return a block in an existing segment, or None if there is no space.
 
         If possible, `extend` can allocate further blocks behind it, so that there are `count` blocks.
         """
@@ -108,8 +108,8 @@ class Allocator:
     def grow(self, size: int, client: ClientNumber | None) -> Block | None:
         """Return a block in a new segment, which is not ready yet. Return None if the segment would exceed `limit`."""
         length = pages(size)
-        room = (self.limit - self.total) // PAGE * PAGE
-        if length > room:
+        space = (self.limit - self.total) // PAGE * PAGE
+        if length > space:
             return None
         is_shared = length <= self.max_shared_block
         if is_shared:
@@ -117,7 +117,7 @@ class Allocator:
         else:
             step = max(PAGE, 1 << (length.bit_length() - 5))  # at most 1/16 more than requested
             segment_size = -(-length // step) * step
-        segment = Segment(next(self._numbers), min(segment_size, room), is_shared, self.is_on_disk)
+        segment = Segment(next(self._numbers), min(segment_size, space), is_shared, self.is_on_disk)
         self.segments[segment.number] = segment
         self.total += segment.size
         if is_shared:

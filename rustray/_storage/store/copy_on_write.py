@@ -30,7 +30,7 @@ from rustray._base.system.mappings import MAX_MAPPINGS, map_private, unmap
 MAX_VIEWS = MAX_MAPPINGS * 3 // 4
 """If a process has this many views, further views are copies."""
 MAX_SMALL_VIEWS = MAX_MAPPINGS // 2
-"""The same limit for a view of less than SMALL_BYTES. So small views leave room for large ones."""
+"""The same limit for a view of less than SMALL_BYTES. So small views leave space for large ones."""
 SMALL_BYTES = 1 << 20
 
 OnRelease = Callable[[bool], object]

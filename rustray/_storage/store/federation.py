@@ -107,7 +107,7 @@ class Federation:
     # Copies that the cluster keeps, and objects whose owner node is lost
 
     def make_primary(self, oid: bytes) -> list[Action]:
-        """Never drop the copy of this node to make room."""
+        """Never drop the copy of this node to make space."""
         entry = self._table.entries.get(oid)
         if entry is not None and entry.remote is not None:
             entry.remote.is_secondary = False
@@ -206,7 +206,7 @@ class Federation:
     # over the value. The leaving node stays until no owner node needs its copies.
 
     def evacuate(self) -> list[Action]:
-        """Ask other nodes to take over the values in `unsaved`. Call it again, because a node may have had no room."""
+        """Ask other nodes to take over the values in `unsaved`. Call it again, because a node may have had no space."""
         for node, oids in self._unsaved().items():
             self._table.send(node, node_node.Evacuate(oids))
         return self._lifecycle.finish()

@@ -51,7 +51,7 @@ class ObjectLedger:
     def __init__(self, capacity: int) -> None:
         self._table = StoreTable(capacity)
         self._lifecycle = Lifecycle(self._table)
-        self._room = self._lifecycle.room
+        self._space = self._lifecycle.space
         self.federation = Federation(self._lifecycle)
         self._unanswered: set[bytes] = set()
         """The objects that were unknown and awaited at the last call of `ask_owners`."""
@@ -64,17 +64,17 @@ class ObjectLedger:
 
     def describe_clients(self, describe: Callable[[ClientNumber], str]) -> None:
         """Use this function to name the clients that hold objects if the object store is full."""
-        self._room.describe = describe
+        self._space.describe = describe
 
     def connect(self, client: ClientNumber) -> list[Action]:
         self._table.clients[client] = StoreClient()
-        self._room.unsealed[client] = {}
+        self._space.unsealed[client] = {}
         return []
 
     def disconnect(self, client: ClientNumber) -> list[Action]:
         table = self._table
         gone = table.clients.pop(client)
-        self._room.disconnect(client)
+        self._space.disconnect(client)
         for entry in gone.reading:
             del entry.readers[client]
             table.retire(entry)
@@ -94,38 +94,38 @@ class ObjectLedger:
         return self._lifecycle.finish()
 
     def reserve(self, client: ClientNumber, request: int, size: int, count: int = 1) -> list[Action]:
-        """Request `size` bytes for writing an object. The answer, `Allocated` or `RoomRefused`, can come later.
+        """Request `size` bytes for writing an object. The answer, `Allocated` or `SpaceRefused`, can come later.
 
         The client gets up to `count` blocks if there is free memory for them.
         """
-        self._room.queue.append(BlockRequest(client, request, size, None, count))
+        self._space.queue.append(BlockRequest(client, request, size, None, count))
         return self._lifecycle.finish()
 
     def abandon(self, client: ClientNumber, segment: int, offset: int) -> list[Action]:
-        self._table.free(self._room.take_unsealed(client, segment, offset))
+        self._table.free(self._space.take_unsealed(client, segment, offset))
         return self._lifecycle.finish()
 
     def add_file(self, client: ClientNumber, size: int) -> int:
         """Add a file with a value of `size` bytes as a segment, and return its number. Call `seal` afterwards."""
         block = self._table.disk.add_file(size, client)
-        self._room.unsealed[client][block.segment.number, 0] = block
+        self._space.unsealed[client][block.segment.number, 0] = block
         return block.segment.number
 
     def segment_ready(self, segment: int) -> list[Action]:
-        return self._finish(self._room.on_segment_ready, segment)
+        return self._finish(self._space.on_segment_ready, segment)
 
     def segment_failed(self, segment: int, error: str) -> list[Action]:
-        return self._finish(self._room.on_segment_failed, segment, error)
+        return self._finish(self._space.on_segment_failed, segment, error)
 
     def refuse(self, request: BlockRequest) -> list[Action]:
-        """A delayed request has waited long enough. Refuse it if there is still no room."""
-        return self._finish(self._room.refuse, request)
+        """A delayed request has waited long enough. Refuse it if there is still no space."""
+        return self._finish(self._space.refuse, request)
 
     def spilled(self, oid: bytes) -> list[Action]:
-        return self._finish(self._room.on_spilled, oid)
+        return self._finish(self._space.on_spilled, oid)
 
     def spill_failed(self, oid: bytes, error: str) -> list[Action]:
-        return self._finish(self._room.on_spill_failed, oid, error)
+        return self._finish(self._space.on_spill_failed, oid, error)
 
     # Values
 
@@ -152,7 +152,7 @@ class ObjectLedger:
         """
         table = self._table
         lifecycle = self._lifecycle
-        block = self._room.take_unsealed(client, segment, offset)
+        block = self._space.take_unsealed(client, segment, offset)
         if size > block.size:
             table.free(block)
             raise InvalidRequest(f"client {client} wrote {size} bytes into a block of {block.size} bytes")
@@ -254,7 +254,7 @@ class ObjectLedger:
                 entry.has_seal_reader = False
             if entry.remote is not None or not entry.holds:
                 self._table.recheck(entry)
-            elif not self._room.delayed:
+            elif not self._space.delayed:
                 return []
         return self._lifecycle.finish()
 
@@ -336,7 +336,7 @@ class ObjectLedger:
 
     @property
     def bytes_to_disk(self) -> int:
-        return self._room.bytes_to_disk
+        return self._space.bytes_to_disk
 
     def stats(self) -> dict[str, int]:
         return {

@@ -1,6 +1,6 @@
 """The lifecycle of the objects on one node: values arrive, are delivered to clients, are lost, and are freed.
 
-`Lifecycle`, `Copies`, `Pulls` and `Room` are one state machine. They change the same entries and
+`Lifecycle`, `Copies`, `Pulls` and `Space` are one state machine. They change the same entries and
 call each other, so each of them has a reference to the `Lifecycle`. They do no I/O, but append actions to
 `StoreTable.out`.
 """
@@ -32,7 +32,7 @@ from rustray._storage.store.records import (
     StoredObject,
 )
 from rustray._storage.store.remote_copies import Copies, Pulls
-from rustray._storage.store.room import Room
+from rustray._storage.store.space import Space
 
 
 class Lifecycle:
@@ -41,21 +41,21 @@ class Lifecycle:
         self.holders = Holders(table)
         self.copies = Copies(self)
         self.pulls = Pulls(self)
-        self.room = Room(self)
+        self.space = Space(self)
         self.prefetch = Prefetch(table, self.wait_for)
         # The objects that were freed in this call, by owner.
         self._freed: dict[ClientNumber, list[bytes]] = {}
 
     def finish(self) -> list[Action]:
-        """End a call: free objects without users, serve requests for room, and notify owners and other nodes."""
+        """End a call: free objects without users, serve requests for space, and notify owners and other nodes."""
         table = self.table
-        while table.to_recheck or self.room.queue or self._retry():
+        while table.to_recheck or self.space.queue or self._retry():
             self._free_unused()
-            self.room.serve()
+            self.space.serve()
             if not table.to_recheck and not self._retry():
                 break
         if table.disk.idle or table.memory.retired:
-            self.room.drop_unusable()
+            self.space.drop_unusable()
         if self._freed:
             table.out.extend(SendToClient(owner, ObjectsFreed(oids)) for owner, oids in self._freed.items())
             self._freed = {}
@@ -67,7 +67,7 @@ class Lifecycle:
         return out
 
     def _retry(self) -> bool:
-        return self.room.retry() or self.prefetch.start_next()
+        return self.space.retry() or self.prefetch.start_next()
 
     # Values
 
@@ -252,7 +252,7 @@ class Prefetch:
     value. This client reads nothing, so the value becomes a *secondary copy*: it can be dropped, because another node
     keeps the object. `client` is the number of the internal client, or 0 outside of a cluster.
 
-    - A hint only uses free memory, and memory of other secondary copies. If there is no room, the hint is dropped.
+    - A hint only uses free memory, and memory of other secondary copies. If there is no space, the hint is dropped.
     - A hint does not hold the object. The client that sent it holds the object until the task has ended.
     """
 
@@ -298,7 +298,7 @@ class Prefetch:
         self._started.pop(entry, None)
 
     def cancel(self, entry: StoredObject) -> None:
-        """Stop a prefetch, because there is no room for the value, or the object is freed."""
+        """Stop a prefetch, because there is no space for the value, or the object is freed."""
         if self.client in entry.waiting:
             self._table.stop_waiting(entry, self.client)
             self.end(entry)

@@ -44,7 +44,7 @@ class StoreTable:
     ----------
     out: the actions that follow from the current call. `Lifecycle.finish` returns them.
     has_released: whether a block was released or became evictable since this attribute was set to False. If so,
-        requests that found no room are tried again.
+        requests that found no space are tried again.
     to_recheck: the entries that may have no users left. `Lifecycle.finish` checks them at the end of each call. So a
         value is freed first, then the objects that it contained, and so on, without recursion.
     """
@@ -222,7 +222,7 @@ class Holders:
     """References across nodes: see docs/object-references.md.
 
     Messages between two nodes arrive in order, but messages from different nodes do not. So a reference is protected
-    while it travels:
+    while it is sent:
 
     1. Before a node sends a reference, `give` counts one reference for the receiving node. On the owner node, this
        already registers the receiver. On another node, the count ends when the owner node reports the

@@ -171,7 +171,7 @@ IN_BLOCK = -1  # the value is in a block, and the payload is its location
 OWNER_DIED = -2  # the owner ended before the value was known
 VALUE_LOST = -3  # no copy is left, and the value cannot be computed again. The payload is the reason as text
 STORE_FULL = -4
-"""There is no room for the value on this node. The payload is the reason as text. A later `want` tries again."""
+"""There is no space for the value on this node. The payload is the reason as text. A later `want` tries again."""
 
 
 class Action(Struct):
@@ -191,8 +191,8 @@ class Delayed(Action):
     request: BlockRequest
 
 
-class RoomRefused(Action):
-    """Report to the client that there is no room for its request."""
+class SpaceRefused(Action):
+    """Report to the client that there is no space for its request."""
 
     client: ClientNumber
     request: int

@@ -393,7 +393,7 @@ class Pulls:
         entry.size = message.size
         table.set_contents(entry, tuple(message.contains))
         table.recheck(entry)
-        self._lifecycle.room.request_for(entry)
+        self._lifecycle.space.request_for(entry)
 
     def fill(self, entry: StoredObject, block: Block) -> None:
         remote = entry.remote

@@ -28,7 +28,7 @@ from rustray._base.system.memory import disk_file, memory_file, memory_folder, s
 from rustray._storage.store.copy_on_write import OnRelease, private_view
 
 _PAGE = 4096
-_NO_ROOM = {errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG}
+_NO_SPACE = {errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG}
 
 
 class StoreError(Exception):
@@ -45,7 +45,7 @@ def create_segment(directory: str | None, size: int) -> int:
     try:
         return memory_file("rustray-objects", size) if directory is None else disk_file(directory, size)
     except OSError as error:
-        if error.errno in _NO_ROOM:
+        if error.errno in _NO_SPACE:
             raise StoreError(f"{place} has no space for {size:,} bytes ({error.strerror})") from error
         raise StoreError(f"cannot create a segment in {place}: {error}") from error
 
@@ -56,7 +56,7 @@ def copy_range(source: int, offset: int, size: int, target: int, target_offset: 
         try:
             send_range(source, offset, size, target, target_offset)
         except OSError as error:
-            if error.errno in _NO_ROOM:
+            if error.errno in _NO_SPACE:
                 raise
             # Not every system can copy between files.
             memory = mmap.mmap(source, size, mmap.MAP_SHARED, mmap.PROT_READ, offset=offset)
@@ -73,7 +73,7 @@ _COST_OF_COPY = 1
 _COST_OF_VIEW = 4
 """The relative times to move a range into huge pages, and that a copy to it or a view of it loses without them."""
 _CHUNK_BITS = 18  # the use of a segment is recorded in chunks of 256 KiB
-_BIG = 1 << 20  # larger copies release the interpreter lock
+_BIG = 1 << 20  # larger copies release the GIL
 _PARALLEL = 16 << 20
 _PIECE = 64 << 20
 _SMALLEST_PIECE = 1 << 20
@@ -230,11 +230,11 @@ def _start_thread(function: Callable[..., None], *arguments: object) -> None:
 
 
 _PyBuffer = ctypes.c_size_t * 12
-"""Room for the structure Py_buffer of CPython. Its first field is the address of a buffer, also of a read-only one."""
+"""Space for the structure Py_buffer of CPython. Its first field is the address of a buffer, also of a read-only one."""
 
 
 def _copy(address: int, part: memoryview) -> None:
-    """Copy a buffer without holding the interpreter lock."""
+    """Copy a buffer without holding the GIL."""
     buffer = _PyBuffer()
     ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(part), ctypes.byref(buffer), 0)
     try:

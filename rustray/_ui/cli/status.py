@@ -45,7 +45,7 @@ NODE_FIELDS = (
     "pid",
     "address",
     "gateway",
-    "away",
+    "disconnected",
     "labels",
     "resources",
     "available",
@@ -243,7 +243,7 @@ def _node_row(node: NodeRow, resources: dict[str, None]) -> dict[str, object]:
 
 def _state(node: NodeRow) -> str:
     if node.get("gateway"):
-        return "gateway, away" if node.get("away") else "gateway"
+        return "gateway, disconnected" if node.get("disconnected") else "gateway"
     if not node["alive"]:
         return "lost"
     return "draining" if node["draining"] else "alive"

@@ -429,5 +429,5 @@ def _store_details(row: StoreRow) -> str:
     spilled = f" · {byte_size(row['spilled'])} spilled" if row["spilled"] else ""
     used = byte_size(row["used"])
     capacity = byte_size(row["capacity"])
-    unit = f" {capacity.split()[-1]}"  # not repeated, because there is little room
+    unit = f" {capacity.split()[-1]}"  # not repeated, because there is little space
     return f"{used.removesuffix(unit)} of {capacity}{spilled}"

@@ -32,7 +32,7 @@ NAME_LENGTH = 28
 ROW_PX = 34
 """Height of a row of horizontal bars."""
 TITLE_PX = 48
-"""Height of a title and a time axis. Bokeh reserves room for an axis if the neighbouring plot has one."""
+"""Height of a title and a time axis. Bokeh reserves space for an axis if the neighbouring plot has one."""
 
 
 def values(*rows: Value) -> Columns:
@@ -105,7 +105,7 @@ def ranked_bars(
 
 
 def plot_rows(plot: str, count: int, title_px: int = TITLE_PX, row_px: int = ROW_PX) -> Properties:
-    """Return the entries of "set" that make room for `count` rows in a plot from `plots.bar_rows`."""
+    """Return the entries of "set" that make space for `count` rows in a plot from `plots.bar_rows`."""
     count = max(1, count)
     return {
         plot: {"height": count * row_px + title_px},

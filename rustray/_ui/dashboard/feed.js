@@ -124,13 +124,13 @@ class Panel {
     this.details.scrollIntoView({ block: "nearest" });
   }
 
-  // Gives the task stream the room that the details leave, up to twice the height of each lane.
+  // Gives the task stream the space that the details leave, up to twice the height of each lane.
   fillWindow() {
     if (!this.stream || !this.options.fillsWindow) return;
-    const room = innerHeight - this.figure.getBoundingClientRect().top - scrollY - 24;
+    const space = innerHeight - this.figure.getBoundingClientRect().top - scrollY - 24;
     const least = this.leastHeight ?? 0;
     const most = least + 20 * this.stream.y_range.factors.length;
-    this.stream.height = Math.floor(Math.max(least, Math.min(most, room - this.details.offsetHeight)));
+    this.stream.height = Math.floor(Math.max(least, Math.min(most, space - this.details.offsetHeight)));
   }
 
   setTextColor(color, secondaryColor) {
@@ -172,8 +172,8 @@ class Panel {
     if (!width) return data;
     const fit = (name, row) => {
       if (data.details) return shorten(name, width - textWidth(data.details[row]) - 12, Boolean(data.whole_name));
-      const room = width * (data.right[row] - data.left[row]) - 8;
-      return room < 40 ? "" : shorten(name, room, true);
+      const space = width * (data.right[row] - data.left[row]) - 8;
+      return space < 40 ? "" : shorten(name, space, true);
     };
     return { ...data, name: data.name.map(fit) };
   }

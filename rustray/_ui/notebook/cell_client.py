@@ -118,7 +118,7 @@ class CellClient:
         return log
 
     def keep(self, packed: Packed) -> ObjectRef:
-        """Store a pickled value as an object of the cell server. Workers can read it while this kernel is away."""
+        """Store a pickled value as an object of the cell server. Workers can read it without this kernel."""
         refs: list[ObjectRef] = result_of(self.server.keep.remote(Item(*packed)))
         return refs[0]
 

@@ -6,8 +6,9 @@ the actor by its name. The actor never unpickles variables or results.
 - A call that runs or follows a cell receives the output of the cell as its own output.
 - Results are kept until the kernel has received them. Results of background cells are kept until newer ones replace
   them.
-- The actor ends if no cell is running and no kernel has been connected for some time. A kernel that is away is still
-  connected. Before its end, the actor saves the remaining results (`saved_cells`). If that fails, it does not end.
+- The actor ends if no cell is running and no kernel has been connected for some time. A kernel that is disconnected is
+  still connected. Before its end, the actor saves the remaining results (`saved_cells`). If that fails, it does not
+  end.
 """
 
 from __future__ import annotations

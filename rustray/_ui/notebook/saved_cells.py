@@ -90,7 +90,7 @@ def _raw(session: Session, ref: ObjectRef) -> Item | bytes:
     if (parts := session.reader.packed(ref)) is None:
         if error := error_of(ref):
             return bytes(error)
-        raise Uncacheable("the object store has no room for a result")
+        raise Uncacheable("the object store has no space for a result")
     data, buffers = parts
     return _check(Item(bytes(data), buffers, []))
 

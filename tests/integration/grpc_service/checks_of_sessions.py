@@ -42,12 +42,14 @@ def check_sessions() -> None:
 
     folder = FOLDER / "project"
     folder.mkdir()
-    (folder / "own_module.py").write_text("def f(x):\n    import os\n    return [x, os.environ['COLOUR']]\n")
+    (folder / "local_module.py").write_text(
+        "def f(x):\n    import os\n    return [x, os.environ['COLOUR']]\n"
+    )
     env = pb.RuntimeEnv(working_dir=str(folder), env_vars={"COLOUR": "red"})
     client = Client(runtime_env=env)
-    assert client.get_json(client.submit("own_module:f", pb.Value(json="1"))) == [1, "red"]
+    assert client.get_json(client.submit("local_module:f", pb.Value(json="1"))) == [1, "red"]
     blue = pb.RuntimeEnv(env_vars={"COLOUR": "blue"})
-    ref = client.submit("own_module:f", pb.Value(json="1"), options={"runtime_env": blue})
+    ref = client.submit("local_module:f", pb.Value(json="1"), options={"runtime_env": blue})
     assert client.get_json(ref) == [1, "blue"]
     client.close()
 

@@ -105,7 +105,7 @@ def test_a_profile(notebook: Notebook) -> None:
     eventually(has_a_sample)
 
 
-def test_widgets_travel(notebook: Notebook) -> None:
+def test_widgets_are_serialized(notebook: Notebook) -> None:
     notebook.run("import ipywidgets\nbox = ipywidgets.VBox([ipywidgets.IntSlider(7)])")
     assert notebook.run("%%remote\nbox.children[0].value").value == "7"
     notebook.run("%%remote -o text\ntext = ipywidgets.Text('back')")

@@ -95,7 +95,7 @@ def test_a_change_of_a_notebook_variable_has_a_note(notebook: Notebook) -> None:
     assert draws[0].value != draws[1].value and not draws[0].text["stderr"]
 
 
-def test_variables_and_reloads_of_own_modules_arrive(notebook: Notebook, tmp_path: Path) -> None:
+def test_variables_and_reloads_of_local_modules_arrive(notebook: Notebook, tmp_path: Path) -> None:
     file = tmp_path / "workspace_helper.py"
     file.write_text("RATE = 1\ndef rate():\n    return RATE\n")
     notebook.run(

@@ -1,4 +1,4 @@
-"""Unusual but valid values of users travel in messages, and do not end the session."""
+"""Unusual but valid values of users are sent in messages, and do not end the session."""
 
 import asyncio
 

@@ -44,7 +44,7 @@ def pipe(tmp_path: Path) -> Iterator[tuple[str, Callable[[], object]]]:
 
 
 def poll_in_c(path: str) -> int:
-    """Wait with the lock of the interpreter. A signal would end the wait with the result -1."""
+    """Wait with the GIL. A signal would end the wait with the result -1."""
     if not path:
         return 0
     request = (ctypes.c_int * 2)(os.open(path, os.O_RDONLY | os.O_NONBLOCK), 1)

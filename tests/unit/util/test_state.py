@@ -116,12 +116,12 @@ def test_a_single_row_by_its_id(answers: dict[str, Any]) -> None:
         "state": "PENDING",
         "bundles": [{"CPU": 1.0}],
         "detached": False,
-        "reason": "it waits for room",
+        "reason": "it waits for space",
     }
     answers["group_table"] = [group]
     (row,) = state.list_placement_groups()
     assert state.get_placement_group((b"g" * 16).hex()) == row and row.bundles == 1
-    assert "it waits for room" in repr(state.list_placement_groups())
+    assert "it waits for space" in repr(state.list_placement_groups())
 
 
 def test_the_largest_objects_come_first(answers: dict[str, Any]) -> None:

@@ -1,6 +1,6 @@
 """The messages between the processes of a cluster. There is one module for each pair of processes.
 
-Each message is a class with typed fields. Its base classes name the directions in which it may travel. A receiver
+Each message is a class with typed fields. Its base classes name the directions in which it may be sent. A receiver
 accepts one direction (`wire.codec`), and passes each message to the handler of its class (`Dispatcher`).
 `docs/protocol.md` is generated from these classes.
 """
@@ -13,9 +13,9 @@ from rustray._base.model.structs import Struct
 
 
 class Message(Struct, tag=True):
-    """A message travels with the name of its class, so no two messages may have the same name.
+    """A message is sent with the name of its class, so no two messages may have the same name.
 
-    Fields travel with their names too. A direction with `array_like=True` leaves them out, which is faster.
+    Fields are sent with their names too. A direction with `array_like=True` leaves them out, which is faster.
     """
 
 

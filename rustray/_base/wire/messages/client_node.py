@@ -311,7 +311,7 @@ class SlotLent(ClientToNode):
 
 
 class EndLease(NodeToClient):
-    """The client of this lease is away. The worker answers with `LeaseIdle` when it has run all its tasks."""
+    """The client of this lease is disconnected. The worker answers with `LeaseIdle` when it has run all its tasks."""
 
     lease: LeaseNumber
 
@@ -323,10 +323,10 @@ class LeaseIdle(ClientToNode):
     has_backlog: bool
 
 
-class Resting(ClientToNode):
+class WorkerIdle(ClientToNode):
     """The worker has been idle for a while, so the node need not watch it. Or it is active again."""
 
-    is_resting: bool
+    is_sleeping: bool
 
 
 class ValuesLoaded(ClientToNode):
@@ -613,8 +613,8 @@ class ObjectInBlock(NodeToClient):
     location: Location
 
 
-class NoRoom(NodeToClient):
-    """The answer to `Want`: there is no room for the value on this node."""
+class NoSpace(NodeToClient):
+    """The answer to `Want`: there is no space for the value on this node."""
 
     object: Id
     error: bytes

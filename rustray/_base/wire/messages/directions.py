@@ -18,7 +18,8 @@ class NodeToHead(Message):
 class Acknowledged(NodeToHead):
     """From a node to the leading head, which must not miss them.
 
-    They travel inside `Numbered`. The node sends them again after each reconnection, until the head acknowledges them.
+    They are sent inside `Numbered`. The node sends them again after each reconnection, until the head acknowledges
+    them.
     """
 
     is_ordered = False

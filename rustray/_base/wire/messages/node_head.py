@@ -20,7 +20,7 @@ from rustray._base.wire.messages.directions import (
 )
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, Environment, JobSpec, NodeSpec
 
-AWAY_S = 24 * 3600.0
+DISCONNECTED_S = 24 * 3600.0
 """Seconds for which the head keeps the job of a silent gateway. Its machine may sleep, or have no network."""
 
 # -- the connection ----------------------------------------------------------------------------------------
@@ -71,13 +71,13 @@ class Join(NodeToHead):
 
 
 class NodeUp(HeadToNode):
-    """Another node has joined. For a gateway, the message is sent again when it is away, and when it is back."""
+    """Another node has joined. For a gateway, the message is sent again when it disconnects and returns."""
 
     number: NodeNumber
     name: str
     address: str
     gateway: bool = False
-    away: bool = False
+    disconnected: bool = False
 
 
 class NodeDown(HeadToNode):
@@ -474,7 +474,7 @@ class WorkerSize(NamedTuple):
 class WorkerMemory(Reported):
     """The bytes that all tasks of the node may use together, and their present sizes."""
 
-    room: Int
+    space: Int
     sizes: dict[LeaseNumber, WorkerSize]
 
 

@@ -1,4 +1,4 @@
-"""The messages between two nodes. `client_node` and `node_head` have those that also travel in other directions."""
+"""The messages between two nodes. `client_node` and `node_head` have those that are also sent in other directions."""
 
 from typing import TYPE_CHECKING
 

@@ -1,4 +1,4 @@
-"""The queries of clients. A query travels inside `Ask`, and its result travels inside `Answer`.
+"""The queries of clients. A query is sent inside `Ask`, and its result is sent inside `Answer`.
 
 `Query[T]` names the type of the result. The client checks the result against it.
 """
@@ -107,7 +107,7 @@ class StopReading(DriverQuery[None]):
 
 
 class SendProject(DriverQuery[bytes | None]):
-    """The pickle of the `ProjectState`, or None if the job has no program. With `needs_files`, the files follow."""
+    """The pickle of the `ProjectState`, or None if the job has no program. With `needs_files`, the files are synced."""
 
     needs_files: bool
 

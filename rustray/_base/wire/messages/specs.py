@@ -56,7 +56,7 @@ class JobTime(NamedTuple):
 class Environment(TypedDict):
     """What the workers of a job get from its driver: see `node.environments`.
 
-    env: the environment variables that travel to other machines.
+    env: the environment variables that are sent to other machines.
     view: the `file_system_view` of the driver.
     variables_file: a file on the driver's machine with all its variables.
     is_elsewhere: a node sets it if it has another view.
@@ -111,7 +111,7 @@ class SessionInfo(TypedDict):
 
 
 class Changes(NamedTuple):
-    """How the surroundings of a call differ from the surroundings in which the workers of its job start."""
+    """How the process context of a call differs from the process context in which the workers of its job start."""
 
     folder: str = ""
     """The new working directory, or "" if it has not changed."""
@@ -199,7 +199,7 @@ class ActorSpec(ClassSpec):
     concurrency: Count
     groups: dict[str, Count]
     asynchronous: bool
-    surroundings: Changes
+    process_context: Changes
     code: bytes
     handle: HandleSpec
     arguments: NotRequired[bytes]

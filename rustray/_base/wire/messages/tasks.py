@@ -1,7 +1,7 @@
 """Messages between the client that submits tasks and the worker that runs them.
 
 The two processes have a socket of their own. If they are on different nodes, a relay connects them. On Ray and Dask, a
-`Call` and a `TaskAnswer` travel inside the arguments and the result of a task of that engine.
+`Call` and a `TaskAnswer` are sent inside the arguments and the result of a task of that engine.
 """
 
 from rustray._base.model.structs import Count, Struct
@@ -17,7 +17,7 @@ class _Part(Struct, tag=True, array_like=True, omit_defaults=True, gc=False):
 
 
 class Pickled(_Part):
-    """A small value with out-of-band buffers or references. Without both, a value travels as its pickle alone."""
+    """A small value with out-of-band buffers or references. Without both, a value is sent as its pickle alone."""
 
     pickle: bytes
     buffers: tuple[bytes, ...] = ()
@@ -209,13 +209,13 @@ class FromSubmitter(Message, array_like=True):
 
 
 class UseFunction(FromSubmitter):
-    """The function of a lease, before its first task. `surroundings` is the pickle of `specs.Changes`."""
+    """The function of a lease, before its first task. `process_context` is the pickle of `specs.Changes`."""
 
     key: bytes
     code: bytes
     name: str
     class_key: bytes
-    surroundings: bytes
+    process_context: bytes
 
 
 class RunTasks(FromSubmitter):

@@ -1,4 +1,4 @@
-"""The first step on the server: install RustRay and the laptop's packages, and then become the far end.
+"""The first step on the server: install RustRay and the laptop's packages, and then become the remote agent.
 
 The laptop sends this file to any Python of the server. So it uses only the standard library, and only Python 3.6.
 
@@ -312,7 +312,7 @@ class Environment:
             raise NoIndexError(f"The server cannot reach its package index. {WITHOUT_INDEX}\n{output}")
         if status and re.search("No space left|[Qq]uota exceeded", output):
             raise SetupError(
-                f"There is no room for the packages in {ROOT}. Make ~/.rustray a link to another disk.\n{output}"
+                f"There is no space for the packages in {ROOT}. Make ~/.rustray a link to another disk.\n{output}"
             )
         return output if status else ""
 

@@ -41,14 +41,14 @@ class Plan(TypedDict):
 def installed() -> dict[str, str]:
     """Return the metadata folder of each package that the server needs. The name of the folder contains the version.
 
-    RustRay, and packages from a folder of this machine, travel as files.
+    RustRay, and packages from a folder of this machine, are sent as files.
     """
     packages = versions.packages().items()
     return {name: one.metadata for name, one in packages if name != "rustray" and not versions.is_local(one)}
 
 
 def stamp(packages: Mapping[str, str]) -> str:
-    """Return a text that changes when a package is installed, upgraded or removed."""
+    """Return a string that changes when a package is installed, upgraded or removed."""
     return hashlib.sha256(repr([REQUIREMENTS, sorted(packages.values())]).encode()).hexdigest()
 
 

@@ -91,7 +91,7 @@ class SshTarget:
 
 
 def _machine() -> str:
-    """Return a text that tells two laptops apart, even if they have the same name."""
+    """Return a string that tells two laptops apart, even if they have the same name."""
     with contextlib.suppress(OSError):  # on a Mac, `host` is already unique
         return this_machine().host + Path("/etc/machine-id").read_text()
     return this_machine().host

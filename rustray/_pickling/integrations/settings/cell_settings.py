@@ -2,7 +2,7 @@
 
 The program calls `read_settings` at the start of a map or a cell. It reads only libraries that it has imported.
 A worker runs each batch in `use_settings`. It applies the settings at once, or when the code imports the library,
-and restores its own settings at the end. A setting that cannot travel causes a note.
+and restores its own settings at the end. A setting that cannot be serialized causes a note.
 """
 
 from __future__ import annotations

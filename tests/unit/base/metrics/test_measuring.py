@@ -395,7 +395,7 @@ def test_answer_counts_for_all_its_tasks() -> None:
 
 
 def test_counting_takes_less_than_a_microsecond_per_task() -> None:
-    """The limit of 5 µs leaves room for a busy machine."""
+    """The limit of 5 µs leaves space for a busy machine."""
     metrics = RunMetrics(lambda *_messages: None)
     metrics.begin("f")
 

@@ -22,8 +22,9 @@ INTRODUCTION = """# Messages between processes
 This page lists all messages between the processes of a cluster. It is generated from the classes in
 `rustray/_base/wire/messages/`. To update it, run `python -m tests.unit.base.wire.test_protocol_page`.
 
-- **On one machine**, processes use Unix sockets. Messages travel in frames (`wire/frames.py`): a length of 4 bytes, and
-  a list of messages in MessagePack (`wire/codec.py`). File descriptors travel with the message that mentions them.
+- **On one machine**, processes use Unix sockets. Messages are sent in frames (`wire/frames.py`): a length of 4 bytes,
+  and a list of messages in MessagePack (`wire/codec.py`). File descriptors are sent with the message that mentions
+  them.
 - **Between machines**, processes use gRPC streams with the same frames (`wire/channels.py`). The server checks the
   token, TLS and the version first.
 

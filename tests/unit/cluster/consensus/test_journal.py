@@ -198,10 +198,10 @@ def test_a_full_disk_leaves_a_reserve(tmp_path: Path, monkeypatch: pytest.Monkey
     journal = reopened(tmp_path)
     assert not journal.full
 
-    def no_room(file: int, size: int) -> None:
+    def no_space(file: int, size: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(journal_module, "allocate", no_room)
+    monkeypatch.setattr(journal_module, "allocate", no_space)
     index = 0
     while not journal.full:
         index += 1
@@ -216,7 +216,7 @@ def test_a_full_disk_leaves_a_reserve(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.undo()
     journal.onOneSecondTimer()
     assert not journal.full
-    journal.add(b"there is room again", kept[-1][1] + 1, 2)
+    journal.add(b"there is space again", kept[-1][1] + 1, 2)
     journal.sync()
     journal.close()
     assert [entry[1] for entry in reopened(tmp_path)[:]] == list(range(1, kept[-1][1] + 2))

@@ -1,4 +1,4 @@
-"""A silent gateway is away, and no gateway causes the removal of another node."""
+"""A silent gateway is disconnected, and no gateway causes the removal of another node."""
 
 from __future__ import annotations
 
@@ -51,10 +51,12 @@ def test_the_job_of_a_silent_gateway_stays_for_a_day(leader: str) -> None:
     else:
         world.elect(1)
         world.wait(HUNG_S)
-    assert world.to_node[-1] == node_head.NodeUp(2, "laptop", "laptop:1", gateway=True, away=True)
+    assert world.to_node[-1] == node_head.NodeUp(2, "laptop", "laptop:1", gateway=True, disconnected=True)
     assert world.head.members.is_idle
-    assert world.wait(node_head.AWAY_S - 1) == ["n1", "laptop"] and world.log.state.jobs[1].end is None
-    assert world.wait(2) == ["n1"] and "away for more than 24 h" in world.log.state.jobs[1].cause
+    assert (
+        world.wait(node_head.DISCONNECTED_S - 1) == ["n1", "laptop"] and world.log.state.jobs[1].end is None
+    )
+    assert world.wait(2) == ["n1"] and "disconnected for more than 24 h" in world.log.state.jobs[1].cause
 
 
 def test_a_gateway_that_is_back_stays() -> None:
@@ -63,7 +65,9 @@ def test_a_gateway_that_is_back_stays() -> None:
     report = node_head.NodeReport(jobs=(1,), clients=(DRIVER,))
     world.head.members.on_node_up({**GATEWAY, "number": 2}, lambda _message: None, report=report)
     assert world.to_node[-1] == node_head.NodeUp(2, "laptop", "laptop:1", gateway=True)
-    assert world.wait(2 * node_head.AWAY_S) == ["n1", "laptop"] and world.log.state.jobs[1].end is None
+    assert (
+        world.wait(2 * node_head.DISCONNECTED_S) == ["n1", "laptop"] and world.log.state.jobs[1].end is None
+    )
 
 
 def test_a_silent_gateway_without_a_job_is_removed() -> None:

@@ -20,18 +20,18 @@ from tests.support.registry import register
 
 
 class FullLog:
-    """The log of a leader whose disk is full until there is `room`."""
+    """The log of a leader whose disk is full until there is `space`."""
 
     def __init__(self) -> None:
         self.is_leader = True
-        self.room = False
+        self.space = False
         self.asked = 0
         self.waiting = ""
         self.state = ClusterState()
 
     def submit(self, op: str, payload: dict[str, Any], then: Callable[[dict[str, Any]], None]) -> None:
         self.asked += 1
-        then(self.state.apply(op, payload) if self.room else {"error": "read_only", "message": "full"})
+        then(self.state.apply(op, payload) if self.space else {"error": "read_only", "message": "full"})
 
 
 def test_an_elected_head_leads_when_its_disk_has_space_again(
@@ -48,7 +48,7 @@ def test_an_elected_head_leads_when_its_disk_has_space_again(
         while log.asked < 3:
             await asyncio.sleep(0.001)
         assert head._connections is None
-        log.room = True
+        log.space = True
         while head._connections is None:
             await asyncio.sleep(0.001)
         head._on_follower()
@@ -74,7 +74,7 @@ def test_a_head_can_lead_while_its_folder_is_full(
     monkeypatch.setattr(server, "CHECK_VOTE_S", 0.001)
     head, log = HeadProcess(HeadSettings(folder=str(tmp_path))), FullLog()
     head._replica = log  # type: ignore[assignment]
-    log.room = True
+    log.space = True
 
     async def scenario() -> None:
         log.waiting = "it has lost its disk"

@@ -1,4 +1,4 @@
-"""Which worker is killed when memory is full, and whether its task may run again with more room."""
+"""Which worker is killed when memory is full, and whether its task may run again with more space."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ def test_small_workers_are_not_killed() -> None:
     assert choose_victim([small], LIMIT) is None
 
 
-def test_actors_small_tasks_and_waiting_parents_will_not_make_room() -> None:
+def test_actors_small_tasks_and_waiting_parents_will_not_make_space() -> None:
     victim = Candidate(1, 8 * GIB, F)
     others = [Candidate(2, GIB, None), Candidate(3, 20 << 20, G), Candidate(4, GIB, (b"f", 2), blocked=True)]
     assert rivals_of(victim, [victim, *others]) == []
 
 
-def test_running_tasks_and_waiting_tasks_of_the_same_caller_will_make_room() -> None:
+def test_running_tasks_and_waiting_tasks_of_the_same_caller_will_make_space() -> None:
     others = [Candidate(2, GIB, G), Candidate(3, GIB, F, blocked=True)]
     assert rivals_of(Candidate(1, 8 * GIB, F), others) == others
 
@@ -81,4 +81,6 @@ def test_a_kill_by_the_kernel_counts_like_our_own(
     assert reports[-1].sizes[1].size == (3 if kind == "oom" else 2) * GIB
     first, killed.termination, killed.task_since = reports[-1].sizes[1].size, None, time.monotonic()
     guard.on_exited(killed, -signal.SIGKILL)
-    assert reports[-1].sizes[1].size == (1.5 * first if kills else first), "each further kill gives more room"
+    assert reports[-1].sizes[1].size == (1.5 * first if kills else first), (
+        "each further kill gives more space"
+    )

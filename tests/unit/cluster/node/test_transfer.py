@@ -248,7 +248,7 @@ class FakeNeighbours:
         self._queue: deque[tuple[int, Message]] = deque()
         others[number] = self
 
-    def may_be_away(self, _number: int) -> bool:
+    def may_be_disconnected(self, _number: int) -> bool:
         return False
 
     def is_down(self, node: int) -> bool:

@@ -18,7 +18,7 @@ from rustray._base.system.modules import imported
 from rustray._pickling.integrations.random_seeds import RandomSeeds
 from rustray._pickling.integrations.settings import call_settings, cell_settings
 from rustray._runtime.client.imports import SWITCH_VARIABLE, ImportReporter
-from rustray._runtime.client.surroundings import Surroundings
+from rustray._runtime.client.process_context import ProcessContext
 from tests.support import ROOT
 
 TORCH = """
@@ -64,7 +64,7 @@ def test_a_library_is_used_only_after_its_import(tmp_path: Path, monkeypatch: py
     monkeypatch.delenv(SWITCH_VARIABLE, raising=False)
     with importing_torch(tmp_path, monkeypatch) as calls:
         assert imported("torch") is None and imported("torch.part") is None
-        ImportReporter(lambda _report: None, Surroundings()).tick()
+        ImportReporter(lambda _report: None, ProcessContext()).tick()
         RandomSeeds().renew()
         cell_settings.read_settings()
         assert call_settings.read(["torch"]) == ""

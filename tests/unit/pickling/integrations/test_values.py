@@ -1,4 +1,4 @@
-"""Values of libraries travel with all their parts, and their data as buffers.
+"""Values of libraries are sent with all their parts, and their data as buffers.
 
 The tests of libraries that RustRay does not need are skipped if the library is missing.
 """
@@ -47,7 +47,7 @@ def arrays(folder: Path) -> dict[str, Any]:
         *("memory map", "record array", "subclass"),
     ],
 )
-def test_the_data_travels_as_a_buffer(name: str, tmp_path: Path) -> None:
+def test_the_data_is_sent_as_a_buffer(name: str, tmp_path: Path) -> None:
     array = arrays(tmp_path)[name]
     packed = serialize({"array": array})
     assert len(packed.pickle) < 3_000 and sum(buffer.nbytes for buffer in packed.buffers) >= array.nbytes

@@ -44,7 +44,7 @@ def traceback_text(error: BaseException) -> str:
     return read_traceback(error, failed_frames(error))[0]
 
 
-def travelled(error: BaseException, function_name: str = "f", **where: object) -> TaskError:
+def round_trip(error: BaseException, function_name: str = "f", **where: object) -> TaskError:
     got = unpack_error(pack_error(raised(error), function_name, **where))  # type: ignore[arg-type]
     assert isinstance(got, TaskError)
     return got
@@ -150,7 +150,7 @@ class HoldsLock(Exception):
     ids=lambda error: type(error).__name__,
 )
 def test_a_task_error_is_an_instance_of_its_cause(error: Exception) -> None:
-    got = travelled(error)
+    got = round_trip(error)
     assert isinstance(got, TaskError)
     assert isinstance(got, type(error))
     again = pickle.loads(pickle.dumps(got))
@@ -159,26 +159,26 @@ def test_a_task_error_is_an_instance_of_its_cause(error: Exception) -> None:
 
 
 def test_attributes_of_the_cause_are_available() -> None:
-    missing = travelled(OSError(errno.ENOENT, "no such file", "/x"))
+    missing = round_trip(OSError(errno.ENOENT, "no such file", "/x"))
     assert isinstance(missing, FileNotFoundError)
     assert (missing.errno, missing.strerror, missing.filename) == (errno.ENOENT, "no such file", "/x")
-    group = travelled(ExceptionGroup("two", [ValueError(1), TypeError(2)]))
+    group = round_trip(ExceptionGroup("two", [ValueError(1), TypeError(2)]))
     assert isinstance(group, ExceptionGroup)
     assert [type(one) for one in group.exceptions] == [ValueError, TypeError]
-    decode = travelled(UnicodeDecodeError("utf-8", b"\xff", 0, 1, "invalid"))
+    decode = round_trip(UnicodeDecodeError("utf-8", b"\xff", 0, 1, "invalid"))
     assert isinstance(decode, UnicodeDecodeError)
     assert (decode.object, decode.end) == (b"\xff", 1)
-    assert travelled(Slotted(5)).code == 5  # type: ignore[attr-defined]
-    assert travelled(Frozen(6)).code == 6  # type: ignore[attr-defined]
-    assert travelled(TwoArguments(3, "text")).code == 3  # type: ignore[attr-defined]
-    assert travelled(KeyError("missing")).args == ("missing",)
-    assert travelled(FormatsTwice(4)).args == ("code 4",)
+    assert round_trip(Slotted(5)).code == 5  # type: ignore[attr-defined]
+    assert round_trip(Frozen(6)).code == 6  # type: ignore[attr-defined]
+    assert round_trip(TwoArguments(3, "text")).code == 3  # type: ignore[attr-defined]
+    assert round_trip(KeyError("missing")).args == ("missing",)
+    assert round_trip(FormatsTwice(4)).args == ("code 4",)
 
 
 def test_slots_that_changed_after_init_arrive() -> None:
     error = Slotted(5)
     error.code = 6
-    assert travelled(error).code == 6  # type: ignore[attr-defined]
+    assert round_trip(error).code == 6  # type: ignore[attr-defined]
 
 
 def test_tblib_does_not_change_errors(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,14 +186,14 @@ def test_tblib_does_not_change_errors(monkeypatch: pytest.MonkeyPatch) -> None:
     for kind in (Slotted, SystemExit, ValueError, ExceptionGroup, GetTimeoutError):
         monkeypatch.setitem(copyreg.dispatch_table, kind, support.pickle_exception)
     monkeypatch.setitem(copyreg.dispatch_table, TracebackType, support.pickle_traceback)
-    assert travelled(Slotted(5)).code == 5  # type: ignore[attr-defined]
-    assert travelled(SystemExit(3)).cause.code == 3  # type: ignore[union-attr]
+    assert round_trip(Slotted(5)).code == 5  # type: ignore[attr-defined]
+    assert round_trip(SystemExit(3)).cause.code == 3  # type: ignore[union-attr]
     assert b"tblib" not in pack_error(raised(ExceptionGroup("one", [ValueError(1)])), "f")
     assert b"tblib" not in pack_system_error(GetTimeoutError("late"))
 
 
 def test_attributes_of_the_cause_hide_attributes_of_task_error() -> None:
-    got = travelled(HasCause(), pid=12)
+    got = round_trip(HasCause(), pid=12)
     assert got.cause == "my own" and got.pid == -1
     assert isinstance(plain_error(got).cause, HasCause)
     assert plain_error(got).pid == 12
@@ -201,12 +201,12 @@ def test_attributes_of_the_cause_hide_attributes_of_task_error() -> None:
 
 
 def test_each_dual_class_is_created_once() -> None:
-    assert type(travelled(ValueError(1))) is type(travelled(ValueError(2)))
+    assert type(round_trip(ValueError(1))) is type(round_trip(ValueError(2)))
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), SystemExit(3), StopIteration(), GeneratorExit()])
 def test_exceptions_that_mean_stop_become_a_plain_task_error(error: BaseException) -> None:
-    got = travelled(error)
+    got = round_trip(error)
     assert type(got) is TaskError
     assert type(got.cause) is type(error)
 
@@ -215,11 +215,11 @@ def test_other_base_exceptions_keep_their_type() -> None:
     class Stop(BaseException):
         pass
 
-    assert isinstance(travelled(Stop("now")), Stop)
+    assert isinstance(round_trip(Stop("now")), Stop)
 
 
 def test_an_exception_class_that_forbids_subclasses_becomes_a_plain_task_error() -> None:
-    got = travelled(NoSubclass("x"))
+    got = round_trip(NoSubclass("x"))
     assert type(got) is TaskError
     assert isinstance(got.cause, NoSubclass)
 
@@ -228,15 +228,15 @@ def test_a_local_exception_class_is_sent_by_value() -> None:
     class Local(Exception):
         pass
 
-    assert isinstance(travelled(Local("x")), Local)
+    assert isinstance(round_trip(Local("x")), Local)
 
 
 def test_attributes_that_cannot_be_pickled_become_text() -> None:
-    got = travelled(HoldsLock())
+    got = round_trip(HoldsLock())
     assert isinstance(got, HoldsLock)
     assert got.code == 7
     assert got.args[0] == "locked" and "lock" in got.args[1]
-    group = travelled(ExceptionGroup("g", [HoldsLock(), ValueError("v")]))
+    group = round_trip(ExceptionGroup("g", [HoldsLock(), ValueError("v")]))
     assert isinstance(group, ExceptionGroup)
     assert [type(one) for one in group.exceptions] == [HoldsLock, ValueError]
 
@@ -247,20 +247,20 @@ def test_an_exception_class_that_cannot_be_pickled_becomes_text() -> None:
     class Holds(Exception):
         member = lock
 
-    got = travelled(Holds("the message"), "f")
+    got = round_trip(Holds("the message"), "f")
     assert type(got) is TaskError and got.cause is None
     assert "Holds: the message" in str(got)
     assert "in raised" in str(got)
 
 
 def test_an_exception_without_text_arrives() -> None:
-    got = travelled(BadText())
+    got = round_trip(BadText())
     assert isinstance(got, BadText)
     assert "BadText" in str(got)
 
 
 def test_the_text_has_the_place_and_ends_with_the_message() -> None:
-    got = travelled(ValueError("bad value"), "f", pid=12, task_id=b"\x01")
+    got = round_trip(ValueError("bad value"), "f", pid=12, task_id=b"\x01")
     lines = str(got).splitlines()
     assert lines[0] == "f() failed in worker process 12"
     assert "in raised" in lines[1]
@@ -274,12 +274,12 @@ def test_an_error_through_several_tasks_shows_all_callers() -> None:
     def middle(error: TaskError) -> None:
         raise error
 
-    inner = travelled(KeyError("k"), "inner", pid=1)
+    inner = round_trip(KeyError("k"), "inner", pid=1)
     try:
         middle(inner)
     except TaskError as error:
         outer = unpack_error(pack_error(error, "middle", pid=2))
-    got = travelled(outer, "outer", pid=3)
+    got = round_trip(outer, "outer", pid=3)
     assert isinstance(got, KeyError)
     assert got.function_name == "inner"
     assert [caller.function_name for caller in got.callers] == ["middle", "outer"]
@@ -345,7 +345,7 @@ def test_a_long_message_is_sent_once() -> None:
 
 def test_an_exception_that_is_too_big_is_replaced_by_text(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(error_packing, "MAX_CAUSE_BYTES", 3 << 20)
-    error = travelled(ValueError("wrong sum", bytes(5 << 20)))
+    error = round_trip(ValueError("wrong sum", bytes(5 << 20)))
     assert error.cause is None
     assert "holds 5 MiB" in str(error) and "put()" in str(error)
 

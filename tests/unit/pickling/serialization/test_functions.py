@@ -1,4 +1,4 @@
-"""Which global variables travel with a function, and which random generators are copied."""
+"""Which global variables are sent with a function, and which random generators are copied."""
 
 from __future__ import annotations
 

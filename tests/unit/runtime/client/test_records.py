@@ -34,18 +34,18 @@ def test_only_the_object_table_changes_entries() -> None:
         "count",
         "held",
         "known",
-        "no_room",
+        "no_space",
         "payload",
         "reading",
         "state",
         "task",
         "views",
     }
-    package = Path(rustray.__file__).parent / "_runtime"
+    package = Path(rustray.__file__).parent
     writers = {
-        f"{path.relative_to(package)}"
+        f"{folder}/{path.name}"
         for folder in ("api", "client", "console", "engines", "grpc_api", "notebook", "util", "worker")
-        for path in (package / folder).glob("*.py")
+        for path in package.glob(f"**/{folder}/*.py")
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
         if node.attr in fields and ast.unparse(node.value).endswith("entry")

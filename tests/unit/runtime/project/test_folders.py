@@ -1,4 +1,4 @@
-"""Which files follow a program, the proof that a folder is shared, and the removal of old copies."""
+"""Which files are synced, the proof that a folder is shared, and the removal of old copies."""
 
 from __future__ import annotations
 

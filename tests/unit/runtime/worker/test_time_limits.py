@@ -1,4 +1,4 @@
-"""Time limits in a process that blocks SIGINT, as the workers of Ray do."""
+"""Time limits in a process that blocks SIGINT, as the Ray workers do."""
 
 from __future__ import annotations
 

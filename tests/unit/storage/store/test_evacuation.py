@@ -102,7 +102,7 @@ def test_a_copy_on_the_owner_node_becomes_primary(nodes: Nodes) -> None:
     assert remote is not None and not remote.is_secondary
 
 
-def test_evacuation_is_retried_when_there_was_no_room() -> None:
+def test_evacuation_is_retried_when_there_was_no_space() -> None:
     nodes = Nodes(8 * MIB, of_first=MIB)
     nodes.full_disks = {1}
     nodes.put(A1, Y, size=MIB)

@@ -1,4 +1,4 @@
-"""Values, references, waiting clients, lost objects and disconnected clients. Memory is tested in `test_room.py`."""
+"""Values, references, waiting clients, lost objects and disconnected clients. Memory is tested in `test_space.py`."""
 
 from __future__ import annotations
 

@@ -25,8 +25,8 @@ from rustray._storage.store.records import (
     Deliver,
     DropSegment,
     InvalidRequest,
-    RoomRefused,
     SendToClient,
+    SpaceRefused,
     Spill,
 )
 from tests.support import seeds
@@ -104,7 +104,7 @@ class Node:
     def on_Delayed(self, action: Delayed) -> None:
         self.jobs.append(lambda: self.ledger.refuse(action.request))
 
-    def on_RoomRefused(self, action: RoomRefused) -> None:
+    def on_SpaceRefused(self, action: SpaceRefused) -> None:
         self.clients[action.client].requests.pop(action.request)
 
     def on_Deliver(self, action: Deliver) -> None:
@@ -325,5 +325,5 @@ def test_random_events_leave_no_open_requests_and_no_objects(seed: int) -> None:
     drain(node)
     stats = ledger_stats(node.ledger)
     assert stats["objects"] == stats["used"] == stats["reserved"] == stats["spilled_bytes"] == 0
-    kinds = {"Allocated", "Spill", "DropSegment", "Delayed", "RoomRefused", "ObjectsFreed", "Deliver"}
+    kinds = {"Allocated", "Spill", "DropSegment", "Delayed", "SpaceRefused", "ObjectsFreed", "Deliver"}
     assert kinds <= node.seen.keys(), "some actions never happened"

@@ -85,9 +85,9 @@ def test_prefetching_does_not_spill_objects(nodes: Nodes) -> None:
         nodes.put(B1, oid, size=8 * MIB)
     nodes.put(A1, X, size=6 * MIB)
     nodes.put(A1, Y, size=4 * MIB)
-    assert hint(nodes, 2, X) == []  # there is no room
+    assert hint(nodes, 2, X) == []  # there is no space
     assert nodes.ledgers[2].stats()["used"] == 16 * MIB
-    assert hint(nodes, 2, Y) == []  # there is room
+    assert hint(nodes, 2, Y) == []  # there is space
     assert hint(nodes, 2, OBJECTS[2]) == []
     nodes.put(A1, OBJECTS[2], size=3 * MIB)
     assert hint(nodes, 2, OBJECTS[2]) == []  # it replaces the copy

@@ -212,7 +212,7 @@ def test_another_node_copies_a_spilled_object_from_disk() -> None:
     assert [a.client for a in result if isinstance(a, Deliver)] == [B1]
 
 
-def test_a_value_without_room_on_this_node_can_be_requested_again() -> None:
+def test_a_value_without_space_on_this_node_can_be_requested_again() -> None:
     nodes = Nodes(4 * MIB)
     nodes.full_disks = {2}
     nodes.put(A1, X, size=3 * MIB)

@@ -119,7 +119,7 @@ def storm(
         step(world, deaths, drains)
     world.closing = True
     drain(world)
-    for _ in range(20):  # objects that wait for room get it when other clients stop reading
+    for _ in range(20):  # objects that wait for space get it when other clients stop reading
         for process in world.processes:
             for oid in list(process.readings):
                 process.end_reading(oid)
@@ -182,7 +182,7 @@ def test_random_events_lose_no_referenced_object_and_leave_none_behind(deaths: f
         # A client waited for an object that was being spilled, and its hold arrived later.
         (310, 3, 1500, 0.3, 0.0),
         (1669, 3, 1500, 0.3, 0.0),  # a node kept an offer that no client needed
-        (1596, 2, 1500, 1.0, 0.0),  # two nodes without room gave up their offers for each other forever
+        (1596, 2, 1500, 1.0, 0.0),  # two nodes without space gave up their offers for each other forever
         # A client found a ref in an argument whose owner had died.
         (1416, 4, 2000, 0.3, 0.0),
         (1530, 3, 1500, 0.2, 0.3),
@@ -222,7 +222,7 @@ def test_random_events_with_leaving_nodes(deaths: float) -> None:
 def test_objects_of_a_node_that_has_left_are_not_computed_again() -> None:
     for seed in range(40):
         seen = storm(seed, 3 + seed % 2, 1500, drains=0.3, faults=0.0)
-        # A node that leaves late has waited for room on a node whose memory is being read.
+        # A node that leaves late has waited for space on a node whose memory is being read.
         assert seen["late"] or not seen["lost"], (
             f"storm({seed}, {3 + seed % 2}, 1500, drains=0.3, faults=0.0)"
         )

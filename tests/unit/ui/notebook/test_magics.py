@@ -68,7 +68,7 @@ def test_variables_that_a_cell_assigns() -> None:
         ("import os", ()),
         ("def f(): ...\nf()", None),
         ("x = 1", None),
-        ('"only a text"', None),
+        ('"only a string"', None),
     ],
 )
 def test_cells_of_definitions_are_recognised(source: str, defines: tuple[str, ...] | None) -> None:

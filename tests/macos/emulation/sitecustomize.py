@@ -2,14 +2,14 @@
 
 Other packages, such as psutil, gRPC and NumPy, still see Linux, so they keep working. Child processes inherit it.
 
-Imitated:
+Emulated:
 - `sys.platform`, missing names in the standard library and in the C library, and no /proc, /sys and /dev/shm;
 - pages of 16 KiB, `ru_maxrss` in bytes, and a limit of open files below the hard limit;
-- Unix sockets with 8 KiB of room, LOCAL_PEERCRED, and EMSGSIZE for descriptors that do not fit;
+- Unix sockets with 8 KiB of space, LOCAL_PEERCRED, and EMSGSIZE for descriptors that do not fit;
 - the loss of a socket that its sender closes while it is being passed. On macOS this is rare, here it always happens;
 - F_GETPATH, F_PREALLOCATE and F_FULLFSYNC. `os.fsync` is missing, because on macOS it does not make data durable.
 
-Not imitated: Apple's frameworks, kqueue, APFS, sleep, and the answers of psutil. So a pass does not prove that RustRay
+Not emulated: Apple's frameworks, kqueue, APFS, sleep, and the answers of psutil. So a pass does not prove that RustRay
 works on macOS.
 """
 
@@ -112,7 +112,7 @@ def setrlimit(kind, limits):
     vars(resource)["setrlimit"](kind, limits)
 
 
-def imitate_libc():
+def emulate_libc():
     find = ctypes.CDLL.__getattr__
 
     def gethostuuid(uuid, _timeout):
@@ -138,7 +138,7 @@ def files_of(pid):
     return names
 
 
-def imitate_passing():
+def emulate_passing():
     send, receive = socket.socket.sendmsg, socket.socket.recvmsg
 
     def sendmsg(self, buffers, ancillary=(), *rest):
@@ -166,7 +166,7 @@ def imitate_passing():
     socket.socket.sendmsg, socket.socket.recvmsg = sendmsg, recvmsg
 
 
-def imitate_sockets():
+def emulate_sockets():
     create, get_option = socket.socket.__init__, socket.socket.getsockopt
 
     def __init__(self, *arguments, **options):
@@ -188,7 +188,7 @@ def imitate_sockets():
     socket.socket.__init__, socket.socket.getsockopt = __init__, getsockopt
 
 
-def imitate_fcntl():
+def emulate_fcntl():
     control = fcntl.fcntl
     f_preallocate, f_getpath, f_fullfsync = 42, 50, 51
 
@@ -211,8 +211,8 @@ disguise(mmap, MISSING.pop(mmap), PAGESIZE=PAGE, ALLOCATIONGRANULARITY=PAGE)
 disguise(resource, MISSING.pop(resource), getrusage=getrusage, setrlimit=setrlimit)
 for _module, _names in MISSING.items():
     disguise(_module, _names)
-imitate_libc()
-imitate_passing()
-imitate_sockets()
-imitate_fcntl()
+emulate_libc()
+emulate_passing()
+emulate_sockets()
+emulate_fcntl()
 sys.addaudithook(hide_proc)

@@ -1,4 +1,4 @@
-"""Tasks, maps and actors get the program's own modules as they are in memory."""
+"""Tasks, maps and actors get the program's local modules as they are in memory."""
 
 from __future__ import annotations
 
@@ -304,7 +304,7 @@ def test_an_import_runs_in_its_folder_and_its_failure_is_named(load: Load, tmp_p
         rustray.get(rustray.remote(module.run).remote())
 
 
-def test_what_a_task_has_loaded_is_not_kept_for_other_surroundings(
+def test_what_a_task_has_loaded_is_not_kept_for_other_process_context(
     load: Load, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     module = load(

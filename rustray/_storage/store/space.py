@@ -1,11 +1,11 @@
-"""Makes room for objects: blocks in shared memory, eviction and spilling, and blocks on disk if memory is full.
+"""Makes space for objects: blocks in shared memory, eviction and spilling, and blocks on disk if memory is full.
 
 A request uses the first of these that works:
 
 1. a free range of memory, a new segment, or a new segment in place of idle ones
 2. memory of objects that can be dropped because another node keeps a copy
 3. a block on disk. Clients map it and use it like memory. Meanwhile, unused objects are spilled from memory to disk, so
-   that there is room for later requests.
+   that there is space for later requests.
 
 If the disk is full too, the request waits for space. It fails if no space is released within some seconds.
 """
@@ -31,9 +31,9 @@ from rustray._storage.store.records import (
     Delayed,
     DropSegment,
     InvalidRequest,
-    RoomRefused,
     Segment,
     SendToClient,
+    SpaceRefused,
     Spill,
     StoredObject,
 )
@@ -48,10 +48,11 @@ _ADVICE = (
 )
 
 
-class Room:
+class Space:
     """The requests for blocks.
 
-    A request gets a block at once if there is room. If the segment of the block is not ready, the request waits for it.
+    A request gets a block at once if there is space. If the segment of the block is not ready, the request waits for
+    it.
 
     Attributes
     ----------
@@ -97,7 +98,7 @@ class Room:
         return block
 
     def serve(self) -> None:
-        """Answer all requests. If memory is full, use the disk now, and make room in memory for later requests."""
+        """Answer all requests. If memory is full, use the disk now, and make space in memory for later requests."""
         while self.queue:
             request = self.queue.popleft()
             if _is_cancelled(request):
@@ -140,7 +141,7 @@ class Room:
         del self.delayed[request]
         if request.client is not None:
             self._table.out.append(
-                RoomRefused(request.client, request.number, self._refusal_text(request, request.client))
+                SpaceRefused(request.client, request.number, self._refusal_text(request, request.client))
             )
         elif not _is_cancelled(request):
             entry = request.entry
@@ -322,7 +323,7 @@ class Room:
         if held:
             users.append(f"{held.total() / MIB:,.1f} MiB by {counted(len(held), 'other holder')}")
         return (
-            f"The object store has no room for {request.size:,} bytes. Its memory "
+            f"The object store has no space for {request.size:,} bytes. Its memory "
             f"({self._memory.capacity / MIB:,.1f} MiB) is in use, and the disk is full: {self._error}."
             + (f" Objects in use: {', '.join(users)}." if users else "")
             + f" {_ADVICE}"

@@ -1,4 +1,4 @@
-"""A node without room for an object: one `get` fails, and the object stays usable."""
+"""A node without space for an object: one `get` fails, and the object stays usable."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from rustray._runtime.client.records import BLOCK, Entry
 from rustray._runtime.client.values import Reader
 
 
-def test_an_object_without_room_can_be_requested_again() -> None:
+def test_an_object_without_space_can_be_requested_again() -> None:
     sent: list[tuple[Any, ...]] = []
     table = ObjectTable(SimpleNamespace(send=lambda *messages: sent.extend(messages)), lambda entry: None)  # type: ignore[arg-type]
     entry = table.entries[b"1"] = Entry(b"1", owned=False)
     table.want([entry])
-    table.on_no_room(b"1", error_packing.pack_system_error(ObjectStoreFullError("full")))
-    assert entry.state == BLOCK and entry.no_room, "tasks can still use the object as an argument"
+    table.on_no_space(b"1", error_packing.pack_system_error(ObjectStoreFullError("full")))
+    assert entry.state == BLOCK and entry.no_space, "tasks can still use the object as an argument"
     table.want([entry])
     table.on_object(b"1", BLOCK, (1, 0, 100))
-    assert entry.reading and entry.no_room is None and entry.payload == (1, 0, 100)
+    assert entry.reading and entry.no_space is None and entry.payload == (1, 0, 100)
     assert sent == [Want(b"1"), Want(b"1")]
 
 

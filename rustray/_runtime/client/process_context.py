@@ -24,7 +24,7 @@ revision = 0
 UNCHANGED = Changes()
 
 
-class Surroundings:
+class ProcessContext:
     """The working directory and the environment variables of this process when the object was created."""
 
     def __init__(self) -> None:
@@ -74,7 +74,7 @@ def folder_number() -> int:
 
 
 def note_change() -> None:
-    """Let the next call read the surroundings again. Compiled code can change the directory without `os`."""
+    """Let the next call read the process context again. Compiled code can change the directory without `os`."""
     global revision
     revision += 1
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from rustray._cluster.consensus.journal import NOT_FULL, Disk, common_room, should_step_down
+from rustray._cluster.consensus.journal import NOT_FULL, Disk, common_space, should_step_down
 
 
-def disks(*rooms: float) -> list[Disk]:
-    return [Disk(room, "folder") for room in rooms]
+def disks(*spaces: float) -> list[Disk]:
+    return [Disk(space, "folder") for space in spaces]
 
 
 @pytest.mark.parametrize(
-    ("own", "others", "majority", "room"),
+    ("own", "others", "majority", "space"),
     [
         (NOT_FULL, [], 1, NOT_FULL),
         (0.5, [], 1, 0.5),
@@ -23,10 +23,10 @@ def disks(*rooms: float) -> list[Disk]:
         (NOT_FULL, [NOT_FULL, 0.3, 0.2, 0.1], 3, 0.3),
     ],
 )
-def test_a_command_needs_room_at_the_leader_and_at_a_majority(
-    own: float, others: list[float], majority: int, room: float
+def test_a_command_needs_space_at_the_leader_and_at_a_majority(
+    own: float, others: list[float], majority: int, space: float
 ) -> None:
-    assert common_room(disks(own)[0], disks(*others), majority) == room
+    assert common_space(disks(own)[0], disks(*others), majority) == space
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """The server's end of the link. It finds or starts the cluster, and then carries the connections of one gateway.
 
-The cluster always uses TLS, also on the loopback interface. While the laptop is away, nobody listens at the gateway's
-port. Another user of the server could take it, and without TLS the nodes would send that user the token.
+The cluster always uses TLS, also on the loopback interface. While the laptop is disconnected, nobody listens at the
+gateway's port. Another user of the server could take it, and without TLS the nodes would send that user the token.
 """
 
 from __future__ import annotations
@@ -140,9 +140,9 @@ async def _standard_streams() -> Connection:
 
 
 def _replace_earlier(path: str) -> None:
-    """End the previous far end of this gateway. After a change of address, sshd keeps it, and it still has the port.
+    """End this gateway's previous remote agent. After a change of address, sshd keeps it, and it still has the port.
 
-    Each far end locks the file and writes its pid into it. So the pid in a locked file is still valid.
+    Each remote agent locks the file and writes its pid into it. So the pid in a locked file is still valid.
     """
     lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:

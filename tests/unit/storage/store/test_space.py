@@ -14,8 +14,8 @@ from rustray._storage.store.records import (
     Delayed,
     Deliver,
     DropSegment,
-    RoomRefused,
     SendToClient,
+    SpaceRefused,
     Spill,
 )
 from tests.support.ledger_checks import check_ledger, ledger_stats
@@ -55,7 +55,7 @@ class Store:
         return rest
 
     def grant(self, size: int, client: int = A) -> Allocated:
-        """Request a block, for which there is room."""
+        """Request a block, for which there is space."""
         [grant] = self.run("reserve", client, 0, size)
         assert grant.client == client and isinstance(grant.message, Allocated)
         return grant.message
@@ -238,8 +238,8 @@ def test_a_request_is_refused_if_the_disk_is_full_and_the_next_one_tries_again()
     delayed = store.run("reserve", A, 1, SIZE)[-1]
     assert isinstance(delayed, Delayed)
     [full] = store.do("refuse", delayed.request)
-    assert isinstance(full, RoomRefused) and (full.client, full.request) == (A, 1)
-    assert "no room for 10,485,760 bytes" in full.text and "disk full" in full.text
+    assert isinstance(full, SpaceRefused) and (full.client, full.request) == (A, 1)
+    assert "no space for 10,485,760 bytes" in full.text and "disk full" in full.text
     assert f"20.0 MiB by this process, 10.0 MiB by client {B:x}." in full.text
     assert store.do("refuse", delayed.request) == []
     assert store.do("want", A, oid(1)) == [Deliver(A, oid(1), IN_BLOCK, (1, 0, SIZE))]
@@ -339,7 +339,7 @@ def test_a_request_is_refused_if_neither_memory_nor_disk_can_create_a_segment() 
     [delayed] = store.do("segment_failed", 2, "disk full")
     assert isinstance(delayed, Delayed)
     [refused] = store.do("refuse", delayed.request)
-    assert isinstance(refused, RoomRefused)
+    assert isinstance(refused, SpaceRefused)
     assert store.do("reserve", A, 2, 20 * MIB) == [CreateSegment(3, 20 * MIB)]
 
 

@@ -1,7 +1,7 @@
 """Lets an idle worker sleep for seconds. Hundreds of idle actors would otherwise keep a processor busy with ticks.
 
-A worker *rests* if no message has arrived, no task has run, and no other thread has used the processor for a while. Its
-node then leaves it out of its regular checks. A message ends the rest at once. The work of another thread is noticed
+A worker is idle if no message has arrived, no task has run, and no other thread has used the processor for a while. Its
+node then leaves it out of its regular checks. A message ends the sleep at once. The work of another thread is noticed
 only at the next tick, so its unfinished lines, metrics and deleted refs may be late by up to `MAX_SLEEP_S`.
 """
 
@@ -14,11 +14,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from rustray._base.system.processes import descendants
-from rustray._base.wire.messages.client_node import Resting
+from rustray._base.wire.messages.client_node import WorkerIdle
 from rustray._runtime.client.reactor import Reactor
 
 QUIET_S = 3.0
-"""Seconds after which a worker rests. By then, its ticks have released all that its last task has left."""
+"""Seconds after which a worker is idle. By then, its ticks have released all that its last task has left."""
 MAX_SLEEP_S = 20.0
 """A worker sleeps as long as it has been quiet, up to this limit."""
 ALONE_SLEEP_S = 60.0
@@ -28,13 +28,13 @@ NOISE_S = 0.0002
 
 
 @dataclass(eq=False, repr=False)
-class Rest:
-    """Decides when one worker rests. `_has_work` returns whether it runs a task or waits for results."""
+class IdleSleep:
+    """Decides when one worker is idle. `_has_work` returns whether it runs a task or waits for results."""
 
     _reactor: Reactor
     _send: Callable[..., None]
     _has_work: Callable[[], bool]
-    _is_resting: bool = False
+    _is_sleeping: bool = False
     _quiet_since: float = 0.0
     _others_s: float = 0.0  # the processor time that other threads had used by then
 
@@ -49,13 +49,13 @@ class Rest:
         if is_active or self._has_work() or descendants(os.getpid()):  # the ticks send the output of children
             self._quiet_since = now
             self._others_s = others_s
-            reactor.end_rest()
+            reactor.end_sleep()
             return
-        if not self._is_resting:
+        if not self._is_sleeping:
             self._report(True)
         is_alone = threading.current_thread() is threading.main_thread() and threading.active_count() <= 2
-        reactor.rest(ALONE_SLEEP_S if is_alone else min(quiet_s, MAX_SLEEP_S), lambda: self._report(False))
+        reactor.sleep(ALONE_SLEEP_S if is_alone else min(quiet_s, MAX_SLEEP_S), lambda: self._report(False))
 
-    def _report(self, is_resting: bool) -> None:
-        self._is_resting = is_resting
-        self._send(Resting(is_resting))
+    def _report(self, is_sleeping: bool) -> None:
+        self._is_sleeping = is_sleeping
+        self._send(WorkerIdle(is_sleeping))

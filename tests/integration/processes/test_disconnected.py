@@ -1,4 +1,4 @@
-"""A gateway is silent for a while, as on a laptop with a closed lid. Its job continues."""
+"""A gateway is silent for a while, as on a laptop with a sleeping laptop. Its job continues."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ def gateway() -> psutil.Process:
 
 
 @contextlib.contextmanager
-def away(server: Contact) -> Iterator[None]:
+def disconnected(server: Contact) -> Iterator[None]:
     """Stop the gateway. The head has noticed its silence when the block begins."""
     process = gateway()
     process.suspend()
     try:
-        eventually(lambda: any(row.get("away") for row in server.query(ListNodes(True))))
+        eventually(lambda: any(row.get("disconnected") for row in server.query(ListNodes(True))))
         yield
     finally:
         process.resume()
@@ -75,7 +75,7 @@ def test_a_program_keeps_its_job_and_returns_its_idle_leases(
     assert rustray.get(counter.add.remote(), timeout=WAIT_S) == 1
     refs = [work.remote(number) for number in range(5)]
     gate.wait_for_waiters(2)
-    with away(server):
+    with disconnected(server):
         eventually(lambda: not server.query(ListWaiting()))  # the head has dropped the program's demand
         assert server.query(GetResources()).available["CPU"] == 0
         gate.open()
@@ -97,12 +97,12 @@ def test_a_map_of_a_notebook_needs_nothing_from_it(cluster: Cluster, server: Con
             "inputs = [np.full(20_000, n) for n in range(8)]\n"
             "busy = rustray.remote(num_cpus=1)(lambda: gate.wait())\nrefs = [busy.remote() for _ in range(2)]"
         )
-        gate.wait_for_waiters(2)  # so no worker reads a variable before the gateway is away
+        gate.wait_for_waiters(2)  # so no worker reads a variable before the gateway is disconnected
         notebook.run(
             "%%remote -b --map 'x in inputs' -o sums --name sweep\n"
             "print('element')\ntick(runs)\nsums = int(x[0] + large[-1]) + len(names)"
         )
-        with away(server):
+        with disconnected(server):
             gate.open()
             eventually(lambda: ticks(runs) == 8)
         shown = notebook.run("list(sums)")
