@@ -98,7 +98,7 @@ def grid_search(system: System) -> float:
     grid = {"max_depth": [2, 4, 6, 8], "min_samples_leaf": [1, 4]}
     search = GridSearchCV(RandomForestClassifier(scaled(30), random_state=0), grid, cv=5, n_jobs=WORKERS)
     with system.joblib():
-        return timed(lambda: search.fit(*data).best_score_ > 0.6, True)
+        return timed(lambda: search.fit(*data).best_score_ > 0.6, expected=True)
 
 
 def joblib_calls(system: System) -> float:

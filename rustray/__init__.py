@@ -158,7 +158,7 @@ if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspe
     from rustray import testing as testing
     from rustray import util as util
     from rustray._runtime.api.signatures import DashboardModule
-    from rustray._runtime.maps.function import map as map
+    from rustray._runtime.maps.function import map as map  # noqa: A004
     from rustray._runtime.maps.inputs import grid
     from rustray._runtime.maps.results import MapResults
     from rustray._runtime.worker.loaded_values import per_worker

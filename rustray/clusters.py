@@ -15,6 +15,6 @@ cluster.stop()
 
 from rustray._cluster.deploy.cluster import Cluster
 from rustray._cluster.deploy.connection import Contact
-from rustray._cluster.deploy.named_clusters import contact, find, list, start
+from rustray._cluster.deploy.named_clusters import contact, find, list, start  # noqa: A004
 
 __all__ = ["Cluster", "Contact", "contact", "find", "list", "start"]

@@ -27,7 +27,7 @@ class RuntimeContext:
 
     def get_node_labels(self) -> dict[str, str]:
         """Return the labels of this node, including "ray.io/node-id"."""
-        nodes = self._session.requests.query(ListNodes(True))
+        nodes = self._session.requests.query(ListNodes(gateways=True))
         return next((row["labels"] for row in nodes if row["name"] == self.get_node_id()), {})
 
     def get_session_name(self) -> str:

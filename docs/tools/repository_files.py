@@ -29,7 +29,7 @@ class SourcePage(File):
     """A page that shows the text of a source file."""
 
     def __init__(self, path: str, root: Path, site_dir: str) -> None:
-        super().__init__(path, None, site_dir, False, dest_uri=f"{path}.html")
+        super().__init__(path, None, site_dir, use_directory_urls=False, dest_uri=f"{path}.html")
         language, text = LANGUAGES[Path(path).suffix], (root / path).read_text(encoding="utf-8")
         self.content_string = f"# {path}\n\n`````{language}\n{text}\n`````\n"
 

@@ -12,7 +12,7 @@ import multiprocessing.dummy
 import multiprocessing.pool
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from multiprocessing import TimeoutError
+from multiprocessing import TimeoutError  # noqa: A004
 from multiprocessing.pool import _helper_reraises_exception  # type: ignore[attr-defined]
 from queue import SimpleQueue
 from typing import Any

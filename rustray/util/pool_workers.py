@@ -192,7 +192,7 @@ class ActorWorkers(TaskWorkers):
     def _add_actor(self) -> None:
         actor = self._context.run(self._class.remote)
         idle = self._idle
-        self.started[actor] = actor.run.remote(self._initializer, True)
+        self.started[actor] = actor.run.remote(self._initializer, True)  # noqa: FBT003
         # An actor takes no call before it has started, because its resources may never be free.
         self.started[actor].future().add_done_callback(lambda _future: idle.put((actor, 0)))
 

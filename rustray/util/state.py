@@ -82,7 +82,7 @@ def list_tasks(
     "worker_pid", "start_time_ms" (milliseconds since the epoch), "duration_s". A field is None if it is unknown.
     """
     session = current()
-    nodes = {row["number"]: row["name"] for row in _ask(timeout, queries.ListNodes(True))}
+    nodes = {row["number"]: row["name"] for row in _ask(timeout, queries.ListNodes(gateways=True))}
     rows = unfinished_rows(session, limit, nodes, time.time(), detail)
     answer = _ask(timeout, queries.ListTaskEvents(-max(limit, EVENTS)))
     own = {row["task_id"] for row in rows}
@@ -348,12 +348,12 @@ NODES = {
     "node_name": _Field(lambda row: row.get("hostname", ""), "host"),
     "state": _Field(lambda row: "ALIVE" if row.get("alive", True) else "DEAD", "state"),
     "is_head_node": _Field(
-        lambda row: "node:__internal_head__" in row.get("resources", {}), "head", _yes, True
+        lambda row: "node:__internal_head__" in row.get("resources", {}), "head", _yes, detail=True
     ),
     "resources_total": _Field(lambda row: row.get("resources", {}), "total", amounts),
     "resources_available": _Field(lambda row: row.get("available", {}), "free", amounts),
-    "labels": _Field("labels", "labels", _labels, True),
-    "end_time": _Field(lambda row: row.get("removed"), "left at", _time, True),
+    "labels": _Field("labels", "labels", _labels, detail=True),
+    "end_time": _Field(lambda row: row.get("removed"), "left at", _time, detail=True),
     "death_cause": _Field(lambda row: row.get("cause", ""), "cause"),
 }
 TASKS = {
@@ -384,10 +384,10 @@ ACTORS = {
     "node_id": _Field("node", "node"),
     "pid": _Field(lambda row: row["pid"] or None, "pid"),
     "num_restarts": _Field("restarts", "restarts", _if_any(_count)),
-    "start_time": _Field("created", "created", _time, True),
-    "job_id": _Field(lambda row: _hex(row["job"]), "job", str, True),
-    "is_detached": _Field("detached", "detached", _yes, True),
-    "ray_namespace": _Field("namespace", "namespace", str, True),
+    "start_time": _Field("created", "created", _time, detail=True),
+    "job_id": _Field(lambda row: _hex(row["job"]), "job", str, detail=True),
+    "is_detached": _Field("detached", "detached", _yes, detail=True),
+    "ray_namespace": _Field("namespace", "namespace", str, detail=True),
     "death_cause": _Field("cause", "cause"),
 }
 PLACEMENT_GROUPS = {
@@ -396,8 +396,8 @@ PLACEMENT_GROUPS = {
     "strategy": _Field("strategy", "strategy"),
     "state": _Field("state", "state"),
     "bundles": _Field(lambda row: len(row["bundles"]), "bundles", _count),
-    "namespace": _Field("namespace", "namespace", str, True),
-    "is_detached": _Field("detached", "detached", _yes, True),
+    "namespace": _Field("namespace", "namespace", str, detail=True),
+    "is_detached": _Field("detached", "detached", _yes, detail=True),
     "reason": _Field("reason", "reason"),
 }
 OBJECTS = {
@@ -405,7 +405,7 @@ OBJECTS = {
     "object_size": _Field("size", "size", byte_size),
     "node_id": _Field("node", "node"),
     "place": _Field("place", "place"),
-    "owner": _Field("owner", "created by client", _count, True),
+    "owner": _Field("owner", "created by client", _count, detail=True),
     "references": _Field("references", "references"),
     "origin": _Field("origin", "created by"),
     "name": _Field("name", "name"),

@@ -106,10 +106,10 @@ class _Tasks:
         if isinstance(answer.outcome, Failure):
             self.fail(task, answer.outcome.error)
         else:
-            self._publish(task, True, answer.outcome)
+            self._publish(task, ok=True, payload=answer.outcome)
 
     def fail(self, task: Task, error: bytes) -> None:
-        self._publish(task, False, error)
+        self._publish(task, ok=False, payload=error)
 
     def retract(self, _tasks: Iterable[Task]) -> None:
         pass  # there is no object store

@@ -312,7 +312,7 @@ class SimulatedDriver:
         def done(ok: bool, added: Any) -> None:
             self.cluster.checks.on_written(self, key, ok, added)
 
-        self.session.request(Ask(0, KvPut("sim", key, b"v", False)), done=done)
+        self.session.request(Ask(0, KvPut("sim", key, b"v", overwrite=False)), done=done)
 
 
 def _constructor(seconds: float, fails: bool) -> bytes:

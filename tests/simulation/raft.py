@@ -223,7 +223,7 @@ class Replica:
             self._role = "follower"
         self.leader = leader
         self._wait_for_leader()
-        if start > len(log) or start and log[start - 1].term != before:
+        if start > len(log) or (start and log[start - 1].term != before):
             self._send(leader, "on_appended", term, self.address, False, min(start, len(log)) - 1)
             return
         for offset, entry in enumerate(entries):

@@ -153,7 +153,7 @@ class SimulatedWorker:
             match message:
                 case RunTasks() if self.blocked and self.actor is None:
                     lease.connection.send(
-                        [TaskWaits(True), TasksReturned([call.number for call in message.calls])]
+                        [TaskWaits(waits=True), TasksReturned([call.number for call in message.calls])]
                     )
                 case RunTasks():
                     self.queue.extend((lease, call) for call in message.calls)
@@ -187,14 +187,14 @@ class SimulatedWorker:
     # -- running
 
     def _next(self) -> None:
-        if self.current is not None or self.dead or self.actor is not None and not self._constructed:
+        if self.current is not None or self.dead or (self.actor is not None and not self._constructed):
             return
         if not self.queue:
             self.session.leases.offer_idle()
             while self._ending:
                 if (number := self._ending.pop()) in self.leases:
                     self.leases[number].page.withdraw()
-                self.session.send(client_node.LeaseIdle(number, False))
+                self.session.send(client_node.LeaseIdle(number, has_backlog=False))
             if self._leaving:
                 self.die(0)
             return
@@ -249,8 +249,8 @@ class SimulatedWorker:
         if self.actor is None:
             self._give_back(None)
             for lease in self.leases.values():
-                lease.connection.send([TaskWaits(True)])
-        self.session.send(client_node.SlotLent(True))
+                lease.connection.send([TaskWaits(waits=True)])
+        self.session.send(client_node.SlotLent(lent=True))
 
     def _unblock(self, seconds: float) -> None:
         # The task must not continue while the answer is still being handled.
@@ -260,10 +260,10 @@ class SimulatedWorker:
         if self.session.ended:
             return
         self.blocked = False
-        self.session.send(client_node.SlotLent(False))
+        self.session.send(client_node.SlotLent(lent=False))
         if self.actor is None:
             for lease in self.leases.values():
-                lease.connection.send([TaskWaits(False)])
+                lease.connection.send([TaskWaits(waits=False)])
         assert self.current is not None
         self._finish(TaskAnswer(self.current[1].number, marshal.dumps(self._me())), seconds)
 

@@ -96,7 +96,7 @@ def _check_remote(table: StoreTable, entry: StoredObject, remote: RemoteInfo) ->
     if not remote.owner_node:
         assert not remote.registered_holds and not remote.is_requested and not remote.is_listed
         assert state != REMOTE or remote.copies, "no node has a copy"
-        assert not remote.is_secondary or state in LOCAL and any(remote.copies.values())
+        assert not remote.is_secondary or (state in LOCAL and any(remote.copies.values()))
         return
     owner_is_down = table.nodes.is_down(remote.owner_node)
     assert not remote.copies and state not in (PENDING, LOST, REMOTE)

@@ -115,7 +115,7 @@ class Functions:
     def _of(self, name: str, now: float) -> FunctionMetrics:
         metrics = self._metrics.pop(name, None)
         if metrics is None:
-            if name == OTHER or len(self._metrics) >= FUNCTIONS and not self._forget_quiet(now):
+            if name == OTHER or (len(self._metrics) >= FUNCTIONS and not self._forget_quiet(now)):
                 name = OTHER
                 metrics = self._other
             else:

@@ -61,7 +61,7 @@ class Inspection(NamedTuple):
     def view_of(self, task: str) -> TaskView | None:
         """Return a task that its owner knows to be running here. None if it has ended meanwhile."""
         if self.is_held and self.threads and (len(self.threads) == 1 or task in self.running_s):
-            return TaskView(task, "", self.threads[0].lines, [], True)
+            return TaskView(task, "", self.threads[0].lines, [], needs_all=True)
         return next((view for view in self.tasks if view.task == task), None)
 
 

@@ -139,7 +139,7 @@ def values_ahead(name: str, value: object) -> int:
 def one_of(*allowed: str | None) -> Callable[[str, object], str | None]:
     def check(name: str, value: object) -> str | None:
         value = plain(value)
-        if value is not None and not isinstance(value, str) or value not in allowed:
+        if (value is not None and not isinstance(value, str)) or value not in allowed:
             raise refused(name, value, " or ".join(map(repr, allowed)))
         return value
 

@@ -134,7 +134,7 @@ class _PlacementOptions(_Options):
     accelerator_type: str | None = _option(None, check.text)
     name: str | None = _option(None, check.text)
     runtime_env: Mapping[str, object] | None = _option(None, check.mapping_or_none)
-    scheduling_strategy: Strategy = _option(None, check_strategy)
+    scheduling_strategy: Strategy = _option(None, check_strategy)  # noqa: RUF009
     label_selector: Mapping[str, str] = _option({}, check_label_selector)
     fallback_strategy: tuple[Mapping[str, str], ...] = _option((), check_fallbacks)
     priority: int = _option(0, check.priority)
@@ -202,16 +202,16 @@ class TaskOptions(_PlacementOptions):
 
     _kind = "a task"
 
-    num_returns: NumReturns = _option(None, check.num_returns)
+    num_returns: NumReturns = _option(None, check.num_returns)  # noqa: RUF009
     max_retries: int = _option(3, check.count(least=-1))
-    retry_exceptions: bool | tuple[type[BaseException], ...] = _option(False, check.exceptions)
+    retry_exceptions: bool | tuple[type[BaseException], ...] = _option(default=False, check=check.exceptions)
     max_calls: int = _option(0, check.count(least=0))
-    preemptible: bool = _option(True, check.flag)
+    preemptible: bool = _option(default=True, check=check.flag)
     _generator_backpressure_num_objects: int | None = _option(None, check.values_ahead)
     replicas: int = _option(1, check.count(least=1))
     timeout: float | None = _option(None, check.seconds)
     max_concurrency: int | None = _option(None, check.count(least=1))
-    cache: bool = _option(False, check.flag)
+    cache: bool = _option(default=False, check=check.flag)
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,7 +242,7 @@ class ActorOptions(_PlacementOptions):
     max_pending_calls: int = _option(-1, check.count(least=-1))
     namespace: str | None = _option(None, check.text)
     lifetime: Literal["detached"] | None = _option(None, check.lifetime)
-    get_if_exists: bool = _option(False, check.flag)
+    get_if_exists: bool = _option(default=False, check=check.flag)
     concurrency_groups: Mapping[str, int] = _option({}, check.concurrency_groups)
     allow_out_of_order_execution: bool | None = _option(None, check.flag)
 
@@ -258,7 +258,7 @@ class MethodOptions(_Options):
 
     _kind = "an actor method"
 
-    num_returns: NumReturns = _option(None, check.num_returns)
+    num_returns: NumReturns = _option(None, check.num_returns)  # noqa: RUF009
     concurrency_group: str | None = _option(None, check.text)
     _generator_backpressure_num_objects: int | None = _option(None, check.values_ahead)
     max_task_retries: int | None = _option(None, check.count(least=-1))

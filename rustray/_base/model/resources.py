@@ -60,7 +60,7 @@ class Resources(dict[str, int]):
         return Resources(rest)
 
     def fits(self, available: Mapping[str, int]) -> bool:
-        for name, amount in self.items():
+        for name, amount in self.items():  # noqa: SIM110
             if amount > available.get(name, 0):
                 return False
         return True
@@ -149,7 +149,7 @@ def check_key(key: object) -> None:
 def check_labels(labels: Mapping[str, str]) -> None:
     for key, value in labels.items():
         check_key(key)
-        if not isinstance(value, str) or value and not _VALUE.fullmatch(value):
+        if not isinstance(value, str) or (value and not _VALUE.fullmatch(value)):
             raise ValueError(f"label {key}={value!r} is not valid: the value must have {_WORD_RULE}")
 
 

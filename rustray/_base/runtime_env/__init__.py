@@ -284,7 +284,7 @@ def _requirements(tool: str, lines: Iterable[str], folder: str) -> Iterator[str]
         if not name or not os.path.exists(path := os.path.realpath(os.path.join(folder, name))):
             yield from filter(None, [line])
         elif option is None:
-            yield path + (package and package[2] or "")
+            yield path + ((package and package[2]) or "")
         elif (letter := option[1].lstrip("-")[0]) != "r":
             yield f"-{letter} {path}"
         else:

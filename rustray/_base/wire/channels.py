@@ -174,7 +174,7 @@ class Channel:
                     # A defect of RustRay. If the channel stayed open, the other end could wait forever.
                     log.exception("closed the channel to %s: handling its message failed", self.peer)
                     return f"handling a message of {self.peer} failed: {type(error).__name__}: {error}"
-            while self.feeds is not None and self.feeds.backlog > 4 * LOW_WATER and not self.closed:
+            while self.feeds is not None and self.feeds.backlog > 4 * LOW_WATER and not self.closed:  # noqa: ASYNC110
                 await asyncio.sleep(0.002)
         return f"{self.peer} closed the connection"
 

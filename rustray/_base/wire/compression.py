@@ -53,7 +53,7 @@ class Compression:
         """How much longer the recent batches took than on a fast link. It is negative on a faster link."""
 
     def pack(self, batch: bytes) -> bytes:
-        if batch.startswith(MAGIC) or len(batch) >= MIN_BYTES and self._slow_bytes > 0 and _shrinks(batch):
+        if batch.startswith(MAGIC) or (len(batch) >= MIN_BYTES and self._slow_bytes > 0 and _shrinks(batch)):
             return zstd.compress(batch, LEVEL)
         return batch
 

@@ -120,7 +120,7 @@ class Connection:
     """
 
     def __init__(self, sock: socket.socket, accepts: type[Message], takes_fds: bool = False) -> None:
-        sock.setblocking(False)
+        sock.setblocking(False)  # noqa: FBT003
         enlarge_buffers(sock)
         self.sock = sock
         self.fd = sock.fileno()

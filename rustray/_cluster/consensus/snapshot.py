@@ -177,7 +177,7 @@ class Snapshots:
         file = self._outgoing.get(transmissionID)
         first = file is None
         if file is None:
-            file = self._outgoing[transmissionID] = open(self.path, "rb")
+            file = self._outgoing[transmissionID] = open(self.path, "rb")  # noqa: SIM115
         chunk = file.read(CHUNK_BYTES)
         if not chunk:
             self.cancelTransmisstion(transmissionID)
@@ -216,7 +216,7 @@ class Snapshots:
     def _receive(self, new: Path, chunk: bytes, first: bool, last: bool) -> bool:
         if first:
             self._close_incoming()
-            self._incoming = open(new, "wb", opener=_open_private)
+            self._incoming = open(new, "wb", opener=_open_private)  # noqa: SIM115
         if self._incoming is None:
             return False
         self._incoming.write(chunk)

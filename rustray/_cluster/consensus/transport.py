@@ -99,7 +99,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
                 f"The head cannot listen for other heads on {bind}: {error}. Check that no other process uses this "
                 "port, and that the address belongs to this machine."
             ) from error
-        server.setblocking(False)
+        server.setblocking(False)  # noqa: FBT003
         self._raft.poller.subscribe(server.fileno(), self._on_accept, READ | ERROR)
         return server
 
@@ -130,7 +130,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
             self._log_problem(address, str(problem))
             return
         sock = socket.socket(family, kind, protocol)
-        sock.setblocking(False)
+        sock.setblocking(False)  # noqa: FBT003
         error = sock.connect_ex(place)
         if error in (0, errno.EINPROGRESS):  # the poller reports when it is connected
             self._add(sock, SecureLink(self._token, dials=True), address)
@@ -144,7 +144,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
             sock, _place = self._server.accept()
         except OSError:  # the peer has already disconnected
             return
-        sock.setblocking(False)
+        sock.setblocking(False)  # noqa: FBT003
         if len(self._unauthenticated) >= MAX_UNAUTHENTICATED:
             oldest = min(self._unauthenticated, key=lambda connection: connection.started)
             oldest.close("too many unauthenticated connections")

@@ -31,7 +31,7 @@ POLL_S = 0.5
 
 def start(machines: int) -> JobCluster | None:
     """Start the cluster, and print one line. Return None if no command is known. Raises ClusterStartError."""
-    command = os.environ.get(COMMAND_VARIABLE) or "SLURM_JOB_ID" in os.environ and SRUN
+    command = os.environ.get(COMMAND_VARIABLE) or ("SLURM_JOB_ID" in os.environ and SRUN)
     if not command:
         processes.show_progress(
             f"RustRay uses only one of the {machines} machines of this job. To use all, set {COMMAND_VARIABLE} to a "

@@ -99,7 +99,7 @@ def scale(
         else:
             on_failure.callback(_write_secrets, cluster_id, group)
         _write_secrets(cluster_id, group)
-        if is_first or on not in settings and launcher.hosts:
+        if is_first or (on not in settings and launcher.hosts):
             on_failure.callback(_attempt, launcher.close)
         os.makedirs(folder, mode=0o700, exist_ok=True)
         nodes = launcher.nodes(_joined(contact, launcher.kind))

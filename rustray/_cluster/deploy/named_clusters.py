@@ -40,7 +40,7 @@ def start(
     return find(name)
 
 
-def list() -> builtins.list[Cluster]:
+def list() -> builtins.list[Cluster]:  # noqa: A001
     """Return your named clusters on this machine, the newest last. This includes clusters that are still starting."""
     registry.sweep()
     return Clusters(

@@ -300,7 +300,7 @@ class Commits:
                 result = self._log.state.result_of(operation) or result
             error = result.get("error")
             may_be_applied |= error == "unknown_outcome"
-            if error in _UNKNOWN or error in retry_on or may_be_applied and error in _NO_SPACE:
+            if error in _UNKNOWN or error in retry_on or (may_be_applied and error in _NO_SPACE):
                 self._postponed.append(submit)
             else:
                 then(result)
@@ -334,7 +334,7 @@ class Commits:
         if isinstance(message, Acknowledged) and message.is_ordered:
             must_wait = link.open_reports > 0 and _reads_names(message)
         else:
-            must_wait = bool(link.waiting) or link.busy > 0 and not isinstance(message, _NEED_NOT_WAIT)
+            must_wait = bool(link.waiting) or (link.busy > 0 and not isinstance(message, _NEED_NOT_WAIT))
         if must_wait:
             link.waiting.append((message, operation, done))
         else:

@@ -194,7 +194,7 @@ class Leases(Part):
     def refuse(self, key: bytes, client: ClientNumber, text: str) -> bool:
         """Fail the waiting tasks of a class, or an actor. Return False if it is too early to decide this."""
         is_actor = key in self._actors.specs
-        if not self._all_joined or is_actor and self._starts.may_be_alive(key):
+        if not self._all_joined or (is_actor and self._starts.may_be_alive(key)):
             return False
         if is_actor:
             self._actors.on_infeasible(key, text)

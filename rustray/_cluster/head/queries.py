@@ -319,7 +319,7 @@ class RemoteQueries(Part):
         )
         handlers.on(
             queries.ListWorkerLoads,
-            lambda _, answer: self._begin(GatherLoads(next(self._tokens)), False, answer),
+            lambda _, answer: self._begin(GatherLoads(next(self._tokens)), is_complete=False, answer=answer),
         )
         handlers.on(queries.ReportErrors, lambda query, _: self._errors.add(query.groups, self._now()))
         handlers.on(queries.ReportProfile, lambda query, _: setattr(self, "_profile", query.profile))
@@ -362,7 +362,7 @@ class RemoteQueries(Part):
             elif link is not None and link is not asked:
                 pending.missing[name] = link
                 link.send(pending.request)  # an embedded node answers within this call
-        if pending.missing and self._now() < pending.deadline or self._gathering.pop(token, None) is None:
+        if (pending.missing and self._now() < pending.deadline) or self._gathering.pop(token, None) is None:
             return
         if pending.missing and pending.is_complete:
             pending.answer.fail(
@@ -541,6 +541,6 @@ def _start_s(details: Description) -> float | None:
         # On average, the running tasks are half finished.
         return None if run_s is None else (before + 0.5) * run_s / details["leases"]
     slot: float | None = details["lease"].get("predicted_start")
-    if slot is None or before and run_s is None:
+    if slot is None or (before and run_s is None):
         return None
     return slot + before * (run_s or 0.0)

@@ -124,7 +124,7 @@ class HeadProcess(Daemon[HeadSettings]):
         )
         try:
             registry.store_token(self._storage, security.token)
-            if not os.path.exists(path := os.path.join(self._storage, STATE_BUILD_FILE)):
+            if not os.path.exists(path := os.path.join(self._storage, STATE_BUILD_FILE)):  # noqa: ASYNC240
                 write_private(path, STATE_BUILD)
             registry.update(
                 self.folder,

@@ -316,7 +316,12 @@ def _add_records(state: ClusterState, store: str, records: Sequence[DurableRecor
 
 @command(upkeep=1 / 4)
 def add_loaded(
-    state: ClusterState, namespace: str, name: str, key: bytes, object: bytes, node: NodeNumber
+    state: ClusterState,
+    namespace: str,
+    name: str,
+    key: bytes,
+    object: bytes,  # noqa: A002
+    node: NodeNumber,
 ) -> Result:
     """A node has loaded a durable value into an object. -> {}."""
     index = state.versions
@@ -329,7 +334,7 @@ def add_loaded(
 
 
 @command(upkeep=1 / 4)
-def place_object(state: ClusterState, object: bytes, nodes: Sequence[NodeNumber]) -> Result:
+def place_object(state: ClusterState, object: bytes, nodes: Sequence[NodeNumber]) -> Result:  # noqa: A002
     """These nodes keep an object now. -> {}. Errors: unknown_object."""
     version = state.versions.objects().get(object)
     if version is None:

@@ -298,7 +298,7 @@ class NamedObjectPlacement(Part):
         replicas = message.replicas
         for node in nodes[:replicas]:
             if node != owner_node_of(oid) and oid not in self._backups.get(node, ()):
-                self._nodes.to_node_of(node_client(node), node_head.CopyObject(oid, False))
+                self._nodes.to_node_of(node_client(node), node_head.CopyObject(oid, keep=False))
         # A node reports a new copy to the head and to the owner node. The second report may still be on its way.
         reported = [node for node, oids in self._backups.items() if oid in oids and node not in nodes]
         self._copy(oid, nodes + reported, replicas, lambda _nodes: None, keep=False)
@@ -372,7 +372,9 @@ class NamedObjectPlacement(Part):
         if not usable:
             for node in self._draining:  # no other node can copy its objects, so it does not wait
                 objects = self._state.versions.objects().items()
-                self.release([(oid, [node]) for oid, version in objects if node in version.nodes], False)
+                self.release(
+                    [(oid, [node]) for oid, version in objects if node in version.nodes], is_removed=False
+                )
             return
         for oid, version in self._state.versions.objects().items():
             if len(self._copying) >= MAX_COPYING:
@@ -411,8 +413,8 @@ class NamedObjectPlacement(Part):
         settled = [oid for oid in message.objects if oid not in self._copying]
         removed = [oid for oid in settled if oid not in needed]
         elsewhere = [oid for oid in settled if oid in needed and number not in needed[oid]]
-        self._nodes.to_node(node, node_head.Unkeep(removed, True))
-        self._nodes.to_node(node, node_head.Unkeep(elsewhere, False))
+        self._nodes.to_node(node, node_head.Unkeep(removed, removed=True))
+        self._nodes.to_node(node, node_head.Unkeep(elsewhere, removed=False))
 
     def on_backups(self, message: node_head.Backups, node: str) -> None:
         backups = self._backups.setdefault(self._nodes.by_name[node].number, set())

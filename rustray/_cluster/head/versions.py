@@ -345,7 +345,7 @@ class VersionIndex:
         if fields["key"]:
             version.key = fields["key"]
             version.store = ""
-        if fields["key"] or fields["replicas"] > version.replicas or is_lost and not version.key:
+        if fields["key"] or fields["replicas"] > version.replicas or (is_lost and not version.key):
             self.replace_object(version, fields["object"], fields["nodes"])
             version.value = fields["value"]
             version.replicas = max(version.replicas, fields["replicas"])
@@ -385,8 +385,10 @@ class VersionIndex:
                 position
                 for position, each in enumerate(unmatched)
                 if each.key == entry["key"]
-                or (each.number, each.digest) == (entry["number"], entry["digest"])
-                and not any(each.time < time < entry["time"] for time in in_memory)
+                or (
+                    (each.number, each.digest) == (entry["number"], entry["digest"])
+                    and not any(each.time < time < entry["time"] for time in in_memory)
+                )
             ]
             if same:
                 version = unmatched[same[0]]

@@ -215,7 +215,7 @@ class DurableValues:
 
         def added(problem: str) -> None:
             if problem:
-                self._named.on_unkeep(node_head.Unkeep([oid], True))
+                self._named.on_unkeep(node_head.Unkeep([oid], removed=True))
                 report(b"", pack_system_error(ObjectStoreFullError(f"Cannot read {load.name!r}. {problem}")))
             else:
                 report(oid, b"")

@@ -64,7 +64,7 @@ class Inspector:
         elif worker is None or not worker.receiver:
             answer()
         else:
-            if worker.inspection is None or worker.inspection.done() and not worker.suspended:
+            if worker.inspection is None or (worker.inspection.done() and not worker.suspended):
                 worker.inspection = asyncio.ensure_future(self._inspect(worker))
             worker.inspection.add_done_callback(
                 lambda done: answer(None if done.cancelled() else done.result())

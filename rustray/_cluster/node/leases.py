@@ -302,7 +302,7 @@ class WorkerLeases:
                 self._retries[number] = retry
                 return
             self._head(node_head.LeaseSuspended(number))
-            self._clients.send(lease.client, client_node.LeasePaused(number, True))
+            self._clients.send(lease.client, client_node.LeasePaused(number, suspended=True))
 
     def on_resume(self, number: LeaseNumber) -> None:
         lease = self.here.get(number)
@@ -311,7 +311,7 @@ class WorkerLeases:
         if lease is not None:
             self._pool.resume(lease.worker)
             self._head(node_head.LeaseResumed(number))
-            self._clients.send(lease.client, client_node.LeasePaused(number, False))
+            self._clients.send(lease.client, client_node.LeasePaused(number, suspended=False))
 
     def on_evict(self, number: LeaseNumber) -> None:
         lease = self.here.get(number)

@@ -270,7 +270,7 @@ class MemoryGuard:
                 factor = 1.5 * factor if since_kill < AGAIN_S else 1.0
             self._kills = {each: kill for each, kill in self._kills.items() if each in self._classes.by_key}
             self._kills[key] = now, factor
-            size = WorkerSize(key, int(factor * more * (worker.size - worker.baseline)), False)
+            size = WorkerSize(key, int(factor * more * (worker.size - worker.baseline)), growing=False)
             self._report(now, dict.fromkeys(worker.leases, size))
         return "requeue" if victim.retriable and rivals else "oom", text
 

@@ -121,7 +121,7 @@ class NamedObjects:
         """The node has joined a head. The previous head may have failed before it sent `Unkeep`."""
         self._ask([oid for oid, owner in self._kept.items() if not owner])
         if self._backups:
-            self._head(node_head.Backups(list(self._backups), True))
+            self._head(node_head.Backups(list(self._backups), exist=True))
 
     def _ask(self, oids: list[bytes]) -> None:
         """Ask the head which objects are still needed. It answers with `Unkeep`."""
@@ -251,7 +251,7 @@ class NamedObjects:
                 if self._neighbours.is_down(owner_node_of(inner)):
                     self._adopt(inner)
         if new:
-            self._head(node_head.Backups(new, True))
+            self._head(node_head.Backups(new, exist=True))
 
     def on_node_down(self, node: NodeNumber) -> None:
         """Keep the backups of the objects of a lost node. Call this before the object store drops them."""
@@ -282,7 +282,7 @@ class NamedObjects:
         is_missing = self._store.ledger.is_missing
         if dropped := [oid for oid in self._backups if oid not in self._orphans and is_missing(oid)]:
             self._backups.difference_update(dropped)
-            self._head(node_head.Backups(dropped, False))
+            self._head(node_head.Backups(dropped, exist=False))
         if self._backups:
             self._loop.call_later(CHECK_BACKUPS_S, self._check_backups)
 

@@ -152,7 +152,7 @@ class Relays:
         return number in self._relays
 
     def _add(self, relay: _Relay) -> None:
-        relay.sock.setblocking(False)
+        relay.sock.setblocking(False)  # noqa: FBT003
         self._relays[relay.number] = relay
         self._loop.add_reader(relay.sock.fileno(), self._on_readable, relay)
 

@@ -436,7 +436,7 @@ class NodeHost:
         listener.bind(self._settings.socket)
         os.chmod(self._settings.socket, 0o600)
         listener.listen(128)
-        listener.setblocking(False)
+        listener.setblocking(False)  # noqa: FBT003
         self._loop.add_reader(listener.fileno(), self._accept, listener)
 
     def _accept(self, listener: socket.socket) -> None:

@@ -146,7 +146,7 @@ class WarmZygote:
         modules = preload.modules
         self._own = preload.own
         self._connection = Connection(socket.socket(fileno=fd), NodeToZygote, takes_fds=True)
-        self._connection.sock.setblocking(True)
+        self._connection.sock.setblocking(True)  # noqa: FBT003
         die_with_parent()
         os.setpgid(0, 0)
         zygote.redirect(memory_file("rustray-output", 0))

@@ -49,7 +49,7 @@ def _fulfil_reservations(ledger: Ledger) -> None:
         left = dict(node.free)
         for reservation in node.reservations_in_order():
             takes = reservation.takes
-            if left.get(CPU, 0) <= 0 and CPU in takes or reservation not in node.reservations:
+            if (left.get(CPU, 0) <= 0 and CPU in takes) or reservation not in node.reservations:
                 continue
             if takes.fits(left) and not exceeds_limit(reservation):
                 if reservation.lease is None and not node.has_memory(reservation.demand.cls.shape):

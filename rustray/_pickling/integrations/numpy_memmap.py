@@ -104,7 +104,7 @@ def _open(region: _Region) -> np.memmap:
     if whole is not None and isinstance(whole.base, mmap.mmap) and not whole.base.closed:
         return whole
     try:
-        file = open(region.path, "r+b")
+        file = open(region.path, "r+b")  # noqa: SIM115
     except OSError as error:
         raise _error(region, f"cannot be opened ({error.strerror})") from None
     with file:

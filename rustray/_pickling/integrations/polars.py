@@ -23,7 +23,7 @@ def _reduce_polars(frame: polars.DataFrame | polars.Series) -> Reduced:
         with contextlib.suppress(Exception):  # pyarrow is missing, or has no such type
             columns = frame if isinstance(frame, polars.DataFrame) else frame.to_frame()
             table = columns.to_arrow(compat_level=polars.CompatLevel.newest())
-            if _polars(table, False, {}).schema == columns.schema:
+            if _polars(table, is_series=False, flags={}).schema == columns.schema:
                 return _polars, (table, columns is not frame, columns.flags)
     return frame.__reduce_ex__(5)
 

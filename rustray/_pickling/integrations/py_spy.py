@@ -32,7 +32,7 @@ class Recording:
         self._process: subprocess.Popen[bytes] | None = None
         if program := shutil.which("py-spy", path=os.path.dirname(sys.executable)) or shutil.which("py-spy"):
             with contextlib.suppress(OSError):  # the other samples stay
-                self._file = tempfile.NamedTemporaryFile("r", prefix="rustray-profile-", errors="replace")
+                self._file = tempfile.NamedTemporaryFile("r", prefix="rustray-profile-", errors="replace")  # noqa: SIM115
                 command = [program, *_OPTIONS, "--pid", str(pid), "--output", self._file.name]
                 self._process = subprocess.Popen(
                     command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL

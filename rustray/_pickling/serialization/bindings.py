@@ -51,7 +51,7 @@ class ABSENT:
 
 def is_internal(name: str) -> bool:
     """Return whether Python or a library keeps its own records under this name, such as `__spec__` or `_abc_impl`."""
-    return name == "_abc_impl" or name[:1] == name[-1:] == "_" and name not in _ORDINARY
+    return name == "_abc_impl" or (name[:1] == name[-1:] == "_" and name not in _ORDINARY)
 
 
 class Address(NamedTuple):
@@ -92,13 +92,13 @@ class Variable:
         """Return a fast function that gives the present value."""
         if isinstance(self.key, int):
             return partial(_content, self.owner.__closure__[self.key])
-        if self.key == "__bases__" or type(self.owner) is FunctionType and self.key in _SLOTS:
+        if self.key == "__bases__" or (type(self.owner) is FunctionType and self.key in _SLOTS):
             return partial(getattr, self.owner, self.key)
         return partial(namespace_of(self.owner).get, self.key, ABSENT)
 
     def write(self, value: Any) -> None:
         old = self.reader()()
-        if old is value or self.key in ("__bases__", "__code__") and old == value:
+        if old is value or (self.key in ("__bases__", "__code__") and old == value):
             return
         owner = self.owner
         key = self.key
@@ -219,7 +219,7 @@ class Bindings:
         self.namespaces.append(owner)
         present = vars(owner).copy()
         for name, value in present.items():
-            if not is_internal(name) or is_code(value) and not name.startswith("__annotate"):
+            if not is_internal(name) or (is_code(value) and not name.startswith("__annotate")):
                 self._follow(owner, name)
         if (home := modules.home_of(owner)) is not None:
             # The worker's import creates the names that the program has deleted.
@@ -256,7 +256,7 @@ class Bindings:
             ]
             self._waiting += [own.module for own in package if not _IMPORTS.isdisjoint(names)]
         for name in sorted(used):
-            if name == "__builtins__" or shared is not None and is_internal(name):
+            if name == "__builtins__" or (shared is not None and is_internal(name)):
                 continue
             value = self._variable(variables if shared is None else shared.module, name).value
             if issubclass(type(value), ModuleType):
@@ -275,7 +275,9 @@ class Bindings:
                 self._visit_import(package, ("__name__",) if members else ())
         for member in members:
             module = sys.modules.get(name)
-            if module is None or "__path__" in getattr(module, "__dict__", ()) and member not in vars(module):
+            if module is None or (
+                "__path__" in getattr(module, "__dict__", ()) and member not in vars(module)
+            ):
                 self._visit_unimported(f"{name}.{member}")
         if name not in sys.modules:
             return

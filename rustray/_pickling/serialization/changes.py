@@ -108,7 +108,7 @@ class _Hasher(DigestPickler):
             if self._bindings is not None:
                 self._bindings.add(value)
             return int, (self._name_of(value),)
-        if id(value) in self._ignored or self._is_plain and not _is_plain(type(value)):
+        if id(value) in self._ignored or (self._is_plain and not _is_plain(type(value))):
             return int, (id(value),)
         return super().reducer_override(value)
 
@@ -133,7 +133,7 @@ def _is_plain(kind: type) -> bool:
 
 def unpicklable_parts(value: Any, steps: tuple[Step, ...] = ()) -> Iterator[tuple[tuple[Step, ...], object]]:
     """Yield the parts that cannot be pickled, such as locks. An object of a library counts as a whole."""
-    if type(value) in ATOMS or _Hasher({}, False).digest(value) is not None:
+    if type(value) in ATOMS or _Hasher({}, is_plain=False).digest(value) is not None:
         return
     parts: list[tuple[Step, object]] = []
     if isinstance(value, dict):
@@ -221,7 +221,7 @@ class Watch:
                 hasher.digest(value)
                 is_valid = False
         # A function such as a partial contains variables. A change should have the name of the variable.
-        if not is_valid or len(self._mutable) > 1 and self._mutable[0][1] is root:
+        if not is_valid or (len(self._mutable) > 1 and self._mutable[0][1] is root):
             self._mutable.sort(key=lambda pair: pair[1] is root)
             self._digests = list(self._hash())
 
@@ -260,14 +260,14 @@ def hash_variables(bindings: Bindings) -> list[tuple[Variable, bytes | None]]:
     """Return each variable with its own hash. Unlike with a `Watch`, all changed variables can be found later."""
     # A hash may find more code, and so the list of variables grows during this loop.
     return [
-        (variable, _Hasher({}, False, bindings).digest(variable.value))
+        (variable, _Hasher({}, is_plain=False, bindings=bindings).digest(variable.value))
         for variable in bindings.variables
         if variable.value is not ABSENT and not is_generator(variable.value)
     ]
 
 
 def has_changed(variable: Variable, digest: bytes | None) -> bool:
-    return _Hasher({}, False).digest(variable.reader()()) != digest
+    return _Hasher({}, is_plain=False).digest(variable.reader()()) != digest
 
 
 def _visible(namespace: Mapping[str, object]) -> set[str]:
@@ -283,5 +283,5 @@ class _ContentHasher(_Hasher):
 def content_hash(function: object) -> bytes:
     """Return a hash of the code and the values that a function uses. Equal copies have the same hash."""
     watch = Watch(function)
-    hasher = _ContentHasher(watch._ignored, False)
+    hasher = _ContentHasher(watch._ignored, is_plain=False)
     return b"".join(hasher.digest(variable.value) or b"" for variable in watch.bindings.variables)

@@ -245,7 +245,7 @@ def _unpack(identity: str, revision: int, packed: bytes) -> type:
         received = _received.get(cls)
         if received is None:
             return cls
-        if received.is_pinned or received.revision >= revision and received.is_ordered:
+        if received.is_pinned or (received.revision >= revision and received.is_ordered):
             return cls
     cls = pickle.loads(packed)
     assert cls is not None

@@ -167,7 +167,7 @@ class OwnModule:
             # The program can register more functions with a dispatcher, so a dispatcher is data.
             if value.__code__ is DISPATCHER or value.__globals__.get("__name__") == "__main__":
                 return False
-            return value.__module__ == self.name or len(path) > 1 and not is_importable(value)
+            return value.__module__ == self.name or (len(path) > 1 and not is_importable(value))
         if issubclass(kind, type):
             return bool(value.__module__ == self.name and value.__qualname__ == ".".join(path))
         if not _is_of_library(kind):
@@ -177,7 +177,7 @@ class OwnModule:
             return self.is_plain and type(wrapped) is FunctionType and wrapped.__module__ == self.name
         # A metaclass, as of SQLAlchemy or Django, keeps its own records in the class.
         is_managed = type(owner) not in (type, ABCMeta) and _is_of_library(type(owner))
-        return hasattr(kind, "__get__") or is_managed and kind.__module__ not in ("builtins", "numpy")
+        return hasattr(kind, "__get__") or (is_managed and kind.__module__ not in ("builtins", "numpy"))
 
 
 _MAX_DEPTH = 12

@@ -440,7 +440,7 @@ class Copy:
 
     def enter(self) -> bool:
         """Make this copy active again, with the changes that its tasks have made. Return False if it is out of date."""
-        if _active and (_active[-1] is self or self._is_addition and self in _active):
+        if _active and (_active[-1] is self or (self._is_addition and self in _active)):
             return True
         with _lock:
             if not self._is_addition and self in _active:
@@ -448,7 +448,7 @@ class Copy:
                     _active[-1].leave()
                 return True
             self._prepare()
-            if self._is_outdated or self._sources and self._generation != modules.generation:
+            if self._is_outdated or (self._sources and self._generation != modules.generation):
                 return False
             self._modules = modules.names()
             _active.append(self)

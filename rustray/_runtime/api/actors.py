@@ -160,7 +160,7 @@ class ActorClass(Generic[T_co]):
         """Return an attribute of the user's class, such as a constant or a static method."""
         cls = self.__dict__.get("_cls")
         # IPython looks for attributes such as _repr_html_, which need an instance.
-        if cls is None or name.startswith("_") and name.endswith("_"):
+        if cls is None or (name.startswith("_") and name.endswith("_")):
             raise AttributeError(name)
         return getattr(cls, name)
 
@@ -295,7 +295,7 @@ def create_actor(
         "handle": handle,
         **placement_fields(session, options),  # type: ignore[typeddict-item]
     }
-    if args or kwargs or taken and taken.generators:
+    if args or kwargs or (taken and taken.generators):
         arguments = session.tasks.arguments.pack(args, kwargs, signature, cls.name, taken)
     else:
         arguments = PackedArguments()

@@ -331,7 +331,7 @@ def init_again(
         _server = server
         _must_keep_server = must_keep_server
         try:
-            _connect(server.socket, notebook, None, "", True, job_options())
+            _connect(server.socket, notebook, None, "", log_to_driver=True, terms=job_options())
         except BaseException as error:
             _server = None
             if not (was_running and isinstance(error, VersionMismatchError)):  # it may still run cells

@@ -291,7 +291,7 @@ def put(
         serialization.serialize(value, "the value given to put()"), in_store=True
     )
     nodes = [ids.node_of(session.client)]
-    session.requests.query_until_answered(CopyToNodes(ref.binary(), nodes, replicas, [], False))
+    session.requests.query_until_answered(CopyToNodes(ref.binary(), nodes, replicas, [], keep=False))
     session.objects.replicate(ref, replicas)  # replaces lost copies
     return ref
 
@@ -346,7 +346,7 @@ def wait(
         raise ValueError(
             f"timeout={timeout!r} is not allowed in wait(). Use a number of seconds >= 0, or None."
         )
-    if not isinstance(num_returns, int) or not 0 < num_returns:
+    if not isinstance(num_returns, int) or not num_returns > 0:
         raise ValueError(f"num_returns={num_returns!r} is not allowed in wait(). Use a whole number >= 1.")
     if not refs:
         return [], []

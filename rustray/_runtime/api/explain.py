@@ -199,7 +199,7 @@ class Explainer:
         self._seen.add(explanation.task)
         blockers = list(explanation.waits_for)
         needs_all = True
-        worker = facts.get("actor_worker") or facts.get("pid") and facts.get("worker")
+        worker = facts.get("actor_worker") or (facts.get("pid") and facts.get("worker"))
         if worker and not blockers and (inspection := self._query(InspectWorker(worker))) is not None:
             if facts["state"] in ("running", "actor"):
                 explanation.add_inspection(inspection)

@@ -125,7 +125,7 @@ class Explanation:
     def details(self) -> list[tuple[str, str]]:
         estimate = self.facts.get("estimate") or {}
         facts = self.facts
-        seconds = facts.get("took_s") or self.state == "suspended" and self.since_s
+        seconds = facts.get("took_s") or (self.state == "suspended" and self.since_s)
         rows = [
             ("input", self.input),
             ("error", traceback if "\n" in (traceback := facts.get("traceback", "")) else ""),

@@ -50,7 +50,7 @@ def package_versions(top: str) -> dict[str, bytes] | None:
     if spec is None:
         return {} if top in sys.stdlib_module_names else None
     places = list(spec.submodule_search_locations or ()) or [spec.origin or ""]
-    if top == "rustray" or top in sys.stdlib_module_names and not _is_outside_python(places[0]):
+    if top == "rustray" or (top in sys.stdlib_module_names and not _is_outside_python(places[0])):
         return {}
     versions: dict[str, bytes] = {}
     for folder in map(os.path.dirname, places):  # a namespace package may have installed parts and own parts

@@ -89,7 +89,7 @@ class PartHasher(ValueHasher):
 
     def add_setting(self, title: str, value: object, is_code: bool = False) -> None:
         """Add a part whose texts are not paths, and whose classes the code does not use."""
-        hasher = PartHasher(False, {})
+        hasher = PartHasher(with_versions=False, streams={})
         hasher.add(title, value)
         self._set(title, hasher.finish(), is_code)
         self.doubt = self.doubt or hasher.doubt
@@ -173,7 +173,7 @@ class PartHasher(ValueHasher):
             return self._add_module(value)
         module = str(value.__module__)
         is_compiled = isinstance(value, type) and value.__flags__ & _IMMUTABLE
-        if not self._use_module(module) and is_importable(value) or is_compiled:
+        if (not self._use_module(module) and is_importable(value)) or is_compiled:
             self._write("installed", module, value.__qualname__)
             self._use_loaded(module)
             if module.startswith(_SUBMITTERS):

@@ -92,7 +92,7 @@ class Paths:
             if use == LINK:
                 return Stamp(_digest(posix.readlink(whole)))  # `os.readlink` is observed
             status = os.stat(whole)
-            if use == WRITTEN or use == NAMED and stat.S_ISDIR(status.st_mode):
+            if use == WRITTEN or (use == NAMED and stat.S_ISDIR(status.st_mode)):
                 return Stamp(EXISTS)
             if stat.S_ISDIR(status.st_mode):
                 return Stamp(_digest(_names(whole)))
@@ -152,12 +152,12 @@ class Paths:
         for text in search.texts:
             is_pattern = "*" in text and bool(_LIKE_PATH.fullmatch(text))
             is_absent = names and text.isascii() and text.partition("/")[0].lower() not in names
-            if is_absent and not is_pattern or "\0" in text or not text.strip("/") or is_virtual(text):
+            if (is_absent and not is_pattern) or "\0" in text or not text.strip("/") or is_virtual(text):
                 continue
             path = self.short(os.path.expanduser(text))
             whole = os.path.join(self._folder, path)
             exists = os.path.exists(whole)
-            if exists or is_few and (search.is_input or _LIKE_PATH.fullmatch(text)):
+            if exists or (is_few and (search.is_input or _LIKE_PATH.fullmatch(text))):
                 yield NAMED, path
             if not search.has_trees:
                 continue

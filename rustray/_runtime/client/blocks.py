@@ -195,7 +195,7 @@ class Blocks:
         try:
             mapping = self._mapping(segment)
         except BaseException:  # for example an interrupt
-            on_release(False)
+            on_release(False)  # noqa: FBT003
             raise
         return shared_memory.read_block(mapping.view(offset, size, on_release))
 

@@ -79,7 +79,7 @@ class Stop:
                         if task.is_running:
                             self._running.add(task.number)
                         with contextlib.suppress(UnsupportedError):  # see `Stopped.functions`
-                            tasks.cancel(task, False, True)
+                            tasks.cancel(task, force=False, recursive=True)
             finally:
                 tasks.drop(waiting)
 
@@ -89,7 +89,7 @@ class Stop:
             if not task.target.is_actor:
                 self._killed.add(task.number)
                 with contextlib.suppress(UnsupportedError):
-                    self._session.tasks.cancel(task, True, True)
+                    self._session.tasks.cancel(task, force=True, recursive=True)
 
     def left(self) -> list[Task]:
         return [task for task in self._tasks if not task.ended]

@@ -64,7 +64,7 @@ def of_lease(
     has_run = started in in_flight
     for number, task in in_flight.items():
         has_run = has_run and number != started
-        if (has_run or kind == NODE and number != started) and task.retries == 0:
+        if (has_run or (kind == NODE and number != started)) and task.retries == 0:
             text_of_lost = "had not sent its result yet when it " + text
             failed.append((task, crash(task, kind, text_of_lost)))
             continue

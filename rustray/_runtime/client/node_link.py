@@ -108,7 +108,7 @@ class UserWaits:
         """
         if awaited.ready:
             return True
-        if self._lend is None or timeout is not None and timeout <= keep_slot_s:
+        if self._lend is None or (timeout is not None and timeout <= keep_slot_s):
             ready = self._wait(awaited, timeout)
         else:
             deadline = None if timeout is None else time.monotonic() + timeout

@@ -80,7 +80,7 @@ class ObjectTable:
 
     def add_value(self, payload: object, contains: tuple[Entry, ...] = ()) -> ObjectRef:
         """Create an object with a small value in the form of `records.inline`. The node does not know it yet."""
-        entry = Entry(self._link.new_object_id(), True, None, 1)
+        entry = Entry(self._link.new_object_id(), owned=True, task=None, count=1)
         entry.state = VALUE
         entry.payload = payload
         if contains:
@@ -359,7 +359,9 @@ class ObjectTable:
             for entry in entries:
                 if entry.asked:
                     continue
-                if entry.state == BLOCK and not entry.reading or entry.state == PENDING and not entry.owned:
+                if (entry.state == BLOCK and not entry.reading) or (
+                    entry.state == PENDING and not entry.owned
+                ):
                     entry.asked = True
                     entry.no_space = None
                     asked.append(Want(entry.id))

@@ -216,7 +216,7 @@ class Reactor:
                     return awaited.ready
                 if self.shield.pending and threading.current_thread() is threading.main_thread():
                     return None
-                if self._turn.acquire(False):
+                if self._turn.acquire(blocking=False):
                     try:
                         self._poll_for(awaited, deadline)
                     finally:
@@ -322,7 +322,7 @@ class Reactor:
     def poll_now(self) -> bool:
         """Handle pending events without waiting. Return False if another thread has the turn."""
         with self.shield:
-            if not self._turn.acquire(False):
+            if not self._turn.acquire(blocking=False):
                 return False
             try:
                 self.poll(0.0)
@@ -346,7 +346,7 @@ class Reactor:
     def _run(self) -> None:
         self._begin.wait()
         while not self._closed:
-            if self._waiting_threads == 0 and self._turn.acquire(False):
+            if self._waiting_threads == 0 and self._turn.acquire(blocking=False):
                 self._has_thread_turn = True
                 try:
                     self._on_background()

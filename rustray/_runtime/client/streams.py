@@ -123,10 +123,10 @@ class Stream(Waiters):
         task = self.task
         with objects.lock:
             entry = self._whole
-            if entry is None or entry.count == 0 and entry.state != PENDING:
+            if entry is None or (entry.count == 0 and entry.state != PENDING):
                 # The id of a forgotten entry must not be used again, because other processes may refer to it.
                 own = ids.make_object_id(self._link.client, task.number, 0)
-                entry = Entry(own if entry is None else self._link.new_object_id(), True, task)
+                entry = Entry(own if entry is None else self._link.new_object_id(), owned=True, task=task)
                 self._whole = entry
             ref = objects.new_ref(entry)
             if self.ended:

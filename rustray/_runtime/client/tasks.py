@@ -204,7 +204,9 @@ class Tasks:
         if waits := task.deps or limit:
             task.state = WAITING
         if returns == 1:
-            entry = Entry(self._link.id_prefix + (number << 16).to_bytes(10, "big"), True, task, 1)
+            entry = Entry(
+                self._link.id_prefix + (number << 16).to_bytes(10, "big"), owned=True, task=task, count=1
+            )
             task.entries = (entry,)
             result: object = ObjectRef(objects, entry)
         elif isinstance(returns, int):
@@ -234,7 +236,7 @@ class Tasks:
     def _add_results(self, task: Task, count: int) -> list[ObjectRef]:
         # In `submit`, these generators would cost each task the cells of a closure.
         oids = (ids.make_object_id(self._link.client, task.number, index) for index in range(count))
-        task.entries = tuple(Entry(oid, True, task, 1) for oid in oids)
+        task.entries = tuple(Entry(oid, owned=True, task=task, count=1) for oid in oids)
         return [ObjectRef(self._objects, entry) for entry in task.entries]
 
     def repeat(self, failed: Task) -> ObjectRef:
@@ -284,7 +286,7 @@ class Tasks:
             self.finished += task.target.is_counted
             self._objects.settle_value(task.entries[0], outcome)
             if task.pins or task.parent or task.limit:
-                self._finish(task, False)
+                self._finish(task, in_store=False)
         elif isinstance(outcome, Unstarted):
             self._wait_for_lost(task, outcome.argument)
         elif isinstance(outcome, Failure):
@@ -354,7 +356,7 @@ class Tasks:
                     self._objects.settle(entry, ERROR, error)
             if task.stream is not None:
                 task.stream.fail(error)
-            self._finish(task, False)
+            self._finish(task, in_store=False)
 
     def _mark_failed(self, task: Task, error: bytes) -> None:
         task.move(CANCELLED if task.cancelled else FAILED)
@@ -526,7 +528,7 @@ class Tasks:
         With `force`, its worker is killed. With `recursive`, the tasks that it has submitted are cancelled too.
         """
         with self._objects.lock:
-            if task.ended or task.cancelled and not force:
+            if task.ended or (task.cancelled and not force):
                 return
             task.cancelled = True
             task.retries = 0
@@ -541,7 +543,7 @@ class Tasks:
     def cancel_children(self, lease: int, number: int) -> None:
         """Cancel the unfinished tasks that a task of this worker has submitted."""
         for task in list(self.children.get((lease, number), ())):
-            self.cancel(task, False, True)
+            self.cancel(task, force=False, recursive=True)
 
     def take_from_queues(self, tasks: Iterable[Task]) -> list[Task]:
         """Remove `tasks` from the queues, so that they cannot start. The caller must `drop` the returned tasks."""

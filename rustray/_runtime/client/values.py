@@ -97,9 +97,7 @@ class Reader:
                 entry
                 for entry in entries
                 if entry.state == PENDING
-                or entry.state == BLOCK
-                and not entry.reading
-                and not (is_second and entry.no_space)
+                or (entry.state == BLOCK and not entry.reading and not (is_second and entry.no_space))
             ]
             if not missing:
                 return

@@ -128,7 +128,7 @@ class WaitWarnings:
                 if node.state == "pending" and node.reason
             }
         cannot_start = details.get("delayed") or details.get("lease", {}).get("state") == "infeasible"
-        if cannot_start or after_s == HELD_S and needs_warning(details, self._session.info.get("job", 0)):
+        if cannot_start or (after_s == HELD_S and needs_warning(details, self._session.info.get("job", 0))):
             waited = "" if cannot_start else f"get() has been waiting for {after_s:g} s. "
             # A cell or task prints one such warning. Other callers print one per class, actor or reason of a delay.
             subject = (details.get("delayed") or key) if self._place() is None else "tasks"
@@ -157,7 +157,7 @@ def needs_warning(details: Description, job: int) -> bool:
     lease = details.get("lease", {})
     only_cpus = not lease.get("missing", {}).keys() - {"CPU"}
     return lease.get("state") == "waiting" and all(
-        row["pinned"] or row["client"] != details.get("client") and not (only_cpus and row["job"] == job)
+        row["pinned"] or (row["client"] != details.get("client") and not (only_cpus and row["job"] == job))
         for row in lease.get("holders", ())
     )
 

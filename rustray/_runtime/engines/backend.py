@@ -164,8 +164,7 @@ class EngineBackend:
             or source.stream
             or source.retry_exceptions
             or source.timeout
-            or source.target.is_actor
-            and not (source.state is SENT and self.engine.runs_one_task)
+            or (source.target.is_actor and not (source.state is SENT and self.engine.runs_one_task))
             for _place, entry in task.deps
             if (source := entry.task) is not None
         )

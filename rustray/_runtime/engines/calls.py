@@ -230,7 +230,7 @@ class Calls:
         task = submission.task
         target = submission.target
         kills = submission.timed is not None
-        self.engine.cancel(submission.job, not task.target.is_actor, True)
+        self.engine.cancel(submission.job, not task.target.is_actor, recursive=True)
         if kills and isinstance(target, EngineActor):
             target.kill(no_restart=False)
         if self._close(submission):

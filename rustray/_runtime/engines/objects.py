@@ -76,7 +76,7 @@ class EngineStore:
         except Exception as error:
             raise self._engine.error(error, "the object") from None
         finally:
-            on_release(False)  # the buffers keep their memory alive
+            on_release(False)  # the buffers keep their memory alive  # noqa: FBT003
         assert isinstance(value, LargeValue)
         self.add_sources(value.sources)
         # Other tasks may use the same memory, so `deserialize` must copy it.

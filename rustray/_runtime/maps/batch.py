@@ -163,7 +163,7 @@ class BatchRunner:
             raise PartialFailure(error, results)
         return tuple(results.values())
 
-    def _load(self, map: str) -> _Loaded:
+    def _load(self, map: str) -> _Loaded:  # noqa: A002
         settings = self.settings.copy()  # `use_settings` writes the changes of elements into it
         if self.is_plain_cell:
             return _Loaded(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))

@@ -34,7 +34,7 @@ QUIET_S = 0.5
 """A map that ends within this time shows no progress. An optimiser runs hundreds of them."""
 
 
-def map(
+def map(  # noqa: A001
     function: Callable[..., T] | RemoteFunction,
     /,
     *iterables: Iterable[Any],

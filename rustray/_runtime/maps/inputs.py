@@ -257,7 +257,7 @@ class Inputs:
                     item = session.writer.put_pickled(
                         Packed(item.pickle, [memoryview(one) for one in item.buffers], item.refs)
                     )
-            is_described = self.has_keys or type(shown) is str and shown is not value
+            is_described = self.has_keys or (type(shown) is str and shown is not value)
             rows.append((value, shown, item, encode(shown, what) if is_described else item, key))
             if (size > CHUNK_BYTES or time.monotonic() > deadline) and not len(rows) % self.group:
                 break
@@ -306,7 +306,7 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
     names = tuple(parameters[at] if at < len(parameters) else f"input_{at}" for at in range(len(iterables)))
     if len(iterables) == 1:
         pairs, key_names = keyed[0] or (iterables[0], names)
-        return Arguments(Inputs(pairs, keyed[0] is not None), key_names, False)
+        return Arguments(Inputs(pairs, keyed[0] is not None), key_names, spreads=False)
     finite = [one for one in iterables if not isinstance(one, itertools.repeat | itertools.count)]
     lengths = {length for one in finite if (length := _length(one)) is not None}
     if len(lengths) > 1:

@@ -110,7 +110,7 @@ class Plan(Generic[C]):
 
     def _count(self, seconds: float) -> int:
         """Return how many elements fit into this time."""
-        if self.element_s is None or self.may_give_up and self._first_errors:
+        if self.element_s is None or (self.may_give_up and self._first_errors):
             return self._group
         return whole_groups(min(self._largest, int(seconds / self.element_s)), self._group)
 

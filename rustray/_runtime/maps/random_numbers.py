@@ -86,6 +86,6 @@ class Repeats:
             return encode(value, name)
         finally:
             on_generator.reset(token)
-            self.found = (
-                self.found or bool(previous) and not {*map(id, previous)}.isdisjoint(map(id, self._present))
+            self.found = self.found or (
+                bool(previous) and not {*map(id, previous)}.isdisjoint(map(id, self._present))
             )

@@ -98,7 +98,7 @@ class Rows:
 def are_plain(values: Sequence[Any]) -> bool:
     """Return whether `encode` would return all these values as they are. This check is much faster."""
     kinds = {int} if type(values) is range else set(map(type, values))
-    return kinds <= NUMBERS or kinds == {str} and max(map(len, values)) <= MAX_TEXT
+    return kinds <= NUMBERS or (kinds == {str} and max(map(len, values)) <= MAX_TEXT)
 
 
 def encode(value: Any, name: str) -> object:
@@ -113,7 +113,7 @@ def encode(value: Any, name: str) -> object:
         return value.copy()
     if (scalar := _scalars.get(kind)) and kind not in reducers:
         return [scalar.name, scalar.to_python(value)]
-    if kind in NUMBERS or kind is Item or kind is str and len(value) <= MAX_TEXT:
+    if kind in NUMBERS or kind is Item or (kind is str and len(value) <= MAX_TEXT):
         return value
     if kind is tuple and len(value) < MAX_PARTS and _is_flat(value):
         return value

@@ -331,7 +331,7 @@ class MapResults(Sequence[T]):
         half = SHOWN_ROWS // 2
         failed = sorted(self._state.errors)[:SHOWN_ROWS]
         shown = sorted({*indices[:half], *failed, *indices[-half:]})
-        columns = self._table(shown, False, any(map(self._problem, shown)))
+        columns = self._table(shown, time=False, error=any(map(self._problem, shown)))
         rows = [[_cell(part) for part in row] for row in zip(*columns.values(), strict=True)]
         for at in reversed(range(1, len(shown))):
             if bisect_left(indices, shown[at]) - bisect_left(indices, shown[at - 1]) > 1:
@@ -396,7 +396,7 @@ def _columns(rows: Sequence[Any]) -> dict[object, list[object]]:
 
 def _fields(value: Any, name: str) -> Mapping[object, object]:
     """Return the columns of one value. `name` is for a value without named parts."""
-    if isinstance(value, Mapping) or type(value).__name__ == "Series" and hasattr(value, "items"):
+    if isinstance(value, Mapping) or (type(value).__name__ == "Series" and hasattr(value, "items")):
         fields = dict(value.items())
         # A Series may have a label twice.
         return fields if len(fields) == len(value) else {name: value}

@@ -74,7 +74,7 @@ def _look(folder: str, is_copy: bool, method: Callable[..., object], argument: o
 def _look_in_task(options: TaskOptions, method: Callable[..., object], argument: object) -> object:
     # Without a CPU, it does not wait for the elements.
     task = RemoteFunction(_look, TaskOptions(name="check files", num_cpus=0, runtime_env=options.runtime_env))
-    return core.get(task.remote("", True, method, argument), timeout=ASK_S)
+    return core.get(task.remote("", True, method, argument), timeout=ASK_S)  # noqa: FBT003
 
 
 @dataclass
@@ -293,7 +293,7 @@ class Reuse:
                 value = encode(value, f"the earlier value of element {index}")
                 # Nobody knows whether it has drawn, so the generators move on.
                 records[index] = Record(
-                    value, seconds, Evidence({}, b"", True), range(len(self._splitter.seeds))
+                    value, seconds, Evidence({}, b"", is_seen=True), range(len(self._splitter.seeds))
                 )
         return records
 

@@ -308,7 +308,7 @@ class MapRun(MapReader):
             self._card.update()
             return
         has_reused = state.done > state.counts[Origin.COMPUTED] and self._quiet_s < math.inf
-        is_unsuccessful = state.errors or state.has_ended and not state.is_success
+        is_unsuccessful = state.errors or (state.has_ended and not state.is_success)
         if state.elapsed_s >= self._quiet_s or has_reused or is_unsuccessful or state.sentences():
             self._quiet_s = None
             self._card.display()
@@ -342,7 +342,7 @@ class MapRun(MapReader):
         if inputs is None:
             return False
         count = self._reuse.chunk_size if self._reuse else MAX_CHUNK
-        if inputs.expected is None or inputs.total is None and self._block:
+        if inputs.expected is None or (inputs.total is None and self._block):
             report = state.report
             unfinished = inputs.count - state.done - len(state.errors)
             # Inputs with a length are sent early, so that the map survives a restart of the kernel.

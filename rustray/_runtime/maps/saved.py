@@ -86,7 +86,7 @@ class Recorder:
                 files[at] = f"the result contains {LIVE_VALUES[live[0].decode()]}"
             else:
                 values[at] = with_identities(
-                    value, keys and keys[at].identities or self.identities, is_saved=True
+                    value, (keys and keys[at].identities) or self.identities, is_saved=True
                 )
         columns: list[Sequence[Any]] = [piece.indices, values, outcome.seconds[part], files]
         reasons = set()
@@ -116,7 +116,7 @@ class Recorder:
         """Return the records that the cache has, by index. Their files are not checked yet."""
         entries = ResultTable(self.store).load(self.digest, list(addresses.values()))
         records = {}
-        files = Evidence({}, b"", True)
+        files = Evidence({}, b"", is_seen=True)
         for index, address in addresses.items():
             if (entry := entries.get(address)) is not None:
                 value, stamps, shared, is_seen, drawn = pickle.loads(entry.data)

@@ -190,7 +190,7 @@ class Copy:
             missing.discard(path)
             old, old_stamp = known.get(path, (None, None))
             stamp = files.stamp_of(status)
-            if stamp == old_stamp or old is not None and path.endswith("/"):
+            if stamp == old_stamp or (old is not None and path.endswith("/")):
                 continue
             note = f"is too large to be synced, and stays on {host} in {self.top + path}"
             # Its time tells versions apart.
@@ -263,7 +263,7 @@ class Copy:
                     watch.add(target)
                     inner = [f"{target}/{name}" for name in os.listdir(target)]
                     targets += [one for one in inner if one not in tops]
-                    if f"{path}/" in known or path and not inner:
+                    if f"{path}/" in known or (path and not inner):
                         yield f"{path}/", status
 
     def remove_unused_copies(self) -> None:
@@ -281,7 +281,7 @@ class Copy:
                 self.record.files.items(), key=lambda item: item[0], reverse=True
             ):
                 with contextlib.suppress(OSError):
-                    if stamp is None or not file.is_written and same(files.read(self.top + path)[0], file):
+                    if stamp is None or (not file.is_written and same(files.read(self.top + path)[0], file)):
                         self._remove(path)
             self.record.version = Version()
         (self._folder / "index").unlink(missing_ok=True)

@@ -94,7 +94,7 @@ class ProjectFileServer:
         for slot in itertools.count():  # another cluster may have a file server for this project
             self._folder = Path(projects_folder(), f"{project}-{slot}")
             self._folder.mkdir(0o700, exist_ok=True)
-            self._claim = open(self._folder / "keeper.lock", "w")
+            self._claim = open(self._folder / "keeper.lock", "w")  # noqa: SIM115
             with contextlib.suppress(BlockingIOError):
                 fcntl.flock(self._claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 if (index := _take_index(self._folder)) is not None:

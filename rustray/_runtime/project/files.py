@@ -102,7 +102,7 @@ def write_other_version(folders: list[str], written: Written, content: bytes) ->
         with contextlib.suppress(OSError):  # the folder is read-only, or the name is too long
             for number in itertools.count(1):
                 path = os.path.join(folder, f"{stem}.from-{os.path.basename(written.host)}-{number}{ending}")
-                if not os.path.lexists(path) or os.path.isfile(path) and same(read(path)[0], written.file):
+                if not os.path.lexists(path) or (os.path.isfile(path) and same(read(path)[0], written.file)):
                     write(path, written.file, content)
                     return path
     write(path := os.path.join(tempfile.mkdtemp(), name), written.file, content)

@@ -87,7 +87,7 @@ def _is_home(folder: str) -> bool:
 
 def named_roots(env: PreparedEnv | None) -> list[Root]:
     origins = (env or {}).get("origins", {}).values()
-    return [Root(folder, name, tuple(patterns), True) for folder, name, patterns in origins]
+    return [Root(folder, name, tuple(patterns), is_named=True) for folder, name, patterns in origins]
 
 
 def module_roots() -> list[Root]:
@@ -97,7 +97,7 @@ def module_roots() -> list[Root]:
     by_value = cloudpickle.list_registry_pickle_by_value()
     for name, module in sys.modules.copy().items():
         spec = getattr(module, "__dict__", {}).get("__spec__")
-        file = getattr(spec, "name", None) == name and getattr(spec, "origin", None) or ""  # not an alias
+        file = (getattr(spec, "name", None) == name and getattr(spec, "origin", None)) or ""  # not an alias
         if os.path.isabs(file) and not (is_installed(name, file) or name in by_value or name == "__main__"):
             folder = os.path.normpath(root_of(name, file))
             roots.append(Root(folder, os.path.relpath(file, folder)))  # even if it is ignored
@@ -123,7 +123,7 @@ def scan(roots: Iterable[Root], watch: Callable[[str], object]) -> Listing:
     listing: Listing = {}
     for root in roots:
         for path, entry in _entries(root, watch):
-            if path not in listing or listing[path][1] and not entry[1]:
+            if path not in listing or (listing[path][1] and not entry[1]):
                 listing[path] = entry
     return listing
 

@@ -130,8 +130,8 @@ class ProgramFiles:
                 if self._watch.has_changed() or must_scan:
                     # Calls in quick succession share one scan in the thread.
                     has_changed = (
-                        time.monotonic() < self._next_scan and not must_scan or self._scan() != self._listing
-                    )
+                        time.monotonic() < self._next_scan and not must_scan
+                    ) or self._scan() != self._listing
             if has_changed:
                 for folder in {self._folder, *(root.folder for root in self._roots)} - self._proofs.keys():
                     self._proofs[folder] = folders.prove(folder, self._id)
@@ -297,7 +297,7 @@ class ProgramFiles:
         return self._server.call(update, id, delivered, changed, contents, {self._id: number})
 
     def _is_unchanged(self, path: str, stamp: Stamp | None, kept: File | None) -> bool:
-        if kept is None or stamp is not None and stamp[0] != kept.size:
+        if kept is None or (stamp is not None and stamp[0] != kept.size):
             return False
         if path not in self._read or self._read[path][0] != stamp:
             try:

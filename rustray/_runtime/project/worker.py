@@ -62,7 +62,7 @@ class WorkerFiles:
             return
         with self._lock:
             try:
-                while self._link.state is None and not self._is_set_up and not self._ask(False):
+                while self._link.state is None and not self._is_set_up and not self._ask(needs_files=False):
                     pass
                 if (state := self._link.state) is not None:
                     state = self._update(state)
@@ -120,12 +120,12 @@ class WorkerFiles:
             self._is_shared[folder] = is_shared(folder, state.proofs[folder])
         if not all(self._is_shared.values()):
             if not state.is_sent:
-                while not self._ask(True):
+                while not self._ask(needs_files=True):
                     pass
                 return self._update(self._link.state or state)
             server = self._server = self._server or FileServerClient(self._session, state.project)
             while (name := server.call(ProjectFileServer.wait_for, state.session, state.number)) is None:
-                self._ask(True)
+                self._ask(needs_files=True)
             if self._copy is None:
                 self._start_copy(Copy(name, server))
             assert self._copy is not None

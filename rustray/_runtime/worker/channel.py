@@ -357,8 +357,8 @@ class SlotLending:
                 if is_actor:
                     channel.flush()
                 else:
-                    channel.send(TaskWaits(True))
-            self._send(SlotLent(True))
+                    channel.send(TaskWaits(waits=True))
+            self._send(SlotLent(lent=True))
 
     def _end(self, wait: object) -> None:
         with self._inbox.lock:
@@ -367,7 +367,7 @@ class SlotLending:
             self.waits.discard(wait)
             if self.waits:
                 return
-            self._send(SlotLent(False))
+            self._send(SlotLent(lent=False))
             if self._hooks.hosted_actor is None:
                 for channel in list(self._channels.values()):
-                    channel.send(TaskWaits(False))
+                    channel.send(TaskWaits(waits=False))

@@ -202,8 +202,7 @@ async def _attempt(
         call.deps
         or call.context
         or isinstance(call.args, Stored)
-        or isinstance(call.args, Pickled)
-        and call.args.reads_store
+        or (isinstance(call.args, Pickled) and call.args.reads_store)
     ):
         # Reading arguments from the store may block, and the event loop must continue.
         reading = asyncio.get_running_loop().run_in_executor(None, executor.arguments, call, lent)
@@ -231,7 +230,7 @@ async def _attempt(
                 item = await anext(value, results)
             if item is results or results.add(item):
                 break
-            while results.must_wait():
+            while results.must_wait():  # noqa: ASYNC110
                 await asyncio.sleep(CONGESTED_PAUSE_S)
         return results.end()
     except Exception as error:

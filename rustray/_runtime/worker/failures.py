@@ -105,7 +105,7 @@ class KeptFailures:
 
     def _drop_some(self, now: float, size: int) -> None:
         for key, one in list(self._failures.items()):
-            if now > one.ends or one.debugger is None and LARGE_BYTES < one.size < size - LARGE_BYTES:
+            if now > one.ends or (one.debugger is None and LARGE_BYTES < one.size < size - LARGE_BYTES):
                 self._drop(key)
         if len(self._failures) > MAX_FAILURES:
             # `get` and a map raise the first of many failures. So the first failure of each kind stays longest.

@@ -52,9 +52,11 @@ class IdleSleep:
             reactor.end_sleep()
             return
         if not self._is_sleeping:
-            self._report(True)
+            self._report(is_sleeping=True)
         is_alone = threading.current_thread() is threading.main_thread() and threading.active_count() <= 2
-        reactor.sleep(ALONE_SLEEP_S if is_alone else min(quiet_s, MAX_SLEEP_S), lambda: self._report(False))
+        reactor.sleep(
+            ALONE_SLEEP_S if is_alone else min(quiet_s, MAX_SLEEP_S), lambda: self._report(is_sleeping=False)
+        )
 
     def _report(self, is_sleeping: bool) -> None:
         self._is_sleeping = is_sleeping

@@ -143,7 +143,7 @@ class KeptVariables:
                 if type(part) in _CONTAINERS and len(part) > MAX_ITEMS:
                     raise MemoryError
                 if not self._stays(part):
-                    if self._is_resource(part) or for_views and self._may_be_view(part):
+                    if self._is_resource(part) or (for_views and self._may_be_view(part)):
                         return True
                     pending += gc.get_referents(part)
             if len(seen) > 100 or len(pending) > 5000:  # small values are kept in any case
@@ -162,13 +162,12 @@ class KeptVariables:
             kind: type = type(part)
             files = self._pickle_files(kind)
             is_function = kind is FunctionType
-            if self._stays(part) or (is_function or files) and not self._needs_copy(part):
+            if self._stays(part) or ((is_function or files) and not self._needs_copy(part)):
                 others.append(part)
             elif (
                 is_function
                 or self._is_resource(part)
-                or files
-                and (any(map(is_own_file, files)) or self._needs_copy(part, for_views=False))
+                or (files and (any(map(is_own_file, files)) or self._needs_copy(part, for_views=False)))
             ):
                 others.append(NotKept(part))
                 self._incomplete.add(id(value))
@@ -196,7 +195,7 @@ def is_of_module(space: Any) -> bool:
     """Return whether this is the dict of a module or a workspace. Functions of a program have their own globals."""
     name = space.get("__name__") if type(space) is dict else None
     module = sys.modules.get(name) if type(name) is str else None
-    return space is lasting or type(module) is ModuleType and vars(module) is space
+    return space is lasting or (type(module) is ModuleType and vars(module) is space)
 
 
 def _must_be_closed(kind: type) -> bool:

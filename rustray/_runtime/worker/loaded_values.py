@@ -139,7 +139,7 @@ class PerWorker(Generic[T]):
     def _read(self, task: Running | None) -> _Content:
         """Hash the recipe if it may have changed. A task need not search a snapshot again for each batch."""
         is_copy = task is not None and bool(self._senders_labels)
-        if self._content is None or not is_copy and (self._watch is None or self._watch.change()):
+        if self._content is None or (not is_copy and (self._watch is None or self._watch.change())):
             hasher = PartHasher(with_versions=False, streams={})
             hasher.add("the recipe", self.recipe)
             digest = hasher.finish()
@@ -153,7 +153,7 @@ class PerWorker(Generic[T]):
 
     def _load(self, task: Running | None, content: _Content) -> None:
         wanted = {*_wanted, *(recipe._label for recipe in _existing())}
-        kept = {label for label, one in _loaded.items() if label in wanted or task and one.task is task}
+        kept = {label for label, one in _loaded.items() if label in wanted or (task and one.task is task)}
         free_values(_loaded.keys() - (kept - {self._label}))
         before = _environment(content)
         try:

@@ -123,7 +123,7 @@ class RunMetrics:
         cancelled: bool,
         client: int,
         number: int,
-        input: str = "",
+        input: str = "",  # noqa: A002
         elements: int = 0,
     ) -> None:
         """A task has ended. A batch counts as the runs of its `elements`, and only its owner counts how they ended."""

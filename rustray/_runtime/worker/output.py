@@ -144,7 +144,7 @@ class TaskStream(io.TextIOBase):
 
     def write_to_file(self) -> None:
         """Write to the file descriptor from now on, as the streams of an ordinary process do."""
-        file = open(self._fd, "w", buffering=1, encoding="utf-8", errors="replace", closefd=False)
+        file = open(self._fd, "w", buffering=1, encoding="utf-8", errors="replace", closefd=False)  # noqa: SIM115
         self.write, self.flush = file.write, file.flush  # type: ignore[assignment, method-assign]
 
     def tick(self, now: float) -> None:

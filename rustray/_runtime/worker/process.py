@@ -349,7 +349,7 @@ class Worker:
         self._session.send(client_node.WorkerSpent())
         with self._inbox.lock:
             self._is_spent = True
-            channel.send(TaskWaits(True))
+            channel.send(TaskWaits(waits=True))
             self._inbox.return_tasks(None)
 
     def _exit_after(self, end: Exit, channel: Channel, task: Running) -> NoReturn:
@@ -421,7 +421,7 @@ class Worker:
         with self._inbox.lock:
             # The lease may have been granted after the wait had begun, or before the node knew of the interrupt.
             if self._actor is None and (self._lending.waits or self._is_spent):
-                channel.send(TaskWaits(True), TasksReturned([task.number for task in tasks]))
+                channel.send(TaskWaits(waits=True), TasksReturned([task.number for task in tasks]))
                 return
             self._inbox.queue.extend(zip(repeat(channel), tasks))
         self._inbox.wake()
@@ -579,7 +579,7 @@ class Worker:
         exit_process(code, finished)
 
     def _send_counters(self) -> None:
-        self._metrics.report(True)
+        self._metrics.report(busy=True)
         self._node.send_rest()
 
     def _send_rest(self) -> None:

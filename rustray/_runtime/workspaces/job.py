@@ -141,7 +141,7 @@ class RanksJob:
             # These are further results of the first rank's call. So `explain` and `cancel` find a task for them.
             number = number_of(self._results[0][0].binary())
             ids = (make_object_id(session.client, number, at) for at in range(count, 2 * count - 1))
-            self.refs = [session.objects.new_ref(Entry(id, True, self._tasks[0])) for id in ids]
+            self.refs = [session.objects.new_ref(Entry(id, owned=True, task=self._tasks[0])) for id in ids]
             threading.Thread(target=self._run, name="rustray-map-ranks", daemon=True).start()
 
     def report(self, received: int, timeout: float) -> Report:
@@ -260,7 +260,7 @@ class RanksJob:
         self._wait(lambda: not self._running(), INTERRUPT_S)
         stuck = self._running()
         for rank in stuck:
-            self._ranks.actors[rank]._channel.kill(True)
+            self._ranks.actors[rank]._channel.kill(no_restart=True)
             self._note(
                 f"{self._ranks.name(rank)} has not reacted to the interrupt and was killed. Its variables are gone. "
                 "The next run starts it again."

@@ -288,7 +288,7 @@ class DurableStore:
         for prefix in write["prefixes"]:
             names += [name for space, name in records if space == namespace and name.startswith(prefix)]
         # A writer that does not know the id takes the values of this store for those of another, and would remove them.
-        knows_store = write["store"] == self.id or not write["store"] and not records
+        knows_store = write["store"] == self.id or (not write["store"] and not records)
         return not knows_store or any(records[namespace, name].time > known.get(name, 0.0) for name in names)
 
     def create(self) -> None:
@@ -376,11 +376,9 @@ class DurableStore:
             yield
         except (sqlite3.Error, OSError, ValueError, TypeError, MemoryError) as error:
             is_missing = isinstance(error, FileNotFoundError)
-            if (
-                not is_missing
-                and isinstance(error, OSError | MemoryError)
-                or _code(error) & 0xFF in _NOT_DAMAGE
-            ):
+            if (not is_missing and isinstance(error, OSError | MemoryError)) or _code(
+                error
+            ) & 0xFF in _NOT_DAMAGE:
                 raise self._unusable(error) from error
             raise DurableStoreError(
                 f"The durable store in {self.folder} is damaged: {error}. RustRay has not deleted anything. Restore "

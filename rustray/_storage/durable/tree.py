@@ -203,7 +203,7 @@ class Snapshot:
             if match and int(match[1]) < self.cleared[int(match[2])]:
                 sync_folder(self._tree.path)  # the writer of the newer mark may not have done it yet
                 self._tree.remove(name)
-            elif _NEW.fullmatch(name) or match and int(match[2]) not in in_use:
+            elif _NEW.fullmatch(name) or (match and int(match[2]) not in in_use):
                 # A mark is still needed while another process may be about to write older rows.
                 with contextlib.suppress(FileNotFoundError):
                     if os.stat(f"{self._tree.path}/{name}").st_mtime < time.time() - ABANDONED_AFTER_S:

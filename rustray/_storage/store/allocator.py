@@ -130,7 +130,12 @@ class Allocator:
     def add_file(self, size: int, client: ClientNumber) -> Block:
         """Return a block for an existing file that contains one value. The block is read-only."""
         segment = Segment(
-            next(self._numbers), pages(size), False, self.is_on_disk, is_ready=True, is_reusable=False
+            next(self._numbers),
+            pages(size),
+            is_shared=False,
+            is_on_disk=self.is_on_disk,
+            is_ready=True,
+            is_reusable=False,
         )
         self.segments[segment.number] = segment
         self.total += segment.size

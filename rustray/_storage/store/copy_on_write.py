@@ -53,7 +53,7 @@ def private_view(fd: int, offset: int, size: int, on_release: OnRelease) -> memo
     try:
         return _copy(fd, offset, size)
     finally:
-        on_release(False)
+        on_release(False)  # noqa: FBT003
 
 
 def has_views() -> bool:

@@ -170,14 +170,14 @@ class Copies:
         if message.holder in table.clients and entry.sealed_for is None:
             entry.sealed_for = message.holder
             table.add_holds(entry, message.holder, 1)
-        self._add_copy(entry, node, message.size, True)
+        self._add_copy(entry, node, message.size, is_primary=True)
 
     def on_have(self, message: node_node.HaveCopy, node: NodeNumber) -> None:
         entry = self._table.entries.get(message.object)
         if entry is None or entry.state in (UNKNOWN, INLINE):
             self._to_drop.setdefault(node, []).append(message.object)
         else:
-            self._add_copy(entry, node, message.size, False)
+            self._add_copy(entry, node, message.size, is_primary=False)
             self.serve_waiting_nodes(entry)
 
     def on_evicted(self, node: NodeNumber, oid: bytes) -> None:
@@ -262,7 +262,7 @@ class Copies:
     def on_pull(self, message: node_node.WantCopy, node: NodeNumber) -> None:
         table = self._table
         entry = table.entries.get(message.object)
-        if entry is not None and (entry.state in LOCAL or entry.state == PULLING and entry.spare_blocks):
+        if entry is not None and (entry.state in LOCAL or (entry.state == PULLING and entry.spare_blocks)):
             self._lifecycle.wait_for(entry, table.nodes.get(node).client)
             table.recheck(entry)
         elif entry is not None and entry.state == INLINE:  # the owner node is lost
@@ -276,7 +276,7 @@ class Copies:
         value, reason = (None, payload) if isinstance(payload, str) else (payload, None)
         self._table.send(node, node_node.SmallValue(entry.oid, status, value, list(contains), reason))
         if contains and not entry.is_owned_elsewhere and not self._table.nodes.is_down(node):
-            self._list_copy(entry, node, False)
+            self._list_copy(entry, node, is_primary=False)
 
     def offer(self, entry: StoredObject, node: NodeNumber) -> None:
         """Offer the value in the memory of this node. The other node is a reader from now on."""

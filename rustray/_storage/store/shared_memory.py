@@ -196,7 +196,7 @@ class SegmentFile(Mapping):
         """Copy `data` to `offset`. New pages are filled with a system call, which need not clear them first."""
         chunks = _chunks(offset, len(data))
         use = min(self._uses[chunks], default=0)
-        if use == _MAPPED or use and self._try_to_populate(chunks):
+        if use == _MAPPED or (use and self._try_to_populate(chunks)):
             self._map_shared()[1][offset : offset + len(data)] = data
         else:
             write_at(self.fd, offset, [memoryview(data)])

@@ -166,7 +166,7 @@ def _status(query: queries.Querier, node: Process) -> Status:
         "name": title if registry.is_name(title) else "",
         "heads": _heads(node.heads, leader["address"]),
         "epoch": leader["epoch"],
-        "nodes": query(queries.ListNodes(True)),
+        "nodes": query(queries.ListNodes(gateways=True)),
         "gone_nodes": recently_gone(query(queries.ListGoneNodes()), time.time()),
         "waiting": query(queries.ListWaiting()),
         "tasks_per_s": sample.get("tasks_per_s", 0.0),

@@ -69,7 +69,7 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
     "errors": ListErrors,
     "workers": ListWorkerLoads,
     "profile": LastProfile,
-    "peaks": lambda: ListFunctionMetrics(False),
+    "peaks": lambda: ListFunctionMetrics(histograms=False),
 }
 """The queries by the names under which panels find their answers."""
 

@@ -251,7 +251,7 @@ def _leave(client: CellClient) -> None:
         if not card.state.has_ended:
             card.close(Status.LEFT if restarts else Status.STOPPED)
     if not restarts:
-        client.server._channel.kill(True)
+        client.server._channel.kill(no_restart=True)
 
 
 def known_clients(session: Session) -> list[CellClient]:

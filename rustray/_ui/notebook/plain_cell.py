@@ -245,7 +245,7 @@ class CellCard(MapCard):
 
     def display(self) -> None:
         is_due = self.quiet_since is None or time.monotonic() - self.quiet_since >= CARD_S
-        if is_due and not (self._shown or self.quiet_since and self.state.has_ended):
+        if is_due and not (self._shown or (self.quiet_since and self.state.has_ended)):
             super().display()
 
     def update(self) -> None:

@@ -18,7 +18,8 @@ def with_options(address: str, options: dict[str, object]) -> str:
         return address
     if not address.startswith(SSH):
         raise OptionError("%rustray init: --python, --on, --max, --idle and '--' need an address ssh://HOST.")
-    return f"{address}{'&' if '?' in address else '?'}{urlencode(options, True, '/~=:,', quote_via=quote)}"
+    separator = "&" if "?" in address else "?"
+    return address + separator + urlencode(options, doseq=True, safe="/~=:,", quote_via=quote)
 
 
 def _record(notebook: str) -> Path:

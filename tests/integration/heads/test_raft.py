@@ -280,7 +280,7 @@ def test_a_head_with_damaged_files_does_not_start(tmp_path: Path) -> None:
 
 
 def test_a_head_with_wrong_settings_does_not_start(tmp_path: Path) -> None:
-    one, two, three, four = free_addresses(4)
+    _one, two, three, four = free_addresses(4)
     with RaftCluster(tmp_path, count=1) as cluster:
         head = cluster.leader()
         again = Head(head.settings)

@@ -109,8 +109,8 @@ def test_heads_with_full_disks_elect_a_leader_and_answer_reads(tmp_path: Path, f
         refused = append_until_refused(cluster, "big")
         assert refused["error"] == "read_only"
         assert any(head.settings["folder"] in refused["message"] for head in limited)
-        for round in range(3):
-            noted = cluster.submit("note", {"item": f"note {round}", "operation": f"note {round}"})
+        for attempt in range(3):
+            noted = cluster.submit("note", {"item": f"note {attempt}", "operation": f"note {attempt}"})
             count = cluster.submit("read", {})
             assert count["items"] == noted["position"] + 1
             leader = cluster.leader()
@@ -160,7 +160,9 @@ def test_a_head_restarts_on_a_full_disk(disk: tuple[Path, Callable[[Head, bool],
         cluster.append()
         fill(cluster.leader(), True)
         assert append_until_refused(cluster, "big")["error"] == "read_only"
-        for round in range(3):
+        for attempt in range(3):
             cluster.leader().kill()
             cluster.start(next(iter(cluster.settings)))
-            assert "position" in cluster.submit("note", {"item": f"note {round}", "operation": f"{round}"})
+            assert "position" in cluster.submit(
+                "note", {"item": f"note {attempt}", "operation": f"{attempt}"}
+            )

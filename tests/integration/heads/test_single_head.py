@@ -224,7 +224,7 @@ def test_unauthenticated_connections_are_closed(tmp_path: Path) -> None:
             for hello in (
                 data,
                 len(data).to_bytes(4, "little") + data,
-                links.SecureLink(b"x", True).outgoing,
+                links.SecureLink(b"x", dials=True).outgoing,
             ):
                 reader, writer = await asyncio.open_connection(host, int(port))
                 writer.write(bytes(hello) + bytes(200))

@@ -96,7 +96,7 @@ def test_nested_tasks_on_another_node_and_refs_in_their_results(cluster):
     @rustray.remote
     def outer(refs, node):
         own = [
-            inner.options(scheduling_strategy=NodeAffinitySchedulingStrategy(node, False)).remote(i)
+            inner.options(scheduling_strategy=NodeAffinitySchedulingStrategy(node, soft=False)).remote(i)
             for i in range(3)
         ]
         return {"sum": sum(float(rustray.get(ref).sum()) for ref in refs), "refs": own}
@@ -108,7 +108,7 @@ def test_nested_tasks_on_another_node_and_refs_in_their_results(cluster):
 
 
 def test_an_actor_is_called_from_all_nodes(cluster):
-    here, other = cluster.nodes
+    _here, other = cluster.nodes
     counter = Counter.options(**on(other)).remote(10)
     assert rustray.get(counter.node.remote(), timeout=WAIT_S) == other.name
 

@@ -139,7 +139,7 @@ def test_a_changed_file_gives_no_old_value_without_a_note(
     assert rustray.map(f, [given], cache=True) == first
     write(file, 2)
     last = rustray.map(f, [given], cache=True)
-    assert last[0][0] == 2 or not is_watched and UNSEEN in last._state.sentences()
+    assert last[0][0] == 2 or (not is_watched and UNSEEN in last._state.sentences())
 
 
 def sweep(source: str, inputs: Any = (0, 1, 2), **options: Any) -> Any:

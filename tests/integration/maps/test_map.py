@@ -92,7 +92,7 @@ def test_the_results_are_a_list() -> None:
     assert isinstance(results, list) and isinstance(results, rustray.MapResults)
     assert json.dumps(results) == repr(results) == "[0, -1, -2]"
     assert rustray.get(results) == results == rustray.map(lambda x: -x, range(3), block=False)
-    assert type(results[:2]) is type(results + [1]) is type(type(results)(iter(results))) is list
+    assert type(results[:2]) is type(results + [1]) is type(type(results)(iter(results))) is list  # noqa: RUF005
     copies = [copy.copy(results), copy.deepcopy(results), pickle.loads(pickle.dumps(results))]
     results.sort()
     for one in copies:

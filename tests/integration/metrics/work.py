@@ -86,7 +86,7 @@ def measured() -> dict[str, dict[str, Any]]:
 def check_functions(rows: dict[str, dict[str, Any]]) -> None:
     """Check the metrics of the functions of `run_all`."""
     slow_row = rows["slow"]
-    assert SLOW_S <= slow_row["mean_s"] and slow_row["p50_s"] <= slow_row["p95_s"] <= slow_row["max_s"]
+    assert slow_row["mean_s"] >= SLOW_S and slow_row["p50_s"] <= slow_row["p95_s"] <= slow_row["max_s"]
     assert 0.95 * SLOW * SLOW_CPU_S < slow_row["cpu_s"] <= SLOW * slow_row["max_s"] + 0.5
     assert 5 << 20 < slow_row["peak_memory"] < 4 << 30
     assert rows["quick"]["p50_s"] < 0.05

@@ -313,7 +313,7 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         notebook.run(
             "rustray.get(parts), rustray.wait([rustray_cells['fit'], rustray_cells['broken']], num_returns=2)"
         )
-        notebook.restart(True)
+        notebook.restart(crash=True)
         wait_for_end(server)
         start()
         notebook.run(opening)

@@ -43,7 +43,7 @@ def disconnected(server: Contact) -> Iterator[None]:
     process = gateway()
     process.suspend()
     try:
-        eventually(lambda: any(row.get("disconnected") for row in server.query(ListNodes(True))))
+        eventually(lambda: any(row.get("disconnected") for row in server.query(ListNodes(gateways=True))))
         yield
     finally:
         process.resume()

@@ -34,7 +34,7 @@ def test_the_last_tasks_of_a_program_are_counted(cluster: Cluster, session: None
     query = current().requests.query
 
     def counted() -> tuple[int, ...]:
-        rows = {row["name"]: row for row in query(ListFunctionMetrics(False))}
+        rows = {row["name"]: row for row in query(ListFunctionMetrics(histograms=False))}
         return tuple(rows[name]["finished"] for name in (f"quick_{way}", f"slow_{way}") if name in rows)
 
     eventually(lambda: counted() == (4, 1))

@@ -21,7 +21,7 @@ import pytest
 import rustray
 from rustray.errors import OptionError, SerializationError, TaskCancelledError
 from rustray.util.executor import Executor
-from rustray.util.multiprocessing import Pool, TimeoutError
+from rustray.util.multiprocessing import Pool, TimeoutError  # noqa: A004
 from tests.support import Gate, eventually, is_running, run_program, tick
 from tests.support.fixtures import cluster_fixture
 

@@ -193,7 +193,7 @@ def test_tasks_that_are_not_preemptible_are_not_suspended(one_cpu, tmp_path):
     waiting = quick.options(priority=1).remote(1)
     stopped = False
     while not rustray.wait([waiting], timeout=0.02)[0]:
-        stopped = stopped or process.is_running() and process.status() == psutil.STATUS_STOPPED
+        stopped = stopped or (process.is_running() and process.status() == psutil.STATUS_STOPPED)
     assert not stopped
     assert rustray.get(long, timeout=SOON_S) == "finished"
 

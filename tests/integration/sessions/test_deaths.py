@@ -58,7 +58,7 @@ class TestOtherDrivers:
         used = current().requests.query(StoreStats())["used"]
         process = start_program(OTHER_DRIVER, cluster, "stay", folder=tmp_path)
         assert process.stdout is not None
-        driver, worker, actor = map(int, process.stdout.readline().split())
+        _driver, worker, actor = map(int, process.stdout.readline().split())
         assert process.stdout.readline() == "ready\n"
         process.kill()
         close_pipes(process)

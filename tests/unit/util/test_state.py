@@ -70,7 +70,9 @@ def test_rustrays_own_actors_appear_only_with_detail(answers: dict[str, Any]) ->
     assert state.list_jobs()[0].detached_actors == 1
     assert state.list_jobs(detail=True)[0].detached_actors == 2
     events = [(1.0, 0.5, "n1", 7, name, "ok", "aa") for name in ("CellServer.news", "f")]
-    assert [row["name"] for row in ended_rows(events, False)] == ["f"] and len(ended_rows(events, True)) == 2
+    assert [row["name"] for row in ended_rows(events, own=False)] == ["f"] and len(
+        ended_rows(events, own=True)
+    ) == 2
     answers["actor_names"] = [("n", "a"), ("n", "rustray-cells-1")]
     assert list_named_actors(all_namespaces=True) == [{"name": "a", "namespace": "n"}]
 
@@ -153,7 +155,7 @@ def test_objects_are_summed_up_by_the_code_that_created_them(answers: dict[str, 
 
 def test_finished_tasks_are_listed_newest_first() -> None:
     events = [(1.0, 0.5, "n1", 7, "f", "ok", "aa"), (2.0, 0.1, "n1", 8, "f", "cancelled", "bb")]
-    rows = ended_rows(events, False)
+    rows = ended_rows(events, own=False)
     assert [(row["task_id"], row["state"], row["start_time_ms"]) for row in rows] == [
         ("bb", "CANCELLED", 2000),
         ("aa", "FINISHED", 1000),

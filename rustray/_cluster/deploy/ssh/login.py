@@ -69,7 +69,7 @@ class Login:
 
     def __init__(self, target: SshTarget) -> None:
         self._target = target
-        self._errors = tempfile.TemporaryFile()  # not a pipe, which a ControlMaster would keep open
+        self._errors = tempfile.TemporaryFile()  # not a pipe, which a ControlMaster would keep open  # noqa: SIM115
         self.socket, theirs = socket.socketpair()
         command = [*ssh_command(target), remote_command(target)]
         try:

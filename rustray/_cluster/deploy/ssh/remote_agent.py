@@ -133,8 +133,8 @@ async def serve(head: Process, request: Message) -> None:
 async def _standard_streams() -> Connection:
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
-    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), open(os.dup(0), "rb"))
-    output = open(os.dup(1), "wb")
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), open(os.dup(0), "rb"))  # noqa: ASYNC230, SIM115
+    output = open(os.dup(1), "wb")  # noqa: ASYNC230, SIM115
     transport, protocol = await loop.connect_write_pipe(lambda: asyncio.StreamReaderProtocol(reader), output)
     return reader, asyncio.StreamWriter(transport, protocol, None, loop)
 

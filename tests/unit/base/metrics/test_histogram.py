@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from rustray._base.metrics.histogram import BYTES, SECONDS, Histogram
@@ -7,7 +9,7 @@ from rustray._base.metrics.histogram import BYTES, SECONDS, Histogram
 
 def test_bounds_are_logarithmic() -> None:
     assert SECONDS[0] == 1e-5 and SECONDS[-1] == 1000.0 and SECONDS[20] == 1.0
-    assert all(1.7 < high / low < 1.82 for low, high in zip(SECONDS, SECONDS[1:], strict=False))
+    assert all(1.7 < high / low < 1.82 for low, high in itertools.pairwise(SECONDS))
     assert BYTES[0] == 2**20 and BYTES[-1] == 2**41
 
 

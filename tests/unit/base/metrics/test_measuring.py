@@ -192,10 +192,10 @@ def test_worker_reports_runs_since_its_previous_report() -> None:
     receiver = Node()
     metrics = RunMetrics(receiver.send)
     metrics.begin("f")
-    metrics.end("f", 0.5, False, False, 1, 7)
-    metrics.end("f", 0.002, True, False, 1, 8)
-    metrics.end("f", 9.0, True, True, 1, 9)
-    metrics.report(False)
+    metrics.end("f", 0.5, error=False, cancelled=False, client=1, number=7)
+    metrics.end("f", 0.002, error=True, cancelled=False, client=1, number=8)
+    metrics.end("f", 9.0, error=True, cancelled=True, client=1, number=9)
+    metrics.report(busy=False)
     rows, events, skipped = receiver.take()
     assert sum(rows["f"].runs.values()) == 2 and rows["f"].seconds == pytest.approx(0.502)
     assert (rows["f"].errors, rows["f"].stopped, rows["f"].longest, skipped) == (1, 1, 0.5, 0) and rows[
@@ -207,13 +207,13 @@ def test_worker_reports_runs_since_its_previous_report() -> None:
         ("cancelled", f"{9:016x}"),
     ]
     assert abs(events[0][0] + 0.5 - time.time()) < 60
-    metrics.report(False)
+    metrics.report(busy=False)
     assert receiver.sent == []
-    metrics.end("g", 0.1, False, False, 1, 10)
-    metrics.report(False)
+    metrics.end("g", 0.1, error=False, cancelled=False, client=1, number=10)
+    metrics.report(busy=False)
     assert set(receiver.take()[0]) == {"g"}
-    metrics.end("f", 0.1, True, True, 1, 11)
-    metrics.report(False)
+    metrics.end("f", 0.1, error=True, cancelled=True, client=1, number=11)
+    metrics.report(busy=False)
     (row,) = receiver.take()[0].values()
     assert (row.name, row.runs, row.seconds, row.errors, row.stopped) == ("f", {}, 0.0, 0, 1)
 
@@ -222,19 +222,19 @@ def test_worker_over_its_budget_reports_only_long_and_failed_tasks() -> None:
     receiver = Node()
     metrics = RunMetrics(receiver.send)
     for number in range(EVENTS + 5):
-        metrics.end("f", 0.001, False, False, 1, number)
-    metrics.end("f", 2 * LONG_S, False, False, 1, 1000)
-    metrics.report(False)
+        metrics.end("f", 0.001, error=False, cancelled=False, client=1, number=number)
+    metrics.end("f", 2 * LONG_S, error=False, cancelled=False, client=1, number=1000)
+    metrics.report(busy=False)
     _rows, events, skipped = receiver.take()
     assert len(events) == EVENTS + 1 and skipped == 5
     for number in range(2 * EVENTS):
-        metrics.end("f", 0.001, number >= EVENTS + 5, False, 1, number)
-    metrics.end("f", 0.001, False, True, 1, 1000)
-    metrics.report(False)
+        metrics.end("f", 0.001, number >= EVENTS + 5, cancelled=False, client=1, number=number)
+    metrics.end("f", 0.001, error=False, cancelled=True, client=1, number=1000)
+    metrics.report(busy=False)
     outcomes = [event.outcome for event in receiver.take()[1]]
     assert outcomes.count("ok") == EVENTS and outcomes[EVENTS:] == ["failed"] * (EVENTS - 5) + ["cancelled"]
-    metrics.end("f", 0.001, False, False, 1, 1001)
-    metrics.report(False)
+    metrics.end("f", 0.001, error=False, cancelled=False, client=1, number=1001)
+    metrics.report(busy=False)
     assert len(receiver.take()[1]) == 1
 
 
@@ -245,10 +245,12 @@ def test_quick_runs_are_counted_like_other_runs() -> None:
         metrics = RunMetrics(receiver.send)
         for number in range(EVENTS + 1):
             assert not metrics.quick
-            metrics.end("f", 0.001, False, False, 1, number)
+            metrics.end("f", 0.001, error=False, cancelled=False, client=1, number=number)
         for spent in times:
-            metrics.quick["f"].append(spent) if is_quick else metrics.end("f", spent, False, False, 1, 1)
-        metrics.report(False)
+            metrics.quick["f"].append(spent) if is_quick else metrics.end(
+                "f", spent, error=False, cancelled=False, client=1, number=1
+            )
+        metrics.report(busy=False)
         rows, _events, skipped = receiver.take()
         reports.append((rows["f"].runs, round(rows["f"].seconds, 9), rows["f"].longest, skipped))
         assert not metrics.quick
@@ -264,13 +266,13 @@ def spin(seconds: float) -> None:
 def test_cpu_time_belongs_to_the_running_function() -> None:
     receiver = Node()
     metrics = RunMetrics(receiver.send)
-    metrics.report(False)
+    metrics.report(busy=False)
     for name, used in (("idle", 0.0), ("busy", 0.05), ("idle", 0.0)):
         if name != metrics.name:
             metrics.begin(name)
         spin(used)
-        metrics.end(name, 0.05, False, False, 1, 1)
-    metrics.report(False)
+        metrics.end(name, 0.05, error=False, cancelled=False, client=1, number=1)
+    metrics.report(busy=False)
     rows, _events, _skipped = receiver.take()
     assert rows["busy"].cpu >= 0.05 > 0.02 > rows["idle"].cpu
 
@@ -278,13 +280,13 @@ def test_cpu_time_belongs_to_the_running_function() -> None:
 def test_running_task_reports_its_cpu_time() -> None:
     receiver = Node()
     metrics = RunMetrics(receiver.send)
-    metrics.report(False)
+    metrics.report(busy=False)
     metrics.begin("f")
     spin(0.02)
-    metrics.report(True)
+    metrics.report(busy=True)
     rows, events, skipped = receiver.take()
     assert rows["f"].cpu >= 0.02 and rows["f"].runs == {} and (events, skipped) == ([], 0)
-    metrics.report(True)
+    metrics.report(busy=True)
     assert receiver.sent == [], "small amounts are not reported"
 
 
@@ -293,7 +295,7 @@ def test_worker_reports_four_times_a_second() -> None:
     metrics = RunMetrics(receiver.send)
 
     def at(now: float) -> bool:
-        metrics.end("f", 0.001, False, False, 1, 1)
+        metrics.end("f", 0.001, error=False, cancelled=False, client=1, number=1)
         metrics.tick(now, lambda: ())
         has_reported, receiver.sent = bool(receiver.sent), []
         return has_reported
@@ -320,7 +322,7 @@ def test_long_running_task_is_reported_until_it_ends() -> None:
     assert all(report == [(since, "", 0, name, task)] for report in at(1.75, long)), (
         "a repeated report is equal"
     )
-    metrics.end("f", 1.0, False, False, 1, 7)
+    metrics.end("f", 1.0, error=False, cancelled=False, client=1, number=7)
     assert at(2.0, long) == [[]], "the finished task is no longer reported as running"
     assert at(2.25) == []
 
@@ -369,13 +371,13 @@ def test_worker_with_many_functions_keeps_few_and_reports_all() -> None:
         for at in range(1000):
             name = f"f{turn}-{at}"
             metrics.begin(name)
-            metrics.end(name, 0.001, False, False, 1, at)
-        metrics.report(True)
+            metrics.end(name, 0.001, error=False, cancelled=False, client=1, number=at)
+        metrics.report(busy=True)
         rows, _events, _skipped = receiver.take()
         for name, row in rows.items():
             runs[name] += sum(row.runs.values())
     assert runs == Counter(f"f{turn}-{at}" for turn in range(20) for at in range(1000))
-    metrics.report(True)
+    metrics.report(busy=True)
     assert len(metrics._functions) <= FUNCTIONS
 
 
@@ -405,5 +407,8 @@ def test_counting_takes_less_than_a_microsecond_per_task() -> None:
             work()
         return (time.thread_time() - began) / count
 
-    cost = min(each(lambda: metrics.end("f", 0.0001, False, False, 1, 1)) for _ in range(5))
+    cost = min(
+        each(lambda: metrics.end("f", 0.0001, error=False, cancelled=False, client=1, number=1))
+        for _ in range(5)
+    )
     assert cost < 5e-6

@@ -61,13 +61,13 @@ class Cluster:
 def test_refused_job_does_not_delay_other_jobs() -> None:
     cluster = Cluster()
     cluster.send(1, StartJob(DRIVER, job_spec({"name": "large"})))
-    cluster.send(2, Ask(5, KvPut("ns", b"key", b"value", True), OTHER))
+    cluster.send(2, Ask(5, KvPut("ns", b"key", b"value", overwrite=True), OTHER))
     cluster.send(3, StartJob(OTHER, job_spec({})))
     cluster.log.commit()
     refused, answer, started = cluster.received
     assert isinstance(refused, JobRefused) and refused.client == DRIVER
     assert isinstance(error_packing.unpack_error(refused.error), OptionError)
-    assert answer == ToClient(OTHER, Answer(5, True))
+    assert answer == ToClient(OTHER, Answer(5, value=True))
     assert started.job.driver == OTHER
     assert sorted(cluster.acknowledged) == [1, 2, 3]  # so the node does not send them to the next leader
 

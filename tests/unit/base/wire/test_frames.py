@@ -293,7 +293,7 @@ def test_message_waits_while_the_system_has_no_memory(pair: Pair, number: int) -
 
 
 def test_frame_that_cannot_be_sent_ends_the_connection(pair: Pair) -> None:
-    ours, theirs = pair
+    ours, _theirs = pair
     ours.sock = FailingSocket(ours.sock, errno.EMSGSIZE)  # type: ignore[assignment]
     ours.send([Note("lost", [])])
     for end in pair:

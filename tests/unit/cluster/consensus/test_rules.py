@@ -73,7 +73,7 @@ def test_equal_entries_are_not_deleted() -> None:
 
 def test_a_heartbeat_does_not_commit_later_entries() -> None:
     log = log_of(1, 1, 2, 2)
-    sanitized, match_index = sanitize_append(append(2, 1, [], commit=4), log, committed=1)
+    sanitized, _match_index = sanitize_append(append(2, 1, [], commit=4), log, committed=1)
     assert sanitized["commit_index"] == 2
     log.handle(sanitized)
     assert not log.deleted
@@ -81,7 +81,7 @@ def test_a_heartbeat_does_not_commit_later_entries() -> None:
 
 def test_entries_with_another_term_are_deleted() -> None:
     log = log_of(1, 1, 2, 2)
-    sanitized, match_index = sanitize_append(append(1, 1, [(b"", 2, 1), (b"", 3, 3)]), log, committed=2)
+    sanitized, _match_index = sanitize_append(append(1, 1, [(b"", 2, 1), (b"", 3, 3)]), log, committed=2)
     log.handle(sanitized)
     assert [entry[2] for entry in log.entries] == [1, 1, 3]
     assert [entry[1] for entry in log.deleted] == [3, 4]

@@ -105,7 +105,7 @@ def test_failed_jobs_are_explained_with_the_address_in_their_network(
     monkeypatch.setattr(launchers, "run", lambda command: answers[command[0]])
     monkeypatch.setattr(launchers, "reachable_host", {"10.1.0.7:9": "10.1.0.1"}.get)
     (tmp_path / "slurm-8.log").write_text("loading\nNo head answers at 198.51.100.1:6380.\n")
-    slurm = Slurm(LaunchTarget("slurm"), ClusterAccess("id", ["198.51.100.1:6380"], str(tmp_path), True))
+    slurm = Slurm(LaunchTarget("slurm"), ClusterAccess("id", ["198.51.100.1:6380"], str(tmp_path), tls=True))
     assert slurm.nodes({})[0].reason == "No head answers at 198.51.100.1:6380."
     printed, advice, _log = slurm.explain_failure()
     assert "No head answers" in printed and advice.endswith("--host 10.1.0.1")

@@ -61,7 +61,7 @@ def test_a_name_is_reserved_until_the_actor_is_dead(bench: Bench) -> None:
     assert bench.received()[1] == node_head.ToClient(DRIVER, client_node.Answer(8, (actor, HANDLE)))
     bench.send(client_node.Ask(9, FindActor("it", "ns"), DRIVER))
     assert bench.received()[0].message.value == (actor, HANDLE)
-    bench.send(client_node.KillActor(actor, True))
+    bench.send(client_node.KillActor(actor, no_restart=True))
     assert node_head.StopActor in bench.ops()
     bench.send(client_node.Ask(10, FindActor("it", "ns"), DRIVER))
     assert isinstance(error_packing.unpack_error(bench.received()[0].message.error), ActorNotFoundError)
@@ -82,7 +82,7 @@ def test_an_actor_that_ends_itself_can_be_killed_before_it_has_finished(bench: B
     actor, lease = bench.alive()
     bench.send(client_node.ActorEnded(actor, "it has called exit_actor()"))
     assert node_head.StopActor not in bench.ops()
-    bench.send(client_node.KillActor(actor, True))
+    bench.send(client_node.KillActor(actor, no_restart=True))
     assert bench.received() == [node_head.StopActor(actor, "kill", "it was killed by rustray.kill()")]
     bench.exited(actor, lease)
     assert bench.received() == []
@@ -114,7 +114,7 @@ def test_actors_end_with_their_creator_except_detached_ones(bench: Bench) -> Non
     _job, grant = bench.received()
     assert isinstance(grant, node_head.Grant) and grant.client == 2001
     child, _lease = bench.alive(2002, client=2001, job=2)
-    bench.send(client_node.KillActor(lasting, True))
+    bench.send(client_node.KillActor(lasting, no_restart=True))
     bench.send(node_head.ClientGone(2001))
     assert {message.actor for message in bench.received() if isinstance(message, node_head.StopActor)} == {
         lasting,
@@ -138,7 +138,10 @@ def test_unknown_actors_are_dead(bench: Bench) -> None:
     bench.now += UNKNOWN_FOR_S + 1
     bench.head.tick()
     assert "unknown" in dead_causes(bench.received())[DRIVER]
-    for message in (client_node.KillActor(bytes(16), True), client_node.ActorUnreferenced(bytes(16))):
+    for message in (
+        client_node.KillActor(bytes(16), no_restart=True),
+        client_node.ActorUnreferenced(bytes(16)),
+    ):
         bench.send(message)
     assert bench.received() == []
 
@@ -147,7 +150,7 @@ def test_dead_actors_use_no_memory(bench: Bench) -> None:
     for _ in range(20):
         actor, lease = bench.alive()
         bench.send(client_node.ConnectActor(actor, 0, DRIVER))
-        bench.send(client_node.KillActor(actor, True))
+        bench.send(client_node.KillActor(actor, no_restart=True))
         bench.exited(actor, lease)
         bench.received()
     actors, callers = bench.head.actors, bench.head.callers

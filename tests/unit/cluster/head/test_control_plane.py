@@ -130,7 +130,7 @@ def test_a_refused_write_is_an_error() -> None:
     log = RefusingLog()
     head = Head(lambda: 1.0, lambda: 1.0, log, may_grow=True)
     log.error = "read_only"
-    answers = ask_head(head, KvPut("ns", b"key", b"value", True))
+    answers = ask_head(head, KvPut("ns", b"key", b"value", overwrite=True))
     assert [bool(answer.error) for answer in answers] == [True]
 
 
@@ -150,11 +150,11 @@ def test_a_command_that_may_be_applied_is_never_reported_as_not_committed() -> N
     log = RefusingLog()
     head = Head(lambda: 1.0, lambda: 1.0, log, may_grow=True)
     log.error = "unknown_outcome"
-    answers = ask_head(head, KvPut("ns", b"key", b"value", True))
+    answers = ask_head(head, KvPut("ns", b"key", b"value", overwrite=True))
     for error in ("read_only", ""):
         log.error = error
         head.tick()
-    assert answers == [Answer(1, True)]
+    assert answers == [Answer(1, value=True)]
 
 
 @pytest.mark.parametrize("is_written", [False, True])
@@ -235,5 +235,5 @@ def test_a_read_from_a_large_snapshot_also_returns_the_following_names(bench: Be
 def test_commits_of_one_node_do_not_wait_for_each_other(bench: Bench) -> None:
     bench.log.held = True
     for number in range(3):
-        bench.send(Ask(number, KvPut("ns", b"%d" % number, b"", True), DRIVER))
+        bench.send(Ask(number, KvPut("ns", b"%d" % number, b"", overwrite=True), DRIVER))
     assert len(bench.log.waiting) == 3

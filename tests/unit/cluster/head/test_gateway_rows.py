@@ -27,12 +27,12 @@ def answer(head: Head, query: Any) -> Any:
 
 def test_gateways_are_listed_on_request_only(head: Head) -> None:
     assert [row["name"] for row in answer(head, ListNodes())] == ["n1"]
-    assert [row["name"] for row in answer(head, ListNodes(True))] == ["n1", "gateway"]
+    assert [row["name"] for row in answer(head, ListNodes(gateways=True))] == ["n1", "gateway"]
 
 
 def test_the_network_has_no_gateways(head: Head) -> None:
     head.metrics.head_rtt.update({"n1": 0.001, "gateway": 0.002})
-    numbers = {row["name"]: row["number"] for row in answer(head, ListNodes(True))}
+    numbers = {row["name"]: row["number"] for row in answer(head, ListNodes(gateways=True))}
     head.metrics.network["n1"] = [(numbers["gateway"], 0.003, 10.0)]
     head.metrics.network["gateway"] = [(numbers["n1"], 0.003, 10.0)]
     assert [row["to"] for row in answer(head, ListLinks())] == ["n1"]

@@ -30,7 +30,7 @@ def test_the_time_counts_only_while_nothing_needs_the_cluster(name: str, user: s
     actor, _lease = bench.alive(detached=True, registered=name)
     bench.send(EndJob(1))
     assert after(bench, 100) == f"after 1 min idle; now needed by {user}"
-    bench.send(KillActor(actor, True))
+    bench.send(KillActor(actor, no_restart=True))
     assert after(bench, 40) == "after 1 min idle; in 20 s"
     assert after(bench, 21) == "due"
 

@@ -19,9 +19,9 @@ def test_a_copy_counts_before_the_owner_node_knows_it() -> None:
         Shared._make(nodes if field == "nodes" else None for field in Shared._fields)
     )
     oid = make_object_id(node_client(1) + 1, 1, 0)
-    objects.on_backups(Backups([oid], True), "node 2")
+    objects.on_backups(Backups([oid], exist=True), "node 2")
     objects.on_replicate(Replicate(oid, [1], 2), "node 1")
     assert sent == []
-    objects.on_backups(Backups([oid], False), "node 2")
+    objects.on_backups(Backups([oid], exist=False), "node 2")
     objects.on_replicate(Replicate(oid, [1], 2), "node 1")
-    assert [message for _client, message in sent] == [CopyObject(oid, False)]
+    assert [message for _client, message in sent] == [CopyObject(oid, keep=False)]

@@ -51,7 +51,7 @@ def test_a_client_is_not_connected_to_a_lost_process_again(bench: Bench) -> None
 
 def test_kill_with_and_without_restart(bench: Bench) -> None:
     actor, lease = bench.alive(max_restarts=1)
-    bench.send(KillActor(actor, False))
+    bench.send(KillActor(actor, no_restart=False))
     assert bench.ops() == [node_head.StopActor]
     bench.send(
         node_head.ActorExited(
@@ -60,7 +60,7 @@ def test_kill_with_and_without_restart(bench: Bench) -> None:
     )
     bench.send(node_head.LeaseReturned(lease))
     second = bench.up(actor, 2001)
-    bench.send(KillActor(actor, True))
+    bench.send(KillActor(actor, no_restart=True))
     messages = bench.received()
     assert dead_causes(messages) == {DRIVER: "it was killed by rustray.kill()"}
     bench.exited(actor, second, 2001)
@@ -111,7 +111,7 @@ def test_an_actor_that_is_killed_during_its_delay_does_not_start(bench: Bench) -
     for _ in range(2):
         (start,) = bench.received()
         crash(bench, actor, start)
-    bench.send(KillActor(actor, True))
+    bench.send(KillActor(actor, no_restart=True))
     assert node_head.StartActor not in bench.ops()
     bench.now += 60.0
     bench.head.tick()

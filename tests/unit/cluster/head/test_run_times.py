@@ -18,7 +18,9 @@ SPEC = {"name": "f", "function": F, "resources": {"CPU": 1.0}, "runtime_env": No
 
 
 def memory(size: int, growing: bool = False) -> WorkerMemory:
-    return WorkerMemory(1 << 40, {1: WorkerSize(KEY, size, growing), 2: WorkerSize(b"unknown", 5, False)})
+    return WorkerMemory(
+        1 << 40, {1: WorkerSize(KEY, size, growing), 2: WorkerSize(b"unknown", 5, growing=False)}
+    )
 
 
 @pytest.fixture

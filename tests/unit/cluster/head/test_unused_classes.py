@@ -53,7 +53,7 @@ def test_the_last_report_decides_which_nodes_use_a_class() -> None:
     bench.send(AddClass(b"key", SPEC, 1, DRIVER))
     bench.send(AddClass(b"old", SPEC, 1, DRIVER))
     numbers: list[Any] = []
-    report = NodeReport(jobs=(1,), clients=(DRIVER,), classes=(KnownClass(b"key", 1, SPEC, True),))
+    report = NodeReport(jobs=(1,), clients=(DRIVER,), classes=(KnownClass(b"key", 1, SPEC, is_used=True),))
     info = {"number": bench.head.nodes.by_name["n1"].number}
     bench.head.members.on_node_up(node_spec("n1", {"CPU": 1.0}, info), numbers.append, report=report)
     assert bench.head.status.knows(b"key") and not bench.head.status.knows(b"old")

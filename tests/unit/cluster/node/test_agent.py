@@ -78,7 +78,7 @@ def test_client_with_an_invalid_message_is_disconnected(agent: NodeAgent, head: 
     agent.messages._add(one, peer)  # type: ignore[arg-type]
     peer.on_messages(
         [
-            client_node.SlotLent(True),
+            client_node.SlotLent(lent=True),
             decoder_of(ClientToNode).check({"type": "nonsense"}),
             client_node.TaskCounts(1, 0),
         ]
@@ -287,7 +287,7 @@ def test_report_has_only_used_classes(agent: NodeAgent) -> None:
     one = driver(agent, 1)
     handle_message(agent, one, client_node.AddClass(b"used", SPEC))
     agent.from_head(client_node.AddClass(b"of other nodes", SPEC, 1))
-    assert agent.report().classes == (node_head.KnownClass(b"used", 1, SPEC, True),)
+    assert agent.report().classes == (node_head.KnownClass(b"used", 1, SPEC, is_used=True),)
     assert set(agent.classes.by_key) == {b"used"}
 
 

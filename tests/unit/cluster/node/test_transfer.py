@@ -416,7 +416,7 @@ def test_cancelled_dial_closes_its_connection_after_its_puller_is_gone(
             await answer
 
     puller = Puller(loop, dial, lambda _oid, _error: None)
-    puller.pull(X, (SegmentFile(create_segment(None, 1), 1, False), 0, 1))
+    puller.pull(X, (SegmentFile(create_segment(None, 1), 1, is_on_disk=False), 0, 1))
     loop.run_until_complete(asyncio.sleep(0))
     puller.abandon()
     del puller

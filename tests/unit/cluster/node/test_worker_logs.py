@@ -64,7 +64,7 @@ def test_long_log_is_cut_while_the_worker_writes(tmp_path: Path) -> None:
     assert Path(path).read_text() == "new\n"
     older = Path(f"{path}.1").read_text()
     assert older.endswith(".old end\n") and len(older) == LOG_BYTES // 4
-    logs.on_exited(path, 1, False)
+    logs.on_exited(path, 1, crashed=False)
     logs.on_job_over(1)
     assert names(tmp_path) == []
 

@@ -174,7 +174,7 @@ def test_a_slice_of_annotated_data() -> None:
     anndata = pytest.importorskip("anndata")
     data = anndata.AnnData(np.arange(100.0).reshape(10, 10))
     back = through_pickle(data[:3], 10_000)
-    assert not back.is_view and (back.X == data.X[:3]).all()
+    assert not back.is_view and (data.X[:3] == back.X).all()
 
 
 @pytest.mark.slow

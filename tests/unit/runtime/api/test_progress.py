@@ -39,7 +39,7 @@ def test_the_time_left_comes_from_the_pace() -> None:
 def a_task(number: int, name: str, where: Any = None) -> tuple[Any, Task]:
     task = Task(number, scheduling_class(name))
     task.sent_to = where
-    entry = Entry(bytes(16), True, task)
+    entry = Entry(bytes(16), owned=True, task=task)
     task.entries = (entry,)
     return SimpleNamespace(_entry=entry), task
 
@@ -122,14 +122,14 @@ def test_the_time_left_in_words(seconds: float | None, text: str) -> None:
 def test_a_terminal_shows_one_line_for_each_bar_at_the_bottom() -> None:
     block = bars.BarBlock()
     up = "\x1b[1A\x1b[2K"
-    assert block.take("a", "a 1", False, 80) == "a 1\n"
-    assert block.take("b", "b 1", False, 80) == f"{up}a 1\nb 1\n"
-    assert block.take("a", "a 2", False, 80) == f"{up}{up}a 2\nb 1\n"
+    assert block.take("a", "a 1", over=False, columns=80) == "a 1\n"
+    assert block.take("b", "b 1", over=False, columns=80) == f"{up}a 1\nb 1\n"
+    assert block.take("a", "a 2", over=False, columns=80) == f"{up}{up}a 2\nb 1\n"
     assert block.erase() + "printed\n" + block.draw(80) == f"{up}{up}printed\na 2\nb 1\n"
     assert (
-        block.take("a", "a end", True, 80) == f"{up}{up}a end\nb 1\n"
+        block.take("a", "a end", over=True, columns=80) == f"{up}{up}a end\nb 1\n"
     )  # the closed bar stays above the moving ones
-    assert block.take("b", "x" * 200, True, 10) == f"{up}{'x' * 8}…\n"
+    assert block.take("b", "x" * 200, over=True, columns=10) == f"{up}{'x' * 8}…\n"
     assert not block and block.erase() == ""
 
 
@@ -143,9 +143,9 @@ def test_printed_text_appears_above_the_bars(monkeypatch: pytest.MonkeyPatch) ->
     for stream in ("stdout", "stderr"):
         monkeypatch.setattr(f"sys.{stream}", screen)
     terminal = Terminal()
-    terminal.show_bar("a", "a 1", False)
+    terminal.show_bar("a", "a 1", over=False)
     terminal.take(Printed("stdout", "hello\n", 7), "f", None)
-    terminal.take(Printed(bars.UPDATE, json.dumps(bars.bar_content("a", "a 2", "<p>", True))), "f", None)
+    terminal.take(Printed(bars.UPDATE, json.dumps(bars.bar_content("a", "a 2", "<p>", over=True))), "f", None)
     up = "\x1b[1A\x1b[2K"
     assert screen.getvalue() == f"a 1\n{up}(f pid=7) hello\na 1\n{up}a 2\n"
 
@@ -158,8 +158,8 @@ def test_a_file_gets_one_line_of_a_bar_each_minute_and_its_end(
     terminal = Terminal()
     for after_s in (0, 1, 59, 60, 61, 119, 120):
         now = 100.0 + after_s
-        terminal.show_bar("a", f"a {after_s}", False)
-    terminal.show_bar("a", "a end", True)
+        terminal.show_bar("a", f"a {after_s}", over=False)
+    terminal.show_bar("a", "a end", over=True)
     assert capsys.readouterr().err == "a 60\na 120\na end\n"
 
 
@@ -181,7 +181,7 @@ def test_a_bar_closes_with_its_task() -> None:
     taken: list[tuple[str, str]] = []
     session_output = Output(lambda printed, *_whose: taken.append((printed.kind, printed.text)))
     _ref, task = a_task(1, "f")
-    session_output.take(task, Printed(bars.SHOW, json.dumps(bars.bar_content("a", "a 1", "<p>", False))))
+    session_output.take(task, Printed(bars.SHOW, json.dumps(bars.bar_content("a", "a 1", "<p>", over=False))))
     session_output.take(task, Printed(bars.SHOW, json.dumps({"data": {"text/plain": "other"}})))
     session_output.tick()
     assert len(taken) == 2

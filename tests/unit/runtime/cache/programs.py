@@ -51,7 +51,11 @@ def digest_of(source: str) -> str:
     searches = [
         Search(sorted(texts), has_trees=True, is_input=False) for texts in (fingerprint.texts, key.texts)
     ]
-    stamps = [(entry, one.value) for found in Paths("", False).find(searches) for entry, one in found.items()]
+    stamps = [
+        (entry, one.value)
+        for found in Paths("", is_copy=False).find(searches)
+        for entry, one in found.items()
+    ]
     return sha256(ascii((fingerprint.digest, key.name, key.code, stamps)).encode()).hexdigest()
 
 

@@ -257,7 +257,7 @@ def test_resume_sees_an_edit_that_is_not_code(name: str, monkeypatch: pytest.Mon
 
 
 def test_comments_and_other_variables_change_nothing() -> None:
-    assert digest_of(rich(False)) == digest_of("unused = 1\n" + rich(True))
+    assert digest_of(rich(moved=False)) == digest_of("unused = 1\n" + rich(moved=True))
 
 
 def test_comments_in_a_module_change_nothing() -> None:
@@ -304,7 +304,7 @@ def test_a_link_to_another_file_with_the_same_size_and_times(monkeypatch: pytest
         patch.setattr(os, "stat", lambda path: os.stat_result(stat(path), times))
         for target in "ab":
             os.symlink(target, "latest")
-            stamps.add(paths.Paths("", False).stamp((paths.READ, "latest")).value)
+            stamps.add(paths.Paths("", is_copy=False).stamp((paths.READ, "latest")).value)
             os.remove("latest")
     assert len(stamps) == 2
 

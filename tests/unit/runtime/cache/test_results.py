@@ -33,7 +33,9 @@ def addresses(name: str, inputs: Iterable[int]) -> dict[int, bytes]:
 
 def save(values: dict[int, object], name: str = "f", seconds: float = 1.0) -> list[str]:
     encoded = [encode(value, "a value") for value in values.values()]
-    outcome = Outcome(encoded, array("d", [seconds] * len(values)), reads=Reads(0.0, {}, {}, False))
+    outcome = Outcome(
+        encoded, array("d", [seconds] * len(values)), reads=Reads(0.0, {}, {}, is_cumulative=False)
+    )
     records, reasons = recorder(name).records(
         Piece(list(values), outcome, 0, {}), outcome, [*map(Key, values)]
     )

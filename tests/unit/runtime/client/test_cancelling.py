@@ -22,8 +22,8 @@ def test_task_that_its_worker_drops_counts_as_not_started() -> None:
         stop = Stop(bench.session, [first, behind])
         stop.interrupt()
         assert worker.connection.receive() == [
-            CancelTask(first.number, True),
-            CancelTask(behind.number, True),
+            CancelTask(first.number, recursive=True),
+            CancelTask(behind.number, recursive=True),
         ]
         worker.send(TasksReturned([behind.number]))
         stop.kill()

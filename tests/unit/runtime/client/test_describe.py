@@ -48,7 +48,7 @@ def test_a_sent_task_has_the_number_of_tasks_before_it(bench: Bench) -> None:
     worker.answer(entries[0].task.number)
     assert [of(bench, e)["state"] for e in entries] == ["done", "running", "sent"]
     bench.leases.tick(100.0)
-    bench.leases.on_suspended(worker.lease, True)
+    bench.leases.on_suspended(worker.lease, suspended=True)
     assert of(bench, entries[1])["suspended"] and of(bench, entries[2])["behind"] == 1
 
 
@@ -78,7 +78,7 @@ def test_a_task_is_found_by_its_number(bench: Bench) -> None:
 
 def test_a_cancelled_task_has_its_own_state(bench: Bench) -> None:
     (entry,) = bench.submit()
-    bench.session.tasks.cancel(entry.task, False, True)
+    bench.session.tasks.cancel(entry.task, force=False, recursive=True)
     assert Explanation(of(bench, entry)).state == "cancelled"
 
 

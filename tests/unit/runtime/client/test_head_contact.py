@@ -112,10 +112,10 @@ def test_a_node_notifies_present_and_new_clients(agent: NodeAgent) -> None:
 def test_the_time_of_a_request_starts_again_after_a_sleep(contact: Contact) -> None:
     contact.contact.on_lost(0.0, "it was cut", HEADS)
     asked, contact.now = contact.now, contact.now + 3600
-    contact.contact.check(asked, "kv.get()", False)
+    contact.contact.check(asked, "kv.get()", changes=False)
     woke = contact.now
     with pytest.raises(SessionError):
         while True:
             contact.now += 1
-            contact.contact.check(asked, "kv.get()", False)
+            contact.contact.check(asked, "kv.get()", changes=False)
     assert contact.now == woke + GIVE_UP_AFTER_S

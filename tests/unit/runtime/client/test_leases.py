@@ -41,15 +41,15 @@ def test_cancelled_tasks_lower_the_demand(bench: Bench) -> None:
     entries, cancel = bench.submit(5), bench.session.tasks.cancel
     tasks = [entry.task for entry in entries]
     assert bench.demands() == [1, 2, 4, 8]
-    cancel(tasks[0], False, True)
+    cancel(tasks[0], force=False, recursive=True)
     assert bench.target.queued == 4 and bench.demands() == [4]
-    cancel(tasks[2], False, True)
-    cancel(tasks[1], False, True)
+    cancel(tasks[2], force=False, recursive=True)
+    cancel(tasks[1], force=False, recursive=True)
     assert bench.target.queued == 2 and bench.demands() == [2]
-    cancel(tasks[1], False, True)  # cancelling a task again changes nothing
-    cancel(tasks[4], False, True)
+    cancel(tasks[1], force=False, recursive=True)  # cancelling a task again changes nothing
+    cancel(tasks[4], force=False, recursive=True)
     assert bench.target.queued == 1 and [task.number for task in bench.target.queue] == [tasks[3].number]
-    cancel(tasks[3], False, True)
+    cancel(tasks[3], force=False, recursive=True)
     assert bench.target.queued == 0 and bench.demands()[-1] == 0
     assert not bench.leases.waiting
     bench.submit()
@@ -67,7 +67,7 @@ def test_a_finished_task_cannot_be_cancelled(bench: Bench) -> None:
     entries = bench.submit()
     task, worker = entries[0].task, bench.worker()
     worker.answer(task.number)
-    bench.session.tasks.cancel(task, True, True)
+    bench.session.tasks.cancel(task, force=True, recursive=True)
     assert entries[0].state == VALUE and bench.target.metrics.cancelled == 0
 
 
@@ -107,7 +107,7 @@ def test_cancelled_tasks_do_not_count_for_the_run_time(bench: Bench) -> None:
     worker = bench.worker()
     worker.answer(*numbers(bench.submit()), seconds=2.0)
     (entry,) = bench.submit()
-    bench.session.tasks.cancel(entry.task, False, True)
+    bench.session.tasks.cancel(entry.task, force=False, recursive=True)
     assert entry.state == PENDING  # the task is running, so it is not failed at once
     stopped = error_packing.pack_system_error(TaskCancelledError("stopped"))
     worker.send(TasksDone([TaskAnswer(entry.task.number, Failure(stopped))], 0.4))
@@ -137,10 +137,10 @@ def test_a_blocked_worker_gets_no_tasks(bench: Bench) -> None:
     entries = bench.submit(2)
     worker = bench.worker()
     worker.received()
-    worker.send(TaskWaits(True))
+    worker.send(TaskWaits(waits=True))
     worker.answer(entries[0].task.number)
     assert worker.received() == []
-    worker.send(TaskWaits(False))
+    worker.send(TaskWaits(waits=False))
     assert worker.received() == numbers(entries[1:])
 
 
@@ -152,7 +152,7 @@ def test_returned_tasks_go_to_another_worker_in_their_order(bench: Bench) -> Non
     entries = bench.submit(4)
     sent = one.received()
     one.start(sent[0])
-    one.send(TaskWaits(True), TasksReturned(sent[1:]))
+    one.send(TaskWaits(waits=True), TasksReturned(sent[1:]))
     two = bench.worker()
     assert sorted(two.received()) == sorted(sent[1:] + [n for n in numbers(entries) if n not in sent])
 
@@ -210,7 +210,7 @@ class TestBusyWorkers:
 
     def test_collected_tasks_get_other_workers_after_a_suspension(self, bench: Bench, worker: Worker) -> None:
         bench.submit(50)
-        bench.leases.on_suspended(worker.lease, True)
+        bench.leases.on_suspended(worker.lease, suspended=True)
         assert bench.demands() == [64]
 
     def test_tasks_fail_after_the_end_of_the_session(self, bench: Bench, worker: Worker) -> None:
@@ -229,25 +229,25 @@ def test_waiting_tasks_are_divided_into_one_message_for_each_worker(bench: Bench
 class TestCancel:
     def test_queued(self, bench: Bench) -> None:
         entries = bench.submit(2)
-        bench.session.tasks.cancel(entries[0].task, False, True)
+        bench.session.tasks.cancel(entries[0].task, force=False, recursive=True)
         assert "cancelled" in str(error_of(entries[0]))
         assert bench.worker().received() == [entries[1].task.number]
 
     def test_sent(self, bench: Bench) -> None:
         entries = bench.submit()
         worker = bench.worker()
-        bench.session.tasks.cancel(entries[0].task, False, True)
-        assert CancelTask(entries[0].task.number, True) in worker.connection.receive()
+        bench.session.tasks.cancel(entries[0].task, force=False, recursive=True)
+        assert CancelTask(entries[0].task.number, recursive=True) in worker.connection.receive()
         assert entries[0].state == PENDING
 
     def test_force_kills_the_worker_only_if_the_task_has_started(self, bench: Bench) -> None:
         entries = bench.submit()
         worker = bench.worker()
         task = entries[0].task
-        bench.session.tasks.cancel(task, True, True)
-        assert CancelTask(task.number, True) in worker.connection.receive()
+        bench.session.tasks.cancel(task, force=True, recursive=True)
+        assert CancelTask(task.number, recursive=True) in worker.connection.receive()
         worker.start(task.number)
-        bench.session.tasks.cancel(task, True, True)
+        bench.session.tasks.cancel(task, force=True, recursive=True)
         assert any(
             isinstance(message, KillWorker) and message.worker == 1001 for message in bench.to_node.receive()
         )
@@ -293,7 +293,7 @@ class TestIdleLeases:
 def test_a_cancelled_task_does_not_fail_again(bench: Bench) -> None:
     first, _second = bench.submit(2)
     assert first.task is not None
-    bench.session.tasks.cancel(first.task, False, True)
+    bench.session.tasks.cancel(first.task, force=False, recursive=True)
     bench.leases.on_infeasible(KEY, "Missing: 1 GPU")
     assert (bench.target.metrics.cancelled, bench.target.metrics.failed) == (1, 1)
 
@@ -352,12 +352,12 @@ def test_a_suspended_worker_is_killed_to_cancel_its_task(bench: Bench) -> None:
     worker = bench.worker()
     worker.received()
     worker.start(entry.task.number)
-    bench.leases.on_suspended(worker.lease, True)
+    bench.leases.on_suspended(worker.lease, suspended=True)
     bench.to_node.receive()
-    bench.session.tasks.cancel(entry.task, False, True)
+    bench.session.tasks.cancel(entry.task, force=False, recursive=True)
     assert [(type(one), one.worker) for one in bench.to_node.receive()] == [(KillWorker, 1000 + worker.lease)]
-    bench.leases.on_suspended(worker.lease, False)
-    bench.leases.on_suspended(99, True)  # the lease was returned in the meantime
+    bench.leases.on_suspended(worker.lease, suspended=False)
+    bench.leases.on_suspended(99, suspended=True)  # the lease was returned in the meantime
 
 
 def test_a_worker_is_killed_if_it_was_suspended_before_it_received_a_cancellation(bench: Bench) -> None:
@@ -365,9 +365,9 @@ def test_a_worker_is_killed_if_it_was_suspended_before_it_received_a_cancellatio
     worker = bench.worker()
     worker.received()
     worker.start(entry.task.number)
-    bench.session.tasks.cancel(entry.task, False, True)
+    bench.session.tasks.cancel(entry.task, force=False, recursive=True)
     bench.to_node.receive()
-    bench.leases.on_suspended(worker.lease, True)
+    bench.leases.on_suspended(worker.lease, suspended=True)
     assert [(type(one), one.worker) for one in bench.to_node.receive()] == [(KillWorker, 1000 + worker.lease)]
 
 

@@ -13,7 +13,7 @@ HERE, THERE, FAR = 1, 2, 3
 
 
 def argument(number: int, home: int = HERE, made: int = 0, state: int = BLOCK) -> Entry:
-    entry = Entry(make_object_id(node_client(home) + 1, number, 0), True)
+    entry = Entry(make_object_id(node_client(home) + 1, number, 0), owned=True)
     entry.state, entry.node = state, made
     return entry
 

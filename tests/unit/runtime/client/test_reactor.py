@@ -168,6 +168,6 @@ def test_polling_without_sleep_pauses_after_it_was_in_vain(monkeypatch: pytest.M
 
     monkeypatch.setattr(reactor, "poll", poll)
     for _ in range(13):
-        assert reactor.wait(entry := Entry(b"", True))
+        assert reactor.wait(entry := Entry(b"", owned=True))
     reactor.close()
     assert len(spun) <= 2

@@ -60,7 +60,7 @@ def test_a_task_whose_argument_fails_is_not_cancelled(bench: Bench) -> None:
 def test_a_task_without_results_is_unfinished_until_its_answer(bench: Bench) -> None:
     bench.session.tasks.submit(bench.target, TaskTemplate(returns=0), (), {})
     (task,) = unfinished_tasks(bench.session)
-    bench.session.tasks.cancel(task, False, True)
+    bench.session.tasks.cancel(task, force=False, recursive=True)
     assert task.state is CANCELLED and not unfinished_tasks(bench.session)
 
 
@@ -95,7 +95,7 @@ def test_the_invariants_hold_after_random_events(bench: Bench, seed: int) -> Non
         elif event == "lease" or not workers:
             workers.append(bench.worker())
         elif event == "cancel":
-            session.tasks.cancel(rng.choice(tasks[-8:]), rng.random() < 0.3, True)
+            session.tasks.cancel(rng.choice(tasks[-8:]), rng.random() < 0.3, recursive=True)
         elif event == "stop":
             Stop(session, tasks[-3:]).interrupt()
         else:

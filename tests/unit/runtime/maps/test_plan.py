@@ -137,7 +137,7 @@ def test_groups_are_whole_until_they_fail_and_only_bad_inputs_are_blamed(seed: i
         failed = groups[len(good)] if len(good) < len(groups) and bad & {*groups[len(good)]} else ()
         if chance.random() < 0.2 and (failed or good):
             ended += plan.on_stall(batch, finished - (0 if failed else len(good[-1])), chance.random() < 0.5)
-        if len(failed) == 1 or failed and chance.random() < 0.5:
+        if len(failed) == 1 or (failed and chance.random() < 0.5):
             ended += (lost := plan.on_lost(batch))
             blamed |= set(lost)
         else:

@@ -35,7 +35,9 @@ def test_the_sleeps_grow_up_to_a_limit(worker: SimpleNamespace) -> None:
     for quiet_s in (QUIET_S / 2, QUIET_S, 2 * QUIET_S, 1000):
         worker.tick(100 + quiet_s)
         sleeps.append(worker.reactor._poll_s)
-    assert sleeps == [0.1, QUIET_S, 2 * QUIET_S, MAX_SLEEP_S] and worker.sent == [WorkerIdle(True)]
+    assert sleeps == [0.1, QUIET_S, 2 * QUIET_S, MAX_SLEEP_S] and worker.sent == [
+        WorkerIdle(is_sleeping=True)
+    ]
 
 
 def test_a_worker_without_threads_of_the_user_sleeps_long_at_once(worker: SimpleNamespace) -> None:
@@ -50,7 +52,10 @@ def test_the_node_is_notified_before_a_message_is_handled(worker: SimpleNamespac
     worker.echo.send_settle(1)
     worker.reactor.wait(worker.echo.entry(1))
     worker.tick(201.0)
-    assert worker.sent == [WorkerIdle(True), WorkerIdle(False), "handled"] and worker.reactor._poll_s == 0.1
+    assert (
+        worker.sent == [WorkerIdle(is_sleeping=True), WorkerIdle(is_sleeping=False), "handled"]
+        and worker.reactor._poll_s == 0.1
+    )
 
 
 @pytest.mark.parametrize(("name", "value"), [("work", True), ("children", [7]), ("cpu", 0.01)])
@@ -58,4 +63,7 @@ def test_tasks_children_and_other_threads_end_the_sleep(worker: SimpleNamespace,
     worker.tick(200.0)
     setattr(worker, name, value)
     worker.tick(220.0)
-    assert worker.sent == [WorkerIdle(True), WorkerIdle(False)] and worker.reactor._poll_s == 0.1
+    assert (
+        worker.sent == [WorkerIdle(is_sleeping=True), WorkerIdle(is_sleeping=False)]
+        and worker.reactor._poll_s == 0.1
+    )

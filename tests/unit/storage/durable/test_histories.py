@@ -123,7 +123,7 @@ class World:
             disk.restore(disk.take_image())  # the system writes the rest later
         elif outcome == "failed":
             assert durable.results[ticket]["error"] == "not_written"
-            assert has_happened or fault == "full" and (change["puts"] or not had_reserve)
+            assert has_happened or (fault == "full" and (change["puts"] or not had_reserve))
         if fault == "full":
             assert Cluster(self.folder).content(reads=False) == self.model.content()
             disk.capacity = None

@@ -96,7 +96,7 @@ def test_a_query_waits_for_a_report_that_waits_for_a_write(
     query: queries.NameQuery, is_writer_lost: bool
 ) -> None:
     bench, acknowledged = Bench(n1=NODE, n2=NODE), list[bool]()
-    puts = [("shared", 1, fields_of(b"value", True, [2]))]
+    puts = [("shared", 1, fields_of(b"value", durable=True, nodes=[2]))]
     writer = ids.node_client(2) + 1
     bench.head.receive("n2", Ask(1, commit_query("", writer, puts=puts), writer))
     (request,) = bench.received("n2")

@@ -110,7 +110,7 @@ class World:
             try:
                 action(process)
             except DurableStoreError:
-                assert self.disk.fault == "error" or self.disk.capacity is not None and action != self.load
+                assert self.disk.fault == "error" or (self.disk.capacity is not None and action != self.load)
                 process.unflushed.clear()
             finally:
                 process.is_busy = False

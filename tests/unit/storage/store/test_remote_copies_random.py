@@ -76,7 +76,7 @@ def step(world: World, deaths: float, drains: float) -> None:
     elif random.random() < deaths:
         if random.random() < 0.3:
             world.kill_node(random.choice(sorted(world.nodes)))
-            if not world.nodes or len(world.nodes) < 4 and random.random() < 0.8:
+            if not world.nodes or (len(world.nodes) < 4 and random.random() < 0.8):
                 world.add_node().connect()
         elif len(alive) > 2:
             process.die()
@@ -169,7 +169,7 @@ def test_random_events_lose_no_referenced_object_and_leave_none_behind(deaths: f
         except AssertionError as error:
             error.add_note(f"storm({seed}, {2 + seed % 3}, 1500, {deaths})")
             raise
-    assert MESSAGES <= seen.keys(), "some messages were never sent"
+    assert seen.keys() >= MESSAGES, "some messages were never sent"
 
 
 @pytest.mark.parametrize(

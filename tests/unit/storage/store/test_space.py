@@ -124,7 +124,10 @@ def test_the_least_recently_used_object_is_spilled() -> None:
         store.put(number, SIZE)
     store.do("want", B, oid(1))  # now it was used most recently
     store.do("unread", B, oid(1))
-    assert store.do("reserve", A, 1, SIZE) == [CreateSegment(5, SIZE, True), CreateSegment(6, SIZE, True)]
+    assert store.do("reserve", A, 1, SIZE) == [
+        CreateSegment(5, SIZE, is_on_disk=True),
+        CreateSegment(6, SIZE, is_on_disk=True),
+    ]
     assert store.do("segment_ready", 5) == [Spill(oid(2), 2, 0, SIZE, 5, 0)]
     assert store.do("segment_ready", 6) == [SendToClient(A, Allocated(1, 6, 0, SIZE, 1))], (
         "the request does not wait for the spill"
@@ -335,7 +338,7 @@ def test_a_segment_that_cannot_be_created_is_replaced_by_spilling_or_by_the_disk
 def test_a_request_is_refused_if_neither_memory_nor_disk_can_create_a_segment() -> None:
     store = Store(64 * MIB)
     assert store.do("reserve", A, 1, 20 * MIB) == [CreateSegment(1, 20 * MIB)]
-    assert store.do("segment_failed", 1, "no memory") == [CreateSegment(2, 20 * MIB, True)]
+    assert store.do("segment_failed", 1, "no memory") == [CreateSegment(2, 20 * MIB, is_on_disk=True)]
     [delayed] = store.do("segment_failed", 2, "disk full")
     assert isinstance(delayed, Delayed)
     [refused] = store.do("refuse", delayed.request)

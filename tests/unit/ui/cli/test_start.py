@@ -32,4 +32,4 @@ def test_exit_status(status: int | None, joined: bool, expected: int) -> None:
 
 
 def test_the_command_ends_when_its_parent_has_ended() -> None:
-    assert wait([node(None, True)], parent=-1) == 0
+    assert wait([node(None, joined=True)], parent=-1) == 0

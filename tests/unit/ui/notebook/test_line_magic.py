@@ -127,10 +127,12 @@ def test_init_names_the_current_cluster(monkeypatch: pytest.MonkeyPatch, runtime
     node = register(heads=["h:1", "h:2"])
     monkeypatch.setattr(session, "_current", SimpleNamespace(info={"socket": node.socket}, ended=None))
     message = "RustRay is already connected to the cluster at h:1,h:2"
-    assert connect.already_connected("", False) == f"{message}."
-    assert connect.already_connected("h:2", False) == f"{message}."
-    assert connect.already_connected("auto", True).startswith(f"{message}. The options were ignored.")
-    assert connect.already_connected("g:1", False).startswith(f"{message}, not to g:1.")
+    assert connect.already_connected("", has_options=False) == f"{message}."
+    assert connect.already_connected("h:2", has_options=False) == f"{message}."
+    assert connect.already_connected("auto", has_options=True).startswith(
+        f"{message}. The options were ignored."
+    )
+    assert connect.already_connected("g:1", has_options=False).startswith(f"{message}, not to g:1.")
 
 
 @pytest.mark.parametrize(
