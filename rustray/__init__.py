@@ -25,7 +25,7 @@ try:
     from rustray._base.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
     from rustray._base.wire.builds import refuse_changed_modules as _refuse_changed_modules
     from rustray._pickling.integrations.logging import LoggingConfig
-    from rustray._pickling.serialization import modules as _modules
+    from rustray._pickling.serialization.local import importer as _importer
     from rustray._runtime.api.actors import ActorClass, ActorHandle, method
     from rustray._runtime.api.connect import init, is_initialized, shutdown
     from rustray._runtime.api.core import (
@@ -67,7 +67,7 @@ finally:
         _gc.enable()
 
 _refuse_changed_modules()
-_modules.install()
+_importer.install()
 
 __version__ = "0.2.0"
 ObjectID = ObjectRef

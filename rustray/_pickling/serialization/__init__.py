@@ -145,14 +145,14 @@ def deserialize(data: bytes | memoryview, buffers: Iterable[bytes | bytearray | 
             return _loads(data)
         if data == _BYTES_OF_BUFFER:
             return bytes(next(iter(buffers)))
-        return _loads(data, buffers=list(map(_writable, buffers)))
+        return _loads(data, buffers=list(map(writable, buffers)))
     except Exception as error:
         if isinstance(error, (MemoryError, DeserializationError)):
             raise  # a DeserializationError comes from a value inside this value
-        raise _deserialization_error(error) from error
+        raise deserialization_error(error) from error
 
 
-def _writable(buffer: bytes | bytearray | memoryview) -> bytearray | memoryview:
+def writable(buffer: bytes | bytearray | memoryview) -> bytearray | memoryview:
     if type(buffer) is memoryview and not buffer.readonly:
         return buffer
     return bytearray(buffer) if len(buffer) < ALIGNED_FROM else _aligned_copy(buffer)
@@ -208,7 +208,7 @@ def _by_parameter(
         yield repr(name), value
 
 
-def _deserialization_error(error: Exception) -> Exception:
+def deserialization_error(error: Exception) -> Exception:
     reason = f"{type(error).__name__}: {error}"
     if isinstance(error, ModuleNotFoundError):
         advice = (

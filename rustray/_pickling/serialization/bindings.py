@@ -2,8 +2,8 @@
 
 The search does not look into data. Picklers do that, and pass the code that they meet to `Bindings.add`.
 
-A module counts only with the attributes that the code names, as in `config.RATE`. If the code uses the module in any
-other way, all its variables count.
+Inside a local module, only the attributes count that the code names, as in `config.RATE`. If the code uses the module
+in any other way, all its variables count.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import filterfalse
 from types import CellType, CodeType, FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any
 
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
@@ -28,11 +28,10 @@ from rustray._pickling.serialization.global_names import (
     global_names,
     imported_modules,
 )
-from rustray._pickling.serialization.modules import OwnModule, Path
+from rustray._pickling.serialization.local import baseline, dependencies
+from rustray._pickling.serialization.local.nodes import ATOMS, FUNCTION_SLOTS, is_internal, wrapped_by
+from rustray._pickling.serialization.modules import LocalModule
 
-ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis), range})
-_SLOTS = "__code__", "__defaults__", "__kwdefaults__"
-_ORDINARY = frozenset({"_", "__all__", "__getattr__", "__version__"})
 NUMBA_FUNCTION = "numba.core.registry.CPUDispatcher"
 _WRAPPERS = frozenset(
     {
@@ -49,38 +48,16 @@ class ABSENT:
     """The value of a variable that does not exist."""
 
 
-def is_internal(name: str) -> bool:
-    """Return whether Python or a library keeps its own records under this name, such as `__spec__` or `_abc_impl`."""
-    return name == "_abc_impl" or (name[:1] == name[-1:] == "_" and name not in _ORDINARY)
-
-
-class Address(NamedTuple):
-    """Where another process finds a variable: under `key` in the definition at `path` of a local module."""
-
-    module: str
-    path: Path
-    key: str | int
-
-    def variable(self) -> Variable:
-        return Variable(modules.definition(self.module, self.path), self.key)
-
-
 @dataclass(slots=True, eq=False)
 class Variable:
     """A name in a module, a class, a function or a dict of global variables. A number is a cell of a function.
 
-    Attributes
-    ----------
-    value: the value at the time of the search.
-    address: None unless the import of a local module has created the owner.
-    is_sent: whether a snapshot sets it in the worker's module. Other variables are serialized inside their owner.
+    `value` is the value at the time of the search.
     """
 
     owner: Any
     key: str | int
     value: Any = ABSENT
-    address: Address | None = None
-    is_sent: bool = False
 
     @property
     def name(self) -> str:
@@ -92,7 +69,7 @@ class Variable:
         """Return a fast function that gives the present value."""
         if isinstance(self.key, int):
             return partial(_content, self.owner.__closure__[self.key])
-        if self.key == "__bases__" or (type(self.owner) is FunctionType and self.key in _SLOTS):
+        if self.key == "__bases__" or (type(self.owner) is FunctionType and self.key in FUNCTION_SLOTS):
             return partial(getattr, self.owner, self.key)
         return partial(namespace_of(self.owner).get, self.key, ABSENT)
 
@@ -129,29 +106,42 @@ def is_code(value: object) -> bool:
     """Return whether `Bindings.add` covers a value, so that a pickler need not look into it."""
     kind = type(value)
     if kind is FunctionType:
-        return value.__code__ is not modules.DISPATCHER  # type: ignore[attr-defined]
+        return value.__code__ is not modules.DISPATCHER or id(value) in baseline.nodes  # type: ignore[attr-defined]
     if kind in (classmethod, staticmethod, property) or class_name(kind) in _WRAPPERS:
         return True
-    return issubclass(kind, type | ModuleType) or modules.home_of(value) is not None
+    return issubclass(kind, type | ModuleType) or baseline.home_of(value) is not None
 
 
 class Bindings:
     """The result of the search.
 
+    Parameters
+    ----------
+    enters_modules
+        Whether to search the code of local modules too. A snapshot needs only their names.
+    limit
+        The search stops after this many functions and classes.
+
     Attributes
     ----------
-    variables: in the order in which they were found.
-    namespaces: the classes, functions and modules of which all variables count, also those that are added later.
-    modules: the local modules that a worker needs. submodules: the names of the installed ones that the code names.
-    code: all that was passed to `add`, and the code that it uses, by id.
+    variables
+        In the order in which they were found.
+    namespaces
+        The classes, functions and modules of which all variables count, also those that are added later.
+    modules, submodules
+        The names of the local modules, and of the installed submodules, that the code uses.
+    code
+        All that was passed to `add`, and the code that it uses, by id.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, enters_modules: bool = True, limit: int = sys.maxsize) -> None:
         self.variables: list[Variable] = []
         self.namespaces: list[Any] = []
-        self.modules: dict[OwnModule, None] = {}
+        self.modules: dict[str, None] = {}
         self.submodules: dict[str, None] = {}
         self.code: dict[int, Any] = {}
+        self._enters_modules = enters_modules
+        self._limit = limit
         self._found: dict[tuple[int, str | int], Variable] = {}
         self._waiting: list[object] = []
         self._lists_subclasses = False
@@ -159,25 +149,32 @@ class Bindings:
     def add(self, value: object) -> None:
         """Add a function, a class, a module, or a wrapper of such code. Other values are ignored."""
         self._waiting.append(value)
-        while self._waiting:
+        while self._waiting and len(self.code) < self._limit:
             value = self._waiting.pop()
-            if (
-                type(value) not in ATOMS
-                and value is not ABSENT
-                and id(value) not in self.code
-                and is_code(value)
-            ):
+            is_new = type(value) not in ATOMS and value is not ABSENT and id(value) not in self.code
+            if is_new and is_code(value):
                 self.code[id(value)] = value
                 self._visit(value)
             if self._lists_subclasses and not self._waiting:
-                classes = [
-                    one for one in self.code.values() if isinstance(one, type) and modules.home_of(one)
+                self._add_subclasses()
+
+    def _add_subclasses(self) -> None:
+        for code in self.code.values():
+            if isinstance(code, type) and baseline.home_of(code):
+                subclasses: list[type] = type.__subclasses__(code)
+                self._waiting += [
+                    cls for cls in subclasses if id(cls) not in self.code and baseline.home_of(cls)
                 ]
-                for cls in classes:
-                    subclasses: list[type] = type.__subclasses__(cls)
-                    self._waiting += [
-                        one for one in subclasses if id(one) not in self.code and modules.home_of(one)
-                    ]
+
+    def add_values(self, values: list[object]) -> None:
+        """Add data as a variable without a name."""
+        self.variables.append(Variable({}, "", values))
+
+    def has_variable(self, owner: object, name: str) -> bool:
+        return (id(owner), name) in self._found
+
+    def has_variables_of(self, code: object) -> bool:
+        return self.has_variable(code, "__code__") or self.has_variable(code, "__bases__")
 
     def hide(self, variables: dict[str, object], names: Iterable[str]) -> None:
         """Let the search ignore these global variables."""
@@ -188,26 +185,35 @@ class Bindings:
         self._visit_code(code, variables, variables.keys(), None)
         self.add(None)
 
+    def _enters(self, local: LocalModule) -> bool:
+        """Note that the code uses a local module. Return whether the search continues inside it."""
+        if local.is_copied:
+            return True
+        self.modules[local.name] = None
+        return self._enters_modules
+
     def _visit(self, value: Any) -> None:
-        home = modules.home_of(value)
-        if home is not None and not home[0].is_copied:
-            own, path = home
-            self.modules[own] = None
-            if path:  # other pickles find the definition by this name
-                self._follow(own.module, path[0])
-        if issubclass(type(value), ModuleType):
+        home = baseline.home_of(value)
+        is_module = issubclass(type(value), ModuleType)
+        if home is not None and not self._enters(home):
+            if is_module:
+                self._waiting += _children(value)
+        elif is_module:
             if home is not None or not is_pickled_by_name(value):
                 self._visit_namespace(value)
             elif _is_folder(value):
-                self._waiting += vars(value).values()
+                self._waiting += _children(value)
         elif issubclass(type(value), type):
             if home is not None or is_pickled_by_value(value):
                 self._waiting += type(value), *value.__bases__
                 self._follow(value, "__bases__")
-                self._waiting += _named_classes(value, home[0].module) if home else ()
+                if (local := modules.find(value.__module__)) is not None:
+                    self._waiting += _named_classes(value, local.module)
                 self._visit_namespace(value)
         elif type(value) is not FunctionType:
-            self._waiting += [part for _name, part in modules.wrapped_by(value)]
+            self._waiting += [part for _name, part in wrapped_by(value)]
+        elif value.__code__ is modules.DISPATCHER:
+            self._waiting += vars(value)["registry"].values()
         elif home is not None and modules.with_variables(value.__globals__) is None:
             # A library has made this function, so its closure has the library's state.
             self._waiting += [*map(_content, value.__closure__ or ()), *vars(value).values()]
@@ -217,44 +223,38 @@ class Bindings:
 
     def _visit_namespace(self, owner: Any) -> None:
         self.namespaces.append(owner)
-        present = vars(owner).copy()
-        for name, value in present.items():
+        for name, value in vars(owner).copy().items():
             if not is_internal(name) or (is_code(value) and not name.startswith("__annotate")):
-                self._follow(owner, name)
-        if (home := modules.home_of(owner)) is not None:
-            # The worker's import creates the names that the program has deleted.
-            own, path = home
-            for name in own.imported.get(path, {}).keys() - present.keys():
                 self._follow(owner, name)
 
     def _visit_function(self, function: FunctionType) -> None:
         self.namespaces.append(function)
-        for key in (*_SLOTS, *range(len(function.__closure__ or ())), *vars(function)):
+        for key in (*FUNCTION_SLOTS, *range(len(function.__closure__ or ())), *vars(function)):
             self._follow(function, key)
         names = global_names(function)
         used = *names.used, *names.mentioned
-        self._visit_code(function.__code__, function.__globals__, used, modules.shared_by(function))
+        self._visit_code(function.__code__, function.__globals__, used, baseline.shared_by(function))
 
     def _visit_code(
-        self, code: CodeType, variables: dict[str, Any], used: Iterable[str], shared: OwnModule | None
+        self, code: CodeType, variables: dict[str, Any], used: Iterable[str], shared: LocalModule | None
     ) -> None:
         """Add the global variables `used`. In the worker, they are those of the module `shared`, or a copy."""
+        if shared is not None and not self._enters(shared):
+            return
         names = code_names(code)
         self._lists_subclasses |= "__subclasses__" in names
-        if shared is not None:
-            self.modules[shared] = None
-            if not _SEARCHES.isdisjoint(names) or {"sys", "modules"} <= names:
-                self._waiting.append(shared.module)
-        if not _IMPORTS.isdisjoint(names) or {"sys", "modules"} <= names:
-            # The code finds a module by a string: one in the code or in a variable, or a name in its own package.
-            texts = [*code.co_consts, *map(variables.get, used)]
-            self._waiting += [own.module for own in map(modules.find, texts) if own is not None]
-            package = [
-                own
-                for own in modules.all_own()
-                if shared and shared.is_plain and own.package == shared.package
+        reads_sys_modules = {"sys", "modules"} <= names
+        imports_by_string = not _IMPORTS.isdisjoint(names)
+        if shared is not None and (reads_sys_modules or not _SEARCHES.isdisjoint(names)):
+            self._waiting.append(shared.module)
+        if imports_by_string or reads_sys_modules:
+            strings = [*code.co_consts, *map(variables.get, used)]
+            self._waiting += [local.module for local in map(modules.find, strings) if local is not None]
+        if imports_by_string and shared is not None and shared.is_plain:
+            # The code may build any name in its own package.
+            self._waiting += [
+                local.module for local in modules.all_local() if local.package == shared.package
             ]
-            self._waiting += [own.module for own in package if not _IMPORTS.isdisjoint(names)]
         for name in sorted(used):
             if name == "__builtins__" or (shared is not None and is_internal(name)):
                 continue
@@ -283,34 +283,38 @@ class Bindings:
             return
         if not members:
             name = name.partition(".")[0]
-        own = modules.find(name)
-        if own is None:
+        local = modules.find(name)
+        if local is None:
             packages = [f"{name}.{member}" for member in members] or [name]
             self._waiting += map(sys.modules.get, packages)
             return
-        self.modules[own] = None
+        # The statement finds the worker's module, even if the pickle has a copy of the module.
+        self.modules[name] = None
         if not members or "*" in members:
-            self._waiting.append(own.module)
-            members = tuple(filterfalse(is_internal, vars(own.module)))
+            self._waiting.append(local.module)
         for member in filterfalse(is_internal, members):
-            # The statement finds the worker's module, even if the pickle has a copy of the module.
-            self._follow(own.module, member).is_sent = True
+            if self._enters_modules:
+                self._follow(local.module, member)
+            else:
+                self._waiting.append(sys.modules.get(f"{name}.{member}"))
 
     def _visit_unimported(self, name: str) -> None:
-        """Only the worker imports this module. Add what it may use of the modules that the program has imported."""
-        if (id(sys.modules), name) not in self._found:
-            self._variable(sys.modules, name)  # the program may import it before the next call
-            if (found := modules.unimported(name)) is not None:
-                for module, members in imported_modules(*found):
-                    self._visit_import(module, members)
+        """Only the worker imports this module. Add what it may use of the modules that the driver has imported."""
+        if (id(sys.modules), name) in self._found:
+            return
+        self._variable(sys.modules, name)  # the driver may import it before the next call
+        if dependencies.unimported(name) is not None:
+            self.modules[name] = None
+            if self._enters_modules:
+                self._waiting += map(sys.modules.get, sorted(dependencies.closure([name])))
 
     def _visit_module(self, module: Any, code: CodeType, name: str) -> None:
         """Add what the code uses of the module in its global variable `name`."""
-        if modules.home_of(module) is None and "__path__" in vars(module):
+        if baseline.home_of(module) is None and "__path__" in vars(module):
             self._find_submodules(module.__name__, code_names(code))
         if not is_pickled_by_name(module):
             self._waiting.append(module)
-        elif modules.home_of(module) is not None or _is_folder(module):
+        elif baseline.home_of(module) is not None or _is_folder(module):
             for chain in attribute_chains(code).get(name, [()]):
                 self._waiting.append(self._follow_chain(module, chain))
 
@@ -319,10 +323,10 @@ class Bindings:
         for name in chain:
             if not issubclass(type(value), ModuleType) or name == "__dict__":
                 break
-            if (home := modules.home_of(value)) is not None and not is_internal(name):
-                self.modules[home[0]] = None
-                if self._variable(value, name).value is ABSENT:
-                    self._follow(value, "__getattr__")
+            home = baseline.home_of(value)
+            is_variable = home is not None and self._enters(home) and not is_internal(name)
+            if is_variable and self._variable(value, name).value is ABSENT:
+                self._follow(value, "__getattr__")
             value = vars(value).get(name)
         return value
 
@@ -343,15 +347,12 @@ class Bindings:
         variable = self._found[id(owner), key] = Variable(owner, key)
         variable.value = variable.reader()()
         self.variables.append(variable)
-        if isinstance(owner, dict):
-            if (own := modules.with_variables(owner)) is not None:
-                variable.address = Address(own.name, (), key)
-        elif (home := modules.home_of(owner)) is not None:
-            own, path = home
-            variable.address = Address(own.name, path, key)
-            exists = variable.value is not ABSENT or key in own.imported.get(path, ())
-            variable.is_sent = exists and not own.is_copied
         return variable
+
+
+def _children(package: ModuleType) -> list[object]:
+    """Return the submodules that were imported."""
+    return [sys.modules.get(f"{package.__name__}.{name}") for name in vars(package).copy()]
 
 
 def _named_classes(cls: type, module: ModuleType) -> list[object]:

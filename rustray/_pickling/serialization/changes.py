@@ -1,14 +1,14 @@
 """Notices each change in what some code can read.
 
 A variable that has another value is found by its identity, in about 50 ns. A value that can change in place is pickled
-into a hash.
+into a hash. Local modules are compared with their baseline.
 """
 
 from __future__ import annotations
 
-import hashlib
-import marshal
+import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import chain
 from time import perf_counter
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
@@ -18,25 +18,21 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.integrations.registry import check_class
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.bindings import ABSENT, ATOMS, Bindings, Variable, is_code, is_internal
+from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable, is_code
 from rustray._pickling.serialization.classes import is_pickled_by_value
+from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.identities import Identities
+from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local.imports import imports_for
+from rustray._pickling.serialization.local.nodes import ATOMS, UNCHANGING, Kind, is_internal
+from rustray._pickling.serialization.local.scopes import Scope
 from rustray._pickling.serialization.pickler import DigestPickler
 
-_UNCHANGING = frozenset(
-    {
-        "builtins.code",
-        "builtins.object",
-        "decimal.Decimal",
-        "logging.Logger",
-        "numpy.ufunc",
-        "pathlib.PosixPath",
-        "re.Pattern",
-        "rustray._runtime.api.actors.ActorHandle",
-        "rustray._runtime.client.objects.ObjectRef",
-    }
-)
-"""The pickles of these values never change. The list only saves time."""
+_UNCHANGING = UNCHANGING | {
+    "rustray._runtime.api.actors.ActorHandle",
+    "rustray._runtime.client.objects.ObjectRef",
+}
 _PLAIN = frozenset(
     {
         "argparse.Namespace",
@@ -51,16 +47,15 @@ _PLAIN = frozenset(
     }
 )
 """The classes of libraries whose instances do not change themselves when they are read."""
-
-Step = tuple[bool, Any]
-"""Leads from a value to one of its parts: whether the part is an attribute, and its name, key or index."""
+LONG_ITEMS = 1000
+"""From this length, a container of numbers and strings is compared by identity, which is faster than its hash."""
 
 
 def is_constant(value: Any) -> bool:
     """Return whether a value is known not to change, and has no code in it."""
     kind = type(value)
     if kind is tuple or kind is frozenset:
-        return set(map(type, value)) <= ATOMS
+        return ATOMS.issuperset(map(type, value))
     if kind is BuiltinFunctionType:
         return isinstance(value.__self__, ModuleType)
     return kind in ATOMS or class_name(kind) in _UNCHANGING
@@ -72,7 +67,9 @@ class _Hasher(DigestPickler):
     With `is_plain`, so do the objects of libraries. The code that it meets is added to `bindings`.
     """
 
-    def __init__(self, ignored: dict[int, object], is_plain: bool, bindings: Bindings | None = None) -> None:
+    def __init__(
+        self, ignored: Mapping[int, object], *, is_plain: bool = False, bindings: Bindings | None = None
+    ) -> None:
         super().__init__(self)
         self._ignored = ignored
         self._is_plain = is_plain
@@ -83,15 +80,12 @@ class _Hasher(DigestPickler):
 
     def digest(self, value: Any) -> bytes | None:
         """Return None if the value cannot be pickled."""
-        self._hash = hashlib.sha1(usedforsecurity=False)
-        if _is_long_and_flat(value):
-            # A pickler remembers each text, which takes ten times as long. Later formats depend on reference counts.
-            self._hash.update(marshal.dumps(value, 2))
-            return self._hash.digest()
+        self._hash = fast_hash()
         try:
             with collecting():
                 self.dump(value)
         except Exception:  # the snapshot reports this error if it matters
+            self.clear_memo()  # a later value may share a part that was not hashed
             return None
         return self._hash.digest()
 
@@ -99,54 +93,61 @@ class _Hasher(DigestPickler):
         if value is int:
             return NotImplemented
         if is_code(value):
-            if (
-                issubclass(type(value), type)
-                and id(value) not in self._ignored
-                and is_pickled_by_value(value)
-            ):
-                check_class(value)
             if self._bindings is not None:
                 self._bindings.add(value)
+            if issubclass(type(value), type) and is_pickled_by_value(value):
+                check_class(value)
             return int, (self._name_of(value),)
-        if id(value) in self._ignored or (self._is_plain and not _is_plain(type(value))):
+        if id(value) in self._ignored or self._is_imported(value):
+            return int, (id(value),)
+        if self._is_plain and not _is_plain(type(value)):
             return int, (id(value),)
         return super().reducer_override(value)
 
     def _name_of(self, code: object) -> int:
         return id(code)
 
+    def _is_imported(self, value: object) -> bool:
+        """Return whether the scope of a local module covers this value."""
+        local = baseline.owner_of(value)
+        if local is None:
+            return False
+        if self._bindings is not None:
+            self._bindings.modules[local.name] = None
+        return True
 
-def _is_long_and_flat(value: Any) -> bool:
-    if type(value) not in (list, dict, set) or len(value) < 1000:
-        return False
-    parts = chain(value, value.values()) if type(value) is dict else value
-    return set(map(type, parts)) <= {int, float, str, bytes, bool, type(None)}
+
+class _DeepHasher(_Hasher):
+    """Also looks into the objects of local modules. Equal copies of a value have the same hash."""
+
+    def _name_of(self, code: object) -> int:
+        # The variables of copied code are hashed, too.
+        return id(code) if self._bindings is not None and not self._bindings.has_variables_of(code) else 0
+
+    def _is_imported(self, value: object) -> bool:
+        return id(value) in baseline.nodes and baseline.nodes[id(value)].kind is Kind.HANDLE
 
 
 def _is_plain(kind: type) -> bool:
-    return (
-        class_name(kind) in _PLAIN
-        or kind.__module__ == "__main__"
-        or modules.find(kind.__module__) is not None
-    )
+    return class_name(kind) in _PLAIN or kind.__module__ == "__main__" or modules.is_local(kind.__module__)
 
 
-def unpicklable_parts(value: Any, steps: tuple[Step, ...] = ()) -> Iterator[tuple[tuple[Step, ...], object]]:
-    """Yield the parts that cannot be pickled, such as locks. An object of a library counts as a whole."""
-    if type(value) in ATOMS or _Hasher({}, is_plain=False).digest(value) is not None:
-        return
-    parts: list[tuple[Step, object]] = []
-    if isinstance(value, dict):
-        parts = [((False, key), part) for key, part in value.items() if type(key) in ATOMS]
-    elif isinstance(value, list | tuple):
-        parts = [((False, index), part) for index, part in enumerate(value)]
-    elif _is_plain(type(value)):
-        parts = [((True, name), part) for name, part in getattr(value, "__dict__", {}).items()]
-    # The limit ends a cycle.
-    inner = [
-        found for step, part in parts if len(steps) < 4 for found in unpicklable_parts(part, (*steps, step))
-    ]
-    yield from inner or [(steps, value)]
+def _flat_identities(value: Any) -> Identities | None:
+    """Return the identities in a long container of numbers and strings, or None for any other value."""
+    if type(value) not in (list, dict, set) or len(value) < LONG_ITEMS:
+        return None
+    views = [value, value.values()] if type(value) is dict else [value]
+    return Identities(views) if ATOMS.issuperset(map(type, chain(*views))) else None
+
+
+@dataclass(slots=True)
+class _Namespace:
+    """A class or a function that may get new attributes."""
+
+    owner: object
+    variables: Mapping[str, object]
+    size: int
+    names: set[str]
 
 
 class Watch:
@@ -154,15 +155,24 @@ class Watch:
 
     Parameters
     ----------
-    value: usually a function. With the code of a `cell`, it is the dict of the cell's variables.
-    ignored: objects whose changes do not count.
-    is_plain: ignore changes inside the objects of libraries. A tokenizer or a table changes itself when it is read.
-    in_worker: ignore the variables that have no value. Code may load one, as after `if model is None:`.
-    on_hashed: is called with the name of a variable, and the seconds that its hash has taken.
+    value
+        Usually a function. With the code of a `cell`, it is the dict of the cell's variables.
+    ignored
+        Objects whose changes do not count.
+    is_plain
+        Ignore changes inside the objects of libraries. A tokenizer or a table changes itself when it is read.
+    in_worker
+        Ignore the variables that have no value. Code may load one, as after `if model is None:`. Also ignore the local
+        modules, which have a `local.guard.Guard`.
+    on_hashed
+        Is called with the name of a variable, and the seconds that its comparison has taken.
 
     Attributes
     ----------
-    unset: the variables that `in_worker` ignores.
+    unset
+        The variables that `in_worker` ignores.
+    scope
+        The local modules that are watched, or None.
     """
 
     def __init__(
@@ -175,84 +185,113 @@ class Watch:
         in_worker: bool = False,
         on_hashed: Callable[[str, float], None] = lambda _name, _seconds: None,
     ) -> None:
-        self.bindings = bindings = Bindings()
-        self._ignored = {id(one): one for one in ignored}
+        self.bindings = bindings = Bindings(enters_modules=False)
+        self.scope: Scope | None = None
+        self._ignored = {id(part): part for part in ignored}
         self._is_plain = is_plain
         self._on_hashed = on_hashed
-        self._generation = None if in_worker else modules.generation
+        self._flat: list[tuple[str, Identities]] = []
         self._mutable: list[tuple[str, object]] = []
         self._digests: list[bytes | None] = []
         if cell is None:
             bindings.add(value)
         else:
             bindings.add_cell(cell, value)
-        self._hash_first(None if cell else value)
-        empty = [one for one in bindings.variables if one.value is None or one.value is ABSENT]
-        self.unset = empty if in_worker else []
-        ignored_variables = set(self.unset)
-        namespaces = bindings.namespaces
-        if (
-            len(bindings.code) == 1
-            and type(value) is FunctionType
-            and len(empty) + 1 == len(bindings.variables)
-        ):
-            # The function has only its code. No code refers to it, so calls need not pay for its attributes.
-            ignored_variables.update(
-                one for one in bindings.variables if one.owner is value and type(one.key) is str
-            )
-            namespaces = []
-        watched = (one for one in bindings.variables if one not in ignored_variables)
-        self._readers = [(one.reader(), one.value, one) for one in watched]
-        self._names = [[vars(owner), len(vars(owner)), _visible(vars(owner)), owner] for owner in namespaces]
+        self._record_values(None if cell else value, with_modules=not in_worker)
+        self._version = None if in_worker else baseline.version
+        self._revisions = self.scope.revisions() if self.scope else []
 
-    def _hash_first(self, root: object) -> None:
-        hasher = _Hasher(self._ignored, self._is_plain, self.bindings)
-        is_valid = True
-        # A hash may find more code, and so the list of variables grows during this loop.
-        for variable in chain([Variable({}, "the function", root)], self.bindings.variables):
-            value = variable.value
+        empty = [
+            variable for variable in bindings.variables if variable.value is None or variable.value is ABSENT
+        ]
+        self.unset = empty if in_worker else []
+        skipped = set(self.unset)
+        owners = bindings.namespaces
+        has_only_code = len(bindings.code) == 1 and len(empty) + 1 == len(bindings.variables)
+        if type(value) is FunctionType and has_only_code:
+            # No code refers to the function, so calls need not pay for its attributes.
+            skipped.update(
+                variable
+                for variable in bindings.variables
+                if variable.owner is value and type(variable.key) is str
+            )
+            owners = []
+        watched = (variable for variable in bindings.variables if variable not in skipped)
+        self._readers = [(variable.reader(), variable.value, variable) for variable in watched]
+        self._namespaces = [
+            _Namespace(owner, vars(owner), len(vars(owner)), _visible(vars(owner))) for owner in owners
+        ]
+
+    def _record_values(self, root: object, *, with_modules: bool) -> None:
+        hasher = _Hasher(self._ignored, is_plain=self._is_plain, bindings=self.bindings)
+        for name, value in chain([("the function", root)], self._values(with_modules=with_modules)):
             if is_constant(value) or is_code(value):
                 continue
-            self._mutable.append((variable.name, value))
-            self._digests.append(hasher.digest(value))
-            if self._digests[-1] is None:
-                self._ignored |= {id(part): part for _steps, part in unpicklable_parts(value)}
-                hasher = _Hasher(self._ignored, self._is_plain, self.bindings)
-                hasher.digest(value)
-                is_valid = False
+            if (identities := _flat_identities(value)) is not None:
+                self._flat.append((name, identities))
+            else:
+                self._mutable.append((name, value))
+                self._digests.append(hasher.digest(value))
         # A function such as a partial contains variables. A change should have the name of the variable.
-        if not is_valid or (len(self._mutable) > 1 and self._mutable[0][1] is root):
-            self._mutable.sort(key=lambda pair: pair[1] is root)
+        if len(self._mutable) > 1 and self._mutable[0][1] is root:
+            self._mutable.append(self._mutable.pop(0))
             self._digests = list(self._hash())
 
-    def _digest(self, hasher: _Hasher, name: str, value: object) -> bytes | None:
-        began = perf_counter()
-        digest = hasher.digest(value)
-        self._on_hashed(name, perf_counter() - began)
-        return digest
+    def _values(self, *, with_modules: bool) -> Iterator[tuple[str, object]]:
+        """Yield the values with their names. The hash of a value may find more code, and so more values."""
+        bindings = self.bindings
+        position = 0
+        roots = 0
+        while True:
+            if position < len(bindings.variables):
+                yield bindings.variables[position].name, bindings.variables[position].value
+                position += 1
+            elif with_modules and roots < len(bindings.modules):
+                roots = len(bindings.modules)
+                self.scope = scope = imports_for(bindings.modules).scope
+                for node in scope.opaque:
+                    self._ignored |= {id(generator): generator for generator in node.generators}
+                    yield str(scope.path_of(node)), node.value
+                for edit in scope.entry_edits():
+                    bindings.add(edit.value)
+                    yield str(scope.place_of(edit)), edit.value
+            else:
+                return
 
     def _hash(self) -> Iterator[bytes | None]:
-        hasher = _Hasher(self._ignored, self._is_plain)
-        return (self._digest(hasher, name, value) for name, value in self._mutable)
+        hasher = _Hasher(self._ignored, is_plain=self._is_plain)
+        for name, value in self._mutable:
+            began = perf_counter()
+            digest = hasher.digest(value)
+            self._on_hashed(name, perf_counter() - began)
+            yield digest
 
     def change(self) -> str | None:
         """Return the name of a variable that has changed, or None."""
         for read, value, variable in self._readers:
             if read() is not value:
                 return variable.name
-        for row in self._names:
-            if len(row[0]) != row[1]:
-                namespace, _size, before, owner = row
-                if names := _visible(namespace) ^ before:
-                    return Variable(owner, min(names)).name
-                row[1] = len(namespace)
-        if self._mutable:
-            # The hash of a value depends on the earlier values, so only the first difference counts.
-            for (name, _value), before, now in zip(self._mutable, self._digests, self._hash(), strict=True):
-                if now != before:
-                    return name
-        if self._generation is not None and self._generation != modules.generation:
-            return "a reloaded module"
+        for namespace in self._namespaces:
+            if len(namespace.variables) != namespace.size:
+                if names := _visible(namespace.variables) ^ namespace.names:
+                    return Variable(namespace.owner, min(names)).name
+                namespace.size = len(namespace.variables)
+        if self._version is not None and self._version != baseline.version:
+            return "an imported module"
+        if self.scope is not None and not all(map(operator.is_, self._revisions, self.scope.revisions())):
+            return "a local module"
+        return self._change_in_place() if self._mutable or self._flat else None
+
+    def _change_in_place(self) -> str | None:
+        for name, identities in self._flat:
+            began = perf_counter()
+            if identities.have_changed():
+                return name
+            self._on_hashed(name, perf_counter() - began)
+        # The hash of a value depends on the earlier values, so only the first difference counts.
+        for (name, _value), before, now in zip(self._mutable, self._digests, self._hash(), strict=True):
+            if now != before:
+                return name
         return None
 
 
@@ -260,14 +299,14 @@ def hash_variables(bindings: Bindings) -> list[tuple[Variable, bytes | None]]:
     """Return each variable with its own hash. Unlike with a `Watch`, all changed variables can be found later."""
     # A hash may find more code, and so the list of variables grows during this loop.
     return [
-        (variable, _Hasher({}, is_plain=False, bindings=bindings).digest(variable.value))
+        (variable, _Hasher({}, bindings=bindings).digest(variable.value))
         for variable in bindings.variables
         if variable.value is not ABSENT and not is_generator(variable.value)
     ]
 
 
 def has_changed(variable: Variable, digest: bytes | None) -> bool:
-    return _Hasher({}, is_plain=False).digest(variable.reader()()) != digest
+    return _Hasher({}).digest(variable.reader()()) != digest
 
 
 def _visible(namespace: Mapping[str, object]) -> set[str]:
@@ -275,13 +314,12 @@ def _visible(namespace: Mapping[str, object]) -> set[str]:
     return {name for name, value in items if not (is_internal(name) or issubclass(type(value), ModuleType))}
 
 
-class _ContentHasher(_Hasher):
-    def _name_of(self, code: object) -> int:
-        return 0  # the variables of the code are hashed, too
-
-
-def content_hash(function: object) -> bytes:
-    """Return a hash of the code and the values that a function uses. Equal copies have the same hash."""
-    watch = Watch(function)
-    hasher = _ContentHasher(watch._ignored, is_plain=False)
-    return b"".join(hasher.digest(variable.value) or b"" for variable in watch.bindings.variables)
+def content_hash(value: object, bindings: Bindings) -> bytes:
+    """Return a hash of a value, and of the code and variables that it adds to `bindings`."""
+    hasher = _DeepHasher({}, bindings=bindings)
+    digest = fast_hash()
+    digest.update(hasher.digest(value) or b"")
+    for variable in bindings.variables:  # the list grows during the loop
+        if not isinstance(variable.value, ModuleType):
+            digest.update(hasher.digest(variable.value) or b"")
+    return digest.digest()

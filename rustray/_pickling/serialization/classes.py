@@ -52,6 +52,7 @@ from rustray._pickling.serialization.class_states import (
     take_snapshot,
 )
 from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.local import baseline
 
 Versions = dict[str, int]
 """How often the value of each attribute has changed in the process that has defined the class."""
@@ -167,7 +168,9 @@ def received_classes() -> list[type]:
 
 
 def is_pickled_by_value(cls: type) -> bool:
-    if modules.home_of(cls) is None and modules.find(cls.__module__):
+    if (home := baseline.home_of(cls)) is not None:
+        return home.is_copied
+    if modules.find(cls.__module__):
         # The worker's import of this local module gives another class, even if the name is the same.
         return True
     return cls.__module__ != "builtins" and not is_pickled_by_name(cls)

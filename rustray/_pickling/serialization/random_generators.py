@@ -12,6 +12,8 @@ from contextvars import ContextVar
 from types import ModuleType
 
 from rustray._base.system.modules import imported
+from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.random_numbers import is_generator
 
 GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
     "Random": ("random", lambda random: random.getstate.__self__),
@@ -26,10 +28,8 @@ on_generator: ContextVar[Callable[[object], object] | None] = ContextVar("on_gen
 
 def reduce_generator(value: object) -> object:
     """Reduce a global generator. The class of the value has a name in `GENERATORS`."""
-    name = type(value).__name__
-    module, find = GENERATORS[name]
-    if (library := imported(module)) and value is find(library):
-        return _generator, (name,)
+    if _is_global(value):
+        return _generator, (type(value).__name__,)
     if (note := on_generator.get()) is not None:
         note(value)
     return NotImplemented
@@ -38,3 +38,31 @@ def reduce_generator(value: object) -> object:
 def _generator(name: str) -> object:
     module, find = GENERATORS[name]
     return find(importlib.import_module(module))
+
+
+def _is_global(generator: object) -> bool:
+    module, find = GENERATORS[type(generator).__name__]
+    return (library := imported(module)) is not None and generator is find(library)
+
+
+class GeneratorSearch:
+    """Collects the generators in a pickle that need a new stream for each call.
+
+    The generator of a scikit-learn estimator is a parameter, unless it `is_variable` of the code too.
+    """
+
+    def __init__(self, is_variable: Callable[[object], bool] = lambda _generator: False) -> None:
+        self.found: list[object] = []
+        self._is_variable = is_variable
+        self._parameters: set[int] = set()
+
+    def visit(self, value: object) -> bool:
+        """Call this for each object of the pickle. Return whether it is such a generator."""
+        if any(class_name(base) == "sklearn.base.BaseEstimator" for base in type(value).__mro__):
+            self._parameters.update(map(id, vars(value).values()))
+        if not is_generator(value) or _is_global(value):
+            return False
+        if id(value) in self._parameters and not self._is_variable(value):
+            return False
+        self.found.append(value)
+        return True

@@ -21,10 +21,11 @@ from typing import Any
 
 from rustray._pickling.integrations.cloudpickle import identity_of, is_importable
 from rustray._pickling.serialization.annotations import reduce_annotate
-from rustray._pickling.serialization.bindings import ABSENT, Bindings, is_code, is_internal, namespace_of
+from rustray._pickling.serialization.bindings import ABSENT, Bindings, is_code, namespace_of
 from rustray._pickling.serialization.class_states import GENERATED
 from rustray._pickling.serialization.classes import is_pickled_by_value, state_of
 from rustray._pickling.serialization.global_names import global_names
+from rustray._pickling.serialization.local.nodes import is_internal
 from rustray._pickling.serialization.modules import DISPATCHER
 from rustray._pickling.serialization.pickler import reduce_dispatcher
 from rustray._runtime.cache import Uncacheable, modules

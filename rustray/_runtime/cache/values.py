@@ -47,6 +47,13 @@ _sessions: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
 """A random text for each session, because each new cluster uses the same ids for refs again."""
 
 
+class _StatePickler(ByValuePickler):
+    """Gives the state of a marker from a local module, and not its path."""
+
+    def _reduce_imported(self, value: object) -> None:
+        return None
+
+
 class ValueHasher(ABC):
     """Hashes values, and collects what they refer to. `streams` has the seed of each random generator, by its id.
 
@@ -63,7 +70,7 @@ class ValueHasher(ABC):
         self.identities: dict[bytes, bytes] = {}
         self.doubt = ""
         self._streams = streams
-        self._pickler = ByValuePickler(BytesIO(), 5)
+        self._pickler = _StatePickler(BytesIO(), 5)
         self._seen: dict[int, tuple[object, str, int]] = {}
         """Each visited object by its id, with its place: the name of the value, and a number."""
 

@@ -39,7 +39,7 @@ class ModuleChanges:
         """Look for new modules to copy. Call it before values are pickled."""
         if self.are_copied and self._copied_at != len(sys.modules):
             self._copied_at = len(sys.modules)
-            for own in modules.all_own():
+            for own in modules.all_local():
                 if not own.is_copied:
                     cloudpickle.register_pickle_by_value(own.module)
                     self._copied.append(own.module)

@@ -23,11 +23,12 @@ from weakref import WeakSet
 from rustray._pickling import serialization
 from rustray._pickling.integrations.logging import LoggerSettings, read_loggers, use_loggers
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, take_seed
-from rustray._pickling.serialization import Packed, snapshot
+from rustray._pickling.serialization import Packed, copies, snapshot
 from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.copies import Copy
 from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.pickler import OnArrival
-from rustray._pickling.serialization.snapshot import Copy, Taken
+from rustray._pickling.serialization.snapshot import Taken
 from rustray._runtime.client.functions import LimitedCalls
 from rustray._runtime.client.modules import ModuleChanges
 from rustray._runtime.client.process_context import note_change
@@ -181,10 +182,10 @@ class FreshCopy:
         kept = {}
         if self._loaded is not None:
             copy, watch = self._loaded
-            if copy.enter():
-                if watch.change() is None or snapshot.is_actor():
+            if copy.enter(is_new_task=True):
+                if watch.change() is None or copies.is_actor():
                     return copy
-                kept = {(one.name, one.address): one.reader()() for one in watch.unset}
+                kept = {variable.name: variable.reader()() for variable in watch.unset}
                 copy.leave()
             del copy, watch
             self._loaded = None
@@ -192,7 +193,7 @@ class FreshCopy:
         copy = Copy(self._code, self._is_addition)
         watch = Watch(copy.value, copy.generators, in_worker=True)
         for variable in watch.unset if kept else ():
-            value = kept.get((variable.name, variable.address), variable.value)
+            value = kept.get(variable.name, variable.value)
             if not isinstance(value, ModuleType):  # the import runs again
                 variable.write(value)
         # An idle worker must not keep files open.
@@ -233,7 +234,7 @@ class ReceivedCode:
     def for_actor(self) -> Any:
         copy = Copy(self._packed.pickle)
         _running.generators = copy.generators
-        snapshot.become_actor()
+        copies.become_actor()
         return copy.value
 
 
@@ -249,7 +250,7 @@ def use_context(context: bytes) -> None:
     if code:
         added = _addition(code, threading.get_ident()).enter()
         # The generators of an actor continue from call to call.
-        if not (snapshot.is_actor() and added.was_used):
+        if not (copies.is_actor() and added.was_used):
             _start_streams(added.generators, added_seeds)
         added.was_used = True
 
@@ -261,7 +262,7 @@ def _start_streams(generators: Sequence[object], seeds: Sequence[Seed]) -> None:
 
 def release() -> None:
     """Let the modules of this worker no longer refer to the values of its last task."""
-    if not snapshot.is_actor():
-        snapshot.leave()
+    if not copies.is_actor():
+        copies.release()
         _addition.cache_clear()
         _running.generators = ()

@@ -10,7 +10,7 @@ from typing import Any
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, state_of
 from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.snapshot import Copy
+from rustray._pickling.serialization.copies import Copy
 from rustray._runtime.maps.random_numbers import Seeded
 
 Build = Callable[[Any], Callable[[Any], object]]

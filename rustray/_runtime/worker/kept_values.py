@@ -29,8 +29,8 @@ from typing import Any
 from rustray._base.errors.short_values import short
 from rustray._base.errors.task_error import is_own_file
 from rustray._base.system.limits import memory
+from rustray._pickling.serialization.copies import lasting
 from rustray._pickling.serialization.hooks import with_bases
-from rustray._pickling.serialization.snapshot import lasting
 from rustray._storage.store.copy_on_write import has_views
 
 KEEP_S = 1.0

@@ -19,8 +19,8 @@ from rustray import kv
 from rustray._pickling import serialization
 from rustray._pickling.integrations.torch_store import listen_on_loopback
 from rustray._pickling.serialization import Packed
+from rustray._pickling.serialization.copies import keep_changes, lasting
 from rustray._pickling.serialization.global_names import global_names
-from rustray._pickling.serialization.snapshot import keep_changes, lasting
 from rustray._runtime.worker.channel import running
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
 from rustray.util import get_node_ip_address

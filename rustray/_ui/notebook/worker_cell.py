@@ -19,7 +19,7 @@ from rustray._base.errors.frames import ENDED_GLOBALS
 from rustray._base.system.modules import imported
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.changes import has_changed, hash_variables
-from rustray._pickling.serialization.snapshot import lasting
+from rustray._pickling.serialization.copies import lasting
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.maps.records import encode
 from rustray._runtime.worker.channel import running
@@ -117,7 +117,7 @@ class WorkspaceCell:
         self.results: dict[int, object] = {}
 
     def __call__(self, _element: object) -> None:
-        bindings = Bindings()
+        bindings = Bindings(enters_modules=False)
         bindings.hide(lasting, lasting)  # `borrowed` has those that belong to the notebook
         bindings.add_cell(self._code, rank.borrowed)
         hashes = hash_variables(bindings)

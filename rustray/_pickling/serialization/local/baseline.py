@@ -1,0 +1,314 @@
+"""The state of the local modules at the end of their imports. Each later difference is an edit.
+
+The baseline keeps its objects alive, so their ids stay unique.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import os
+import sys
+import threading
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from types import FunctionType, ModuleType
+from typing import Any
+
+from rustray._base.system.modules import imported
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.identities import Identities
+from rustray._pickling.serialization.local.edits import is_identical, merged
+from rustray._pickling.serialization.local.nodes import (
+    ATOMS,
+    CODE_KINDS,
+    Kind,
+    Node,
+    State,
+    dict_of,
+    kind_of,
+    layout_of,
+    read_state,
+)
+from rustray._pickling.serialization.modules import LocalModule
+
+BATCH_NODES = 500
+MANY_ITEMS = 10_000
+"""Nested data with this many items gets one hash instead of a node for each item."""
+_MUTABLE_KINDS = frozenset({Kind.MODULE, Kind.CLASS, Kind.FUNCTION, Kind.CELL, Kind.OBJECT, Kind.HANDLE})
+_SEPARATOR = (object(),)
+
+lock = threading.RLock()
+nodes: dict[int, Node] = {}
+"""By the ids of their objects."""
+batches: list[Batch] = []
+version = 0
+"""Increases with each change of the baseline."""
+_of_libraries: dict[Node, bool] = {}
+
+os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock._at_fork_reinit)  # type: ignore[attr-defined]
+
+
+class Batch:
+    """Some nodes that are checked together. Only after a change are they compared one by one."""
+
+    def __init__(self, members: Sequence[Node]) -> None:
+        self.nodes = members
+        self._identities: Identities | None = None
+        self._changed: dict[Node, State] = {}
+
+    def changed(self) -> Mapping[Node, State]:
+        """Return the present states that differ from the baseline. The result is a new object only after a change."""
+        with lock:
+            if self._identities is None or self._identities.have_changed():
+                self.record()
+                states = ((node, read_state(node.value, node.kind)) for node in self.nodes)
+                self._changed = {node: state for node, state in states if not is_identical(node.state, state)}
+            return self._changed
+
+    def expire(self) -> None:
+        self._identities = None
+
+    def record(self) -> None:
+        views: list[Any] = []
+        holders: list[object] = []
+        tables: list[Any] = []
+        for node in self.nodes:
+            value = node.value
+            if node.kind is Kind.CLASS:
+                tables += gc.get_referents(vars(value))
+            elif layout_of(type(value)).dict_descriptor is not None:
+                tables.append(dict_of(value))
+            if issubclass(type(value), dict):
+                tables.append(value)
+            if issubclass(type(value), OrderedDict):
+                views.append(OrderedDict.keys(value))
+            if node.kind is Kind.FUNCTION:
+                holders.append(value)
+            elif type(value) is not dict and node.kind is not Kind.HANDLE:
+                holders += value, _SEPARATOR
+        keys = list(map(dict.keys, tables))
+        for table, names in zip(tables, keys, strict=True):
+            if names:
+                views += names, dict.values(table)
+        self._identities = Identities(views, holders, sized=keys)
+
+
+def changed_states() -> dict[Node, State]:
+    return {node: state for batch in batches for node, state in batch.changed().items()}
+
+
+# -- recording -----------------------------------------------------------------------------------------------
+
+
+@contextlib.contextmanager
+def _changing() -> Iterator[None]:
+    global version
+    with lock:
+        try:
+            yield
+        finally:
+            version += 1
+
+
+def add_modules(added: Sequence[LocalModule], leftovers: Mapping[str, Iterable[str]]) -> None:
+    """Record modules as they are now. `leftovers` has, for a reloaded module, the names from before the reload."""
+    with _changing():
+        new: list[Node] = []
+        for local in added:
+            local.has_baseline = True
+        for local in added:
+            node = Node(local.module, Kind.MODULE, local.name, read_state(local.module, Kind.MODULE))
+            for name in leftovers.get(local.name, ()):
+                node.state.attributes.pop(name, None)
+            nodes[id(local.module)] = node
+            new += node, *_add_parts(node, local)
+        for batch in _add_batches(new):
+            batch.record()
+        if any(local.source.reloads for local in added):
+            prune()
+
+
+def adopt_unseen() -> None:
+    """Record the modules whose imports RustRay has not seen to their ends. They may already have edits."""
+    with lock:
+        unseen = [local for local in modules.all_local() if not local.has_baseline]
+        for local in unseen:
+            local.is_in_doubt = True
+        if unseen:
+            add_modules(unseen, leftovers={})
+
+
+def absorb(before: Mapping[Node, State], author: str | None, *, is_in_doubt: bool = False) -> None:
+    """Make the changes since `changed_states` a part of the baseline. The import of `author` has made them."""
+    with lock:
+        now = changed_states()
+        touched = {}
+        for node in [*now, *before]:
+            state = now.get(node, node.state)
+            if not is_identical(before.get(node, node.state), state) and not belongs_to_library(node):
+                touched[node] = merged(node.state, before.get(node, node.state), state)
+        if not touched:
+            return
+        with _changing():
+            new = []
+            has_lost_parts = False
+            for node, state in touched.items():
+                lost = set(map(id, node.state.parts())).difference(map(id, state.parts()))
+                has_lost_parts |= not nodes.keys().isdisjoint(lost)
+                node.state = state
+                if (local := modules.recorded.get(node.module)) is not None:
+                    new += _add_parts(node, local)
+                    local.is_in_doubt |= is_in_doubt
+                    if author is not None:
+                        local.changed_by.add(author)
+            for batch in batches:
+                if not touched.keys().isdisjoint(batch.nodes):
+                    batch.expire()
+            _add_batches(new)
+            if has_lost_parts:
+                prune()
+
+
+def _add_parts(root: Node, local: LocalModule) -> list[Node]:
+    """Record all new objects that a node leads to, and return their nodes."""
+    new = []
+    waiting = deque([(root, False)])
+    while waiting:
+        parent, is_picklable = waiting.popleft()
+        for value in parent.state.parts():
+            if type(value) in ATOMS:
+                continue
+            if (node := nodes.get(id(value))) is not None:
+                if node.kind in CODE_KINDS:
+                    local.uses.add(node.module)
+            elif (kind := kind_of(value)) is not None:
+                node = nodes[id(value)] = _create_node(value, kind, local.name, is_picklable)
+                new.append(node)
+                # Testing each part of a library's object again would take quadratic time.
+                waiting.append((node, node.kind is Kind.OBJECT and (is_picklable or node.digest is not None)))
+    return new
+
+
+def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> Node:
+    cls = type(value)
+    is_large = cls in (list, dict, tuple) and len(value) >= MANY_ITEMS
+    is_library_object = (
+        kind is Kind.OBJECT
+        and layout_of(cls).container is None
+        and cls.__module__ not in ("types", "argparse")
+    ) and not modules.is_local(cls.__module__)
+    if not (kind is Kind.OPAQUE or is_large or (is_library_object and not is_picklable)):
+        return Node(value, kind, module, read_state(value, kind))
+
+    from rustray._pickling.serialization.local.contents import (
+        is_plain_data,
+        read_contents,
+    )  # the pickler imports this module
+
+    if is_large:
+        is_flat = ATOMS.issuperset(map(type, value.values() if cls is dict else value))
+        if is_flat or not is_plain_data(value):
+            return Node(value, kind, module, read_state(value, kind))
+        kind = Kind.OPAQUE
+    contents = read_contents(value)
+    if contents.digest is None:
+        kind = Kind.HANDLE
+    node = Node(value, kind, module, read_state(value, kind), contents.digest)
+    if kind is Kind.OPAQUE:
+        node.generators = contents.generators
+        node.is_unique = contents.is_unique
+    return node
+
+
+def _add_batches(new: Iterable[Node]) -> list[Batch]:
+    mutable = [
+        node for node in new if node.kind in _MUTABLE_KINDS and type(node.value) not in (tuple, frozenset)
+    ]
+    added = [Batch(mutable[start : start + BATCH_NODES]) for start in range(0, len(mutable), BATCH_NODES)]
+    batches.extend(added)
+    return added
+
+
+def prune() -> None:
+    """Remove the objects that no import leads to any longer, such as the old functions of a reloaded module."""
+    with _changing():
+        reached: dict[int, Node] = {}
+        batches.clear()
+        groups: dict[str, list[Node]] = {}
+        for local in modules.all_local():
+            if (root := nodes.get(id(local.module))) is None:
+                continue
+            reached[id(local.module)] = root
+            found = [root]
+            for parent in found:  # the list grows during the loop
+                parent.module = local.name
+                for node in filter(None, map(nodes.get, map(id, parent.state.parts()))):
+                    if node.kind is not Kind.MODULE and id(node.value) not in reached:
+                        reached[id(node.value)] = node
+                        found.append(node)
+            groups.setdefault(local.spec.parent or local.name, []).extend(found)
+        for key in nodes.keys() - reached.keys():
+            _of_libraries.pop(nodes.pop(key), None)
+        for group in groups.values():
+            _add_batches(group)
+
+
+# -- questions -----------------------------------------------------------------------------------------------
+
+
+def home_of(value: Any) -> LocalModule | None:
+    """Return the local module whose import gives a worker this code. Return None for other code, and for data."""
+    cls = type(value)
+    named = None
+    if issubclass(cls, type | FunctionType):
+        named = modules.find(value.__module__)
+    elif issubclass(cls, ModuleType):
+        named = modules.with_variables(modules.variables_of(value))
+    if named is not None and not named.has_baseline:
+        adopt_unseen()
+    node = nodes.get(id(value))
+    if node is None or node.kind not in CODE_KINDS:
+        return None
+    return modules.find(node.module)
+
+
+def owner_of(value: object) -> LocalModule | None:
+    """Return the local module that a worker must import for this data, because a copy cannot replace the object."""
+    node = nodes.get(id(value))
+    if node is None:
+        return None
+    is_instance = node.kind is Kind.OBJECT and modules.is_local(type(value).__module__)
+    if not (is_instance or node.kind is Kind.HANDLE) or belongs_to_library(node):
+        return None
+    local = modules.find(node.module)
+    return None if local is None or (is_instance and local.is_copied) else local
+
+
+def shared_by(function: FunctionType) -> LocalModule | None:
+    """Return the module whose variables the function uses in a worker. Return None if it has its own copies.
+
+    Importing a test file would also import pytest. So a worker does this only for the functions of the import.
+    """
+    local = modules.with_variables(function.__globals__)
+    if local is None or local.is_copied:
+        return None
+    return local if local.is_plain or id(function) in nodes else None
+
+
+def belongs_to_library(node: Node) -> bool:
+    """Return whether a local module only has another name for a library's object, such as `rcParams`."""
+    if node.kind in CODE_KINDS or node.kind is Kind.CELL or modules.is_local(type(node.value).__module__):
+        return False
+    if node not in _of_libraries:
+        # One search answers the question for all nodes.
+        owned = set()
+        for name, module in sys.modules.copy().items():
+            if name not in ("builtins", *modules.MAIN):
+                variables = modules.variables_of(module)
+                if not modules.is_local_spec(name, variables.get("__spec__")):
+                    owned.update(filter(nodes.__contains__, map(id, list(variables.values()))))
+        if (decimal := imported("decimal")) is not None:
+            owned.add(id(decimal.getcontext()))
+        _of_libraries.update({other: key in owned for key, other in nodes.copy().items()})
+    return _of_libraries.get(node, False)

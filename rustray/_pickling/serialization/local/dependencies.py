@@ -1,0 +1,138 @@
+"""Finds the local modules that other modules may use. It reads their sources, and runs nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import re
+import sys
+from collections.abc import Collection, Iterable
+from importlib.machinery import PathFinder
+from typing import Any
+
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.modules import Source
+
+# Parsing a large package would take seconds. A match in a string only adds a module.
+_IMPORT = re.compile(rb"import\b[ \t]*(\((?:#.*|[^)#])*+\)|(?:\\\r?\n|[^\n;#])*)")
+_BEFORE_IMPORT = re.compile(rb"(?:^|[:;])\s*(?:from\b\s*([^\s\\]+)[\s\\]*)?$")
+_QUOTED_NAME = re.compile(rb"""["']([\w.]+)["']""")
+
+
+@functools.lru_cache(maxsize=10_000)
+def _imported_names(text: bytes, package: str) -> frozenset[str]:
+    """Return all that the `import` statements name. Some of these names are not modules."""
+    names = set()
+    text = text.removeprefix(b"\xef\xbb\xbf").replace(b"\\\n", b" ")
+    for match in _IMPORT.finditer(text):
+        line_start = text.rfind(b"\n", 0, match.start()) + 1
+        before = _BEFORE_IMPORT.search(text[line_start : match.start()])
+        if before is None:
+            continue
+        listed = re.sub(r"#.*|\bas\s+\w+", "", match[1].decode(errors="replace"))
+        members = re.findall(r"\w[\w.]*", listed)
+        if before[1] is None:
+            names.update(members)
+            continue
+        with contextlib.suppress(ImportError):  # the statement raises this error, too
+            parent = importlib.util.resolve_name(before[1].decode(errors="replace"), package)
+            names.update([parent], (f"{parent}.{member}" for member in members))
+    return frozenset(names)
+
+
+@functools.lru_cache(maxsize=10_000)
+def _dynamic_names(text: bytes) -> frozenset[str] | None:
+    """Return the strings that may name modules, or None if the source imports only with statements."""
+    if any(word in text for word in (b"import_module", b"__import__", b"sys.modules", b"lazy_loader")):
+        return frozenset(name.decode() for name in _QUOTED_NAME.findall(text))
+    return None
+
+
+def _find_spec(name: str) -> Any:
+    """Find a module without importing its parents."""
+    if name in sys.modules:
+        return modules.variables_of(sys.modules[name]).get("__spec__")
+    parent, _dot, child = name.rpartition(".")
+    with contextlib.suppress(
+        ImportError, KeyError, ValueError
+    ):  # a folder without __init__.py needs its parent
+        if not parent:
+            return None if name in sys.stdlib_module_names else importlib.util.find_spec(name)
+        if child in modules.variables_of(sys.modules.get(parent)):
+            return None
+        package = _find_spec(parent)
+        if package is not None and (package.origin is None or modules.is_local_spec(parent, package)):
+            if package.submodule_search_locations:
+                return PathFinder.find_spec(name, package.submodule_search_locations)
+    return None
+
+
+def unimported(name: str) -> Source | None:
+    """Return the source of a local module that this process has not imported, or None."""
+    if name in sys.modules:
+        return None
+    spec = _find_spec(name)
+    if not modules.is_local_spec(name, spec) or (text := modules.read_file(spec.origin)) is None:
+        return None
+    return Source(text, spec.origin, spec.submodule_search_locations is not None)
+
+
+def _used_by(name: str, source: Source) -> set[str]:
+    used = set(_imported_names(source.text, name if source.is_package else name.rpartition(".")[0]))
+    if (local := modules.find(name)) is not None:
+        used |= local.uses | local.changed_by
+    return used
+
+
+def closure(roots: Iterable[str], *, with_unimported: bool = True) -> dict[str, Source]:
+    """Return the local modules among `roots`, and all local modules that they may use."""
+    present = {local.name: local for local in modules.all_local()}
+    found: dict[str, Source] = {}
+    seen = {""}
+    waiting = set(roots)
+    while waiting:
+        seen |= waiting
+        following = {name.rpartition(".")[0] for name in waiting}
+        for name in waiting:
+            if name in present:
+                found[name] = present[name].source
+            elif with_unimported and (source := unimported(name)) is not None:
+                found[name] = source
+            else:
+                continue
+            following |= _used_by(name, found[name])
+            if (strings := _dynamic_names(found[name].text)) is not None:
+                # The code may build any name in its own package, or in a package that it names.
+                packages = {name.partition(".")[0], *(string.partition(".")[0] for string in strings)}
+                following.update(
+                    other.name for other in present.values() if other.package in packages and other.is_plain
+                )
+        waiting = following - seen
+        if not waiting:
+            waiting = _attributes(present.keys() - seen, found)
+    return found
+
+
+def _attributes(candidates: Iterable[str], found: dict[str, Source]) -> set[str]:
+    """Return the submodules that code may read as `package.name`, because the driver has imported them."""
+    used = set()
+    for name in candidates:
+        parent, _dot, child = name.rpartition(".")
+        if parent in found and modules.recorded[name].is_plain:
+            attribute = f".{child}.".encode()
+            if any(attribute in source.text for source in found.values()):
+                used.add(name)
+    return used
+
+
+def dependents(names: Collection[str]) -> set[str]:
+    """Return these modules, and the imported modules that may refer to their objects."""
+    users: dict[str, list[str]] = {}
+    for local in modules.all_local():
+        for used in (*_used_by(local.name, local.source), local.name.rpartition(".")[0]):
+            users.setdefault(used, []).append(local.name)
+    found = list(names)
+    for name in found:  # the list grows during the loop
+        found += users.pop(name, ())
+    return set(found)

@@ -1,0 +1,206 @@
+"""Corrects a baseline that may differ from a worker's import. A new process imports the modules, and describes them.
+
+This is needed in three cases:
+
+1. The module was imported before RustRay, and the driver may have edited it in between.
+2. Its import may have read an edit, as `from config import RATE` does after `config.RATE = 10`.
+3. It still has objects from the old version of a reloaded module.
+
+Each entry that differs becomes `UNKNOWN` in the baseline, so it is an edit from then on.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from rustray._base.errors import SerializationError
+from rustray._pickling.integrations import class_name
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.local import baseline, importer
+from rustray._pickling.serialization.local.contents import read_contents
+from rustray._pickling.serialization.local.labels import Step, describe_leaf, label_of, members, named_parts
+from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, Node, State
+from rustray._pickling.serialization.modules import LocalModule
+
+Token = int | str | None
+"""Stands for a value: the id of a node in the new process, or the description of a leaf. None matches nothing."""
+
+_PROGRAM = f"""
+import pickle, sys
+sys.path[:], request = pickle.load(sys.stdin.buffer)
+from {__name__} import describe_import
+describe_import(*request)
+"""
+
+
+class _Description(NamedTuple):
+    """A node of the new process. Its `state` has tokens."""
+
+    label: str
+    cls: str
+    state: State
+    digest: bytes | None
+    named: dict[Step, int]
+    members: dict[Step, int]
+
+
+def _with_tokens(state: State, token: Callable[[object], Token]) -> State:
+    attributes = {name: token(part) for name, part in state.attributes.items()}
+    if isinstance(state.items, dict):
+        return State(attributes, {token(key): token(part) for key, part in state.items.items()})
+    return State(attributes, None if state.items is None else list(map(token, state.items)))
+
+
+def _is_leaf(value: object) -> bool:
+    return id(value) not in baseline.nodes or baseline.nodes[id(value)].kind is Kind.MODULE
+
+
+def _digest(node: Node) -> bytes | None:
+    # The pickle of an annotation has a random identity.
+    if node.kind is Kind.CONSTANT and not type(node.value).__module__.startswith("typ"):
+        return read_contents(node.value).digest
+    return node.digest if node.kind is Kind.OPAQUE else None
+
+
+def describe_import(names: Sequence[str], sources: bytes) -> None:
+    """Run in the new process, and write the answer to its standard output."""
+    with open(os.dup(1), "wb") as answer:
+        os.dup2(2, 1)  # the modules may print
+        importer.use_sources(sources)
+        errors = {}
+        for name in names:
+            try:
+                importer.import_all([name], required=[name])
+            except Exception as error:
+                errors[name] = str(error)
+        baseline.adopt_unseen()
+        nodes = baseline.nodes.copy()
+        descriptions = {
+            key: _Description(
+                label=label_of(node),
+                cls=class_name(type(node.value)),
+                state=_with_tokens(
+                    node.state, lambda part: describe_leaf(part) if _is_leaf(part) else id(part)
+                ),
+                digest=_digest(node),
+                named={step: id(part.value) for step, part in named_parts(node, nodes).items()},
+                members={step: id(part.value) for step, part in members(node, nodes).items()},
+            )
+            for key, node in nodes.items()
+        }
+        roots = {local.name: id(local.module) for local in modules.all_local()}
+        pickle.dump((roots, descriptions, errors), answer, 5)
+    os._exit(0)  # the modules may have started threads
+
+
+def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes) -> None:
+    """Compare the `doubted` modules with a new import of all `names`. Raises SerializationError."""
+    if any(baseline.nodes[id(local.module)].state.attributes for local in doubted):
+        roots, descriptions = _ask_new_process(doubted, names, sources)
+        doubted_names = {local.name for local in doubted}
+        with baseline.lock:
+            pairs = _pair(roots, descriptions)
+            for node, key in pairs.items():
+                if node.module in doubted_names:
+                    _correct_node(node, descriptions[key], pairs)
+            baseline.prune()
+    for local in doubted:
+        local.is_in_doubt = False
+
+
+def _ask_new_process(
+    doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes
+) -> tuple[dict[str, int], dict[int, _Description]]:
+    import tempfile
+
+    request = pickle.dumps((sys.path, (names, sources)))
+    # With a pipe, a child process of a module could delay the end.
+    with tempfile.TemporaryFile() as answer, tempfile.TemporaryFile() as log:
+        command = [sys.executable, "-P", "-c", _PROGRAM]
+        status = subprocess.run(command, input=request, stdout=answer, stderr=log).returncode
+        if status != 0:
+            log.seek(0)
+            raise SerializationError(
+                f"RustRay imports {doubted[0].name} in a new process, to find what your program has changed in it. "
+                f"This process has ended with status {status}. Import rustray before your own modules, and change "
+                f"them only after all imports.\n{log.read()[-2000:].decode(errors='replace')}"
+            )
+        answer.seek(0)
+        roots, descriptions, errors = pickle.load(answer)
+    for local in doubted:
+        if local.name in errors:
+            raise SerializationError(errors[local.name])
+    return roots, descriptions
+
+
+def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[Node, int]:
+    """Match the objects of the two imports one to one, by their paths."""
+    pairs = {}
+    for name, key in roots.items():
+        if (local := modules.find(name)) is not None:
+            pairs[baseline.nodes[id(local.module)]] = key
+    taken = set(pairs.values())
+    waiting = deque(pairs)
+    containers: deque[Node] = deque()
+    while waiting or containers:
+        if waiting:
+            parent = waiting.popleft()
+            containers.append(parent)
+            ours, theirs = named_parts(parent, baseline.nodes), descriptions[pairs[parent]].named
+        else:
+            parent = containers.popleft()
+            ours, theirs = members(parent, baseline.nodes), descriptions[pairs[parent]].members
+        for step, key in theirs.items():
+            node = ours.get(step)
+            if node is None or node in pairs or key in taken:
+                continue
+            if label_of(node) == descriptions[key].label:
+                pairs[node] = key
+                taken.add(key)
+                waiting.append(node)
+    return pairs
+
+
+def _correct_node(node: Node, fresh: _Description, pairs: dict[Node, int]) -> None:
+    def token(value: object) -> Token:
+        return describe_leaf(value) if _is_leaf(value) else pairs.get(baseline.nodes[id(value)])
+
+    def checked(value: object, expected: Token) -> object:
+        return value if token(value) == expected else UNKNOWN
+
+    if fresh.cls != class_name(type(node.value)) and node.kind is Kind.HANDLE:
+        return
+    if _digest(node) != fresh.digest:
+        node.is_unique = True
+        return
+    ours = _with_tokens(node.state, token)
+    items: Any = node.state.items
+    expected: Any = fresh.state.items
+    if issubclass(type(node.value), set | frozenset):
+        has_same_items = set(ours.items or ()) == set(expected)
+    else:
+        has_same_items = ours.items == expected and list(ours.items or ()) == list(expected or ())
+    if has_same_items and ours.attributes == fresh.state.attributes:
+        return
+    attributes = {
+        name: checked(node.state.attributes.get(name, UNKNOWN), part)
+        for name, part in fresh.state.attributes.items()
+    }
+    if isinstance(items, dict) and not has_same_items:
+        items = {
+            key: checked(part, expected[token(key)]) for key, part in items.items() if token(key) in expected
+        }
+        if list(map(token, items)) != list(expected):
+            items[UNKNOWN] = UNKNOWN
+    elif not has_same_items:
+        known = set(expected)
+        items = [*(item for item in items if token(item) in known), UNKNOWN]
+    node.state = State(attributes, items)
+    if node.is_immutable:
+        node.is_unique = True

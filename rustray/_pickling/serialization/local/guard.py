@@ -1,0 +1,95 @@
+"""Tells a task's change of a setting from a package's change to itself, such as a filled cache.
+
+The answer only decides when a worker resets its modules. A reset always undoes both kinds of changes, because a cache
+may depend on a setting.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Collection, Mapping, Sequence
+from types import FunctionType, ModuleType
+
+from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local.contents import read_contents
+from rustray._pickling.serialization.local.edits import (
+    AttributeEdit,
+    Edit,
+    ReplaceItems,
+    difference,
+    target_of,
+)
+from rustray._pickling.serialization.local.nodes import Node, State
+from rustray._pickling.serialization.local.scopes import Scope
+from rustray._pickling.serialization.local.writers import functions_around, writers_of
+
+
+class Guard:
+    """Watches modules after the driver's edits were `applied`. `generators` are the random generators in these.
+
+    Attributes
+    ----------
+    task_names
+        The names that the code of the last tasks assigns, outside of local modules.
+    """
+
+    def __init__(self, scope: Scope, applied: Sequence[Edit], generators: Sequence[object]) -> None:
+        self.task_names: set[str] = set()
+        self._revisions: list[Mapping[Node, State]] = scope.revisions()
+        self._expected = scope.changed_states()
+        applied = [edit for edit in applied if baseline.nodes.get(id(edit.owner)) in scope.parents]
+        self._targets = set(map(target_of, applied))
+        public = [edit.value for edit in applied if scope.place_of(edit).is_public]
+        self._values = Watch(public, generators, in_worker=True) if public else None
+        self._is_disturbed = False
+
+    def is_disturbed(self, scope: Scope, ignored: Collection[Node]) -> bool:
+        """Return whether a task has changed a setting, or anything that the driver has set."""
+        if not self._is_disturbed:
+            self._is_disturbed = (
+                self._has_changed_entry(scope, ignored)
+                or bool(self.changed_by_tasks(scope))
+                or (self._values is not None and self._values.change() is not None)
+            )
+        return self._is_disturbed
+
+    def changed_by_tasks(self, scope: Scope) -> list[Node]:
+        """Return the opaque objects that a task has written to, as in `model.WEIGHTS[0] = 1`."""
+        if not self.task_names:
+            return []
+        named = [node for node in scope.opaque if scope.path_of(node).names[-1] in self.task_names]
+        changed = [node for node in named if read_contents(node.value).digest != node.digest]
+        return [node for node in changed if not scope.belongs_to_library(node)]
+
+    def _has_changed_entry(self, scope: Scope, ignored: Collection[Node]) -> bool:
+        revisions = scope.revisions()
+        if len(revisions) == len(self._revisions) and all(map(operator.is_, revisions, self._revisions)):
+            return False
+        self._revisions = revisions
+        expected = self._expected
+        present = self._expected = scope.changed_states(revisions)
+        for node in expected.keys() | present.keys():
+            before = expected.get(node, node.state)
+            now = present.get(node, node.state)
+            if before is not now and node in scope.parents and node not in ignored:
+                if any(self._is_setting(edit, before, scope) for edit in difference(node.value, before, now)):
+                    return True
+        return False
+
+    def _is_setting(self, edit: Edit, before: State, scope: Scope) -> bool:
+        place = scope.place_of(edit)
+        name = place.names[-1]
+        # A property `rate` usually stores its value as `_rate`.
+        if name in self.task_names or name.removeprefix("_") in self.task_names:
+            return True
+        if target_of(edit) in self._targets and (place.is_public or not isinstance(edit, ReplaceItems)):
+            return True
+        if not place.is_public or type(edit.owner) is FunctionType:
+            return False
+        if isinstance(edit, AttributeEdit) and edit.key not in before.attributes:
+            # Lazy imports, generated code and cached properties add attributes.
+            is_data = not (callable(edit.value) or isinstance(edit.value, ModuleType))
+            if not (is_data and isinstance(edit.owner, ModuleType)):
+                return False
+        return not writers_of(name, functions_around(edit, scope))

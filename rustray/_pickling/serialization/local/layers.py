@@ -1,0 +1,323 @@
+"""Gives a worker's modules the driver's edits.
+
+A *layer* is one set of edits on top of the baseline. It stays from task to task, with all that the modules add to
+themselves, such as caches. It is removed when other edits arrive, or when a task has changed a setting. The modules
+then return to their baseline as a whole, because a package may break if only some of its changes are undone.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import pickle
+import sys
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from io import BytesIO
+from types import FunctionType
+from typing import Any
+
+from rustray._base.errors import DeserializationError
+from rustray._pickling import serialization
+from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.random_numbers import is_generator
+from rustray._pickling.serialization import classes, modules
+from rustray._pickling.serialization.bindings import Bindings
+from rustray._pickling.serialization.changes import content_hash
+from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.serialization.local import baseline, dependencies, importer
+from rustray._pickling.serialization.local.contents import read_contents
+from rustray._pickling.serialization.local.edits import Edit, difference, target_of
+from rustray._pickling.serialization.local.guard import Guard
+from rustray._pickling.serialization.local.imports import Imports
+from rustray._pickling.serialization.local.nodes import Node, State, read_state
+from rustray._pickling.serialization.local.scopes import Scope, scope_of
+
+_COMPILERS = frozenset({"jax", "jaxlib", "numba", "tensorflow", "torch"})
+"""The decorators of these packages compile a function with the values that its global variables have then."""
+
+
+@dataclass
+class PackedModules:
+    """The local modules of a snapshot.
+
+    Attributes
+    ----------
+    pieces, buffers
+        The pickle of the edits.
+    digest
+        The hash of this pickle, the working directory and the environment. A module's caches may depend on each.
+    uses_store
+        Whether the edits keep objects in the object store.
+    task_names
+        See `Guard`.
+    is_exclusive
+        Whether the code changes the modules, so that no other task may use them at the same time.
+    """
+
+    imports: Imports
+    sources: bytes
+    pieces: Sequence[Any]
+    buffers: Sequence[Any]
+    digest: bytes
+    uses_store: bool
+    task_names: frozenset[str]
+    is_exclusive: bool
+
+
+class ReferenceUnpickler(pickle.Unpickler):
+    """Reads a pickle with `references`. A number refers to an object in `shared`, the memo of the edits."""
+
+    def __init__(self, pieces: Sequence[Any], buffers: Iterable[Any], shared: Mapping[int, object]) -> None:
+        super().__init__(BytesIO(b"".join(pieces)), buffers=list(map(serialization.writable, buffers)))
+        self._shared = shared
+        self._loaded: dict[int, object] = {}
+
+    def persistent_load(self, reference: Any) -> object:
+        if type(reference) is int:
+            return self._shared[reference]
+        if id(reference) not in self._loaded:
+            self._loaded[id(reference)] = reference.load()
+        return self._loaded[id(reference)]
+
+    def read(self) -> Any:
+        """Raises DeserializationError."""
+        try:
+            return self.load()
+        except (MemoryError, DeserializationError):
+            raise
+        except Exception as error:
+            raise serialization.deserialization_error(error) from error
+
+
+@dataclass(eq=False)
+class Layer:
+    """One set of edits in this process.
+
+    Attributes
+    ----------
+    names
+        The modules of the layer. The modules in `below` belong to other layers of the same task.
+    shared
+        The objects in the edits, by their numbers in the pickle. Variables of the notebook may refer to them.
+    updates
+        The versions of the notebook's classes in the edits.
+    """
+
+    digest: bytes
+    names: frozenset[str]
+    below: frozenset[str] = frozenset()
+    shared: Mapping[int, object] = field(default_factory=dict)
+    updates: list[classes.Update] = field(default_factory=list)
+    guard: Guard | None = None
+    holds_resources: bool = False
+    is_removed: bool = False
+
+    @property
+    def scope(self) -> Scope:
+        return scope_of(self.names | self.below if self.below else self.names)
+
+    def load(self, packed: PackedModules) -> list[Edit]:
+        files = opened_files.count
+        unpickler = ReferenceUnpickler(packed.pieces, packed.buffers, shared={})
+        with classes.recording() as self.updates:
+            edits: list[Edit] = unpickler.read()
+        self.shared = unpickler.memo.copy()  # type: ignore[assignment]
+        self.holds_resources = packed.uses_store or opened_files.count != files
+        return edits
+
+    def is_intact(self) -> bool:
+        """Return whether another task can use the layer."""
+        if self.is_removed:
+            return False
+        return self.guard is None or not self.guard.is_disturbed(self.scope, scope_of(self.below).parents)
+
+
+_layers: list[Layer] = []
+"""No module is in the `names` of two of them."""
+
+
+def use(packed: PackedModules, active: Sequence[Layer], *, is_fresh: bool = False) -> Layer:
+    """Return a layer with these edits. The `active` layers of the task stay as they are.
+
+    With `is_fresh`, the modules have nothing that earlier tasks have loaded. Raises DeserializationError.
+    """
+    wanted = frozenset(packed.imports.names)
+    protected = frozenset().union(*(layer.names for layer in active))
+    outdated = [local.name for local in importer.use_sources(packed.sources)]
+    outdated += [local.name for local in filter(None, map(modules.find, wanted)) if local.is_late]
+    if outdated:
+        _import_again(outdated, protected)
+    below = wanted & protected
+    overlapping = [layer for layer in _layers if not wanted.isdisjoint(layer.names)]
+    for layer in overlapping:
+        if layer.digest != packed.digest:
+            continue
+        if layer in active:
+            is_usable = below <= layer.names
+        else:
+            is_usable = layer.below == below and not is_fresh and layer.is_intact()
+        if is_usable:
+            _remove([other for other in overlapping if other is not layer and other not in active], protected)
+            if not layer.is_removed:
+                if not wanted <= layer.names | layer.below:
+                    _import(packed.imports)
+                    layer.names |= wanted - layer.below
+                return layer
+    _remove([layer for layer in overlapping if layer not in active], protected)
+    return _add(packed, Layer(packed.digest, wanted - below, below))
+
+
+def _add(packed: PackedModules, layer: Layer) -> Layer:
+    _import(packed.imports)
+    kept = scope_of(layer.below).parents
+    # A task may have used the modules without a layer, for example through `pickle.load`.
+    _restore(layer.scope, kept)
+    edits = [edit for edit in layer.load(packed) if baseline.nodes.get(id(edit.owner)) not in kept]
+    for edit in edits:
+        edit.apply()
+    if edits:
+        _clear_caches(layer.scope, kept, only_dispatchers=True)
+    if layer.names:
+        layer.guard = Guard(layer.scope, edits, list(filter(is_generator, layer.shared.values())))
+        _layers.append(layer)
+    return layer
+
+
+def _import(imports: Imports) -> None:
+    if missing := [name for name in imports.names if name not in sys.modules]:
+        with without_edits(imports.scope):
+            importer.import_all(missing, imports.required)
+    baseline.adopt_unseen()
+    importer.in_use.update(imports.names)
+
+
+@contextlib.contextmanager
+def without_edits(scope: Scope) -> Iterator[None]:
+    """Let an import see the other modules as it has seen them in the driver."""
+    edits = []
+    for node, state in scope.changed_states().items():
+        edits += difference(node.value, node.state, state)
+        _undo(node, state)
+    try:
+        yield
+    finally:
+        for edit in edits:
+            edit.apply()
+
+
+def _undo(node: Node, state: State) -> None:
+    for edit in difference(node.value, state, node.state):
+        edit.apply()
+
+
+def _restore(scope: Scope, kept: Collection[Node]) -> None:
+    for node, state in scope.changed_states().items():
+        if node not in kept:
+            _undo(node, state)
+
+
+def _clear_caches(scope: Scope, kept: Collection[Node], *, only_dispatchers: bool = False) -> None:
+    for node in scope.wrappers:
+        wrapper: Any = node.value
+        if node in kept:
+            continue
+        if type(wrapper) is FunctionType and wrapper.__code__ is modules.DISPATCHER:
+            functions = vars(wrapper)
+            functions["register"](object, functions["registry"][object])  # each registration clears the cache
+        elif class_name(type(wrapper)) == "functools._lru_cache_wrapper" and not only_dispatchers:
+            wrapper.cache_clear()
+
+
+def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
+    for layer in layers:
+        if layer.is_removed:
+            continue
+        layer.is_removed = True
+        _layers.remove(layer)
+        _remove([other for other in _layers if not layer.names.isdisjoint(other.below)], protected)
+        scope = layer.scope
+        kept = scope_of(layer.below).parents
+        _restore(scope, kept)
+        _clear_caches(scope, kept)
+        spoiled = {node.module for node in _beyond_repair(layer) if node not in kept}
+        if late := {name for name, local in modules.recorded.copy().items() if local.is_late}:
+            spoiled |= late & dependencies.dependents(layer.names)
+        layer.shared = {}
+        layer.guard = None
+        if spoiled:
+            _import_again(spoiled, protected)
+
+
+def _beyond_repair(layer: Layer) -> list[Node]:
+    """Return the objects that only a new import can restore: compiled functions, and arrays that have changed."""
+    scope = layer.scope
+    spoiled = [node for node in scope.wrappers if type(node.value).__module__.partition(".")[0] in _COMPILERS]
+    arrays = [node for node in scope.opaque if class_name(type(node.value)) == "numpy.ndarray"]
+    spoiled += [node for node in arrays if read_contents(node.value).digest != node.digest]
+    if layer.guard is not None:
+        spoiled += layer.guard.changed_by_tasks(scope)
+    return spoiled
+
+
+def _import_again(names: Collection[str], protected: Collection[str]) -> None:
+    """Forget these modules, and all that refer to them. The modules of a running task stay."""
+    late = {name for name, local in modules.recorded.copy().items() if local.is_late}
+    # After a reset, only other late modules refer to a late module.
+    affected = dependencies.dependents(set(names) - late) | (dependencies.dependents(names) & late)
+    touched = affected | dependencies.closure(affected & late, with_unimported=False).keys()
+    if touched.isdisjoint(protected):
+        _remove([layer for layer in _layers if not touched.isdisjoint(layer.names)], protected)
+        importer.forget(affected)
+
+
+def release() -> None:
+    """Remove the layers that keep stored objects or open files. An idle worker must not do that."""
+    _remove([layer for layer in _layers if layer.holds_resources])
+
+
+class LastingEdits:
+    """The edits in a workspace. Its own changes stay, until the driver changes the same entry."""
+
+    def __init__(self) -> None:
+        self._layer = Layer(b"", frozenset())
+        self._applied: dict[object, tuple[Edit, bytes]] = {}
+
+    def use(self, packed: PackedModules) -> Layer:
+        outdated = importer.use_sources(packed.sources)
+        with importer.repeating_driver():
+            for local in outdated:
+                importlib.reload(local.module)
+        _import(packed.imports)
+        names = frozenset(packed.imports.names)
+        if outdated or (packed.digest, names) != (self._layer.digest, self._layer.names):
+            layer = Layer(packed.digest, names)
+            self._update(layer, layer.load(packed), reloaded={id(local.module) for local in outdated})
+            self._layer = layer
+        return self._layer
+
+    def _update(self, layer: Layer, edits: Sequence[Edit], reloaded: Collection[int]) -> None:
+        scope = layer.scope
+        wanted = {target_of(edit): (edit, _hash_of(edit)) for edit in edits}
+        has_changed = False
+        for target, (edit, _digest) in list(self._applied.items()):
+            node = baseline.nodes.get(id(edit.owner))
+            if node is None or id(edit.owner) in reloaded:
+                del self._applied[target]
+            elif target not in wanted and node in scope.parents:  # the driver has reverted it
+                del self._applied[target]
+                has_changed = True
+                for undo in difference(node.value, read_state(node.value, node.kind), node.state):
+                    if target_of(undo) == target or None in (undo.key, edit.key):
+                        undo.apply()
+        for target, (edit, digest) in wanted.items():
+            if target not in self._applied or self._applied[target][1] != digest:
+                self._applied[target] = edit, digest
+                has_changed = True
+                edit.apply()
+        if has_changed:
+            _clear_caches(scope, kept=())
+
+
+def _hash_of(edit: Edit) -> bytes:
+    return content_hash([type(edit).__name__, edit.value], Bindings(enters_modules=False))

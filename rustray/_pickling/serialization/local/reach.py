@@ -1,0 +1,70 @@
+"""Finds what some code can read inside local modules. This search is slow, so only rare questions start it."""
+
+from __future__ import annotations
+
+import functools
+import gc
+from collections.abc import Callable
+from types import FunctionType, ModuleType
+
+from rustray._pickling.serialization.bindings import Bindings, is_code
+from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local.edits import Edit
+from rustray._pickling.serialization.local.nodes import ATOMS, Kind
+from rustray._pickling.serialization.local.writers import written_names
+
+MAX_FUNCTIONS = 300
+"""If code can reach more functions and classes, it counts as reading all variables of its modules."""
+_MAX_OBJECTS = 100_000
+
+
+class Reach:
+    """`start` adds the code of a snapshot to a search."""
+
+    def __init__(self, start: Callable[[Bindings], None]) -> None:
+        self._start = start
+
+    @functools.cached_property
+    def _result(self) -> tuple[Bindings, set[int]] | None:
+        """The search, and the ids of the data that it has met. None if there is too much."""
+        bindings = Bindings(limit=MAX_FUNCTIONS)
+        self._start(bindings)
+        seen: set[int] = set()
+        for variable in bindings.variables:  # the list grows during the loop
+            # The search has already followed the attributes of a module.
+            waiting = [] if isinstance(variable.value, ModuleType) else [variable.value]
+            while waiting:
+                if len(bindings.code) >= MAX_FUNCTIONS or len(seen) > _MAX_OBJECTS:
+                    return None
+                value = waiting.pop()
+                if type(value) in ATOMS or id(value) in seen:
+                    continue
+                seen.add(id(value))
+                node = baseline.nodes.get(id(value))
+                if is_code(value):
+                    bindings.add(value)
+                elif node is not None and node.kind is not Kind.OBJECT:
+                    waiting += *node.state.parts(), *node.generators
+                elif type(value) is FunctionType:  # of `functools.singledispatch`
+                    waiting.append(vars(value)["registry"])
+                else:
+                    waiting += gc.get_referents(value)
+        return bindings, seen
+
+    def may_read(self, value: object) -> bool:
+        return self._result is None or id(value) in self._result[1]
+
+    def reads_variable(self, edit: Edit) -> bool:
+        if self._result is None:
+            # A large package may add names for itself. A setting is a variable that its import has created.
+            return edit.key in baseline.nodes[id(edit.owner)].state.attributes
+        return self._result[0].has_variable(edit.owner, str(edit.key))
+
+    def written_names(self) -> set[str]:
+        """Return what the code assigns, or nothing for a large package."""
+        if self._result is None:
+            return set()
+        functions = [code for code in self._result[0].code.values() if type(code) is FunctionType]
+        return set().union(
+            *(written_names(code.__code__) for code in functions if code.__name__ != "__init__")
+        )

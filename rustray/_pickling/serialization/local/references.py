@@ -1,0 +1,160 @@
+"""Stand-ins in a pickle for the objects that the receiver has from its own import."""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from rustray._base.errors import DeserializationError, SerializationError
+from rustray._pickling import serialization
+from rustray._pickling.integrations import Reduced
+from rustray._pickling.integrations.cloudpickle import is_importable
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.hashing import portable_hash
+from rustray._pickling.serialization.hooks import noted_code
+from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local.contents import read_contents
+from rustray._pickling.serialization.local.edits import SetAttribute
+from rustray._pickling.serialization.local.imports import imports_for
+from rustray._pickling.serialization.local.labels import describe_leaf, label_of
+from rustray._pickling.serialization.local.nodes import (
+    ATOMS,
+    CODE_KINDS,
+    UNKNOWN,
+    Kind,
+    Node,
+    layout_of,
+    read_state,
+)
+from rustray._pickling.serialization.local.scopes import Path, Scope
+
+# -- in snapshots --------------------------------------------------------------------------------------------
+
+
+@dataclass
+class Imported:
+    """An object of the import, or the random generator with this number in it."""
+
+    path: Path
+    generator: int | None = None
+
+    def load(self) -> object:
+        node = self.path.resolve()
+        return node.value if self.generator is None else node.generators[self.generator]
+
+
+@dataclass
+class ImportedData:
+    """Data of the import in a variable of the notebook, as after `from model import WEIGHTS`.
+
+    A worker's import may create other data, such as other random numbers. The variable then gets the copy.
+    """
+
+    path: Path
+    signature: bytes
+    copy: bytes
+    buffers: Sequence[Any]
+
+    def load(self) -> object:
+        with contextlib.suppress(DeserializationError):
+            node = self.path.resolve()
+            if _signature(node) == self.signature:
+                return node.value
+        return serialization.deserialize(self.copy, self.buffers)
+
+
+def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
+    path = scope.path_of(node)
+    if node.kind in (Kind.OBJECT, Kind.OPAQUE) and not scope.belongs_to_library(node):
+        if (signature := _signature(node)) is not None:
+            with contextlib.suppress(SerializationError):
+                packed = serialization.serialize(node.value)
+                if not packed.refs:
+                    return ImportedData(
+                        path, signature, packed.pickle, list(map(pickle.PickleBuffer, packed.buffers))
+                    )
+    return Imported(path)
+
+
+def _signature(root: Node) -> bytes | None:
+    """Hash the data that the import has put into an object. Return None if a copy could not replace it."""
+    digest = portable_hash()
+    found = [root]
+    seen = {root}
+    for node in found:  # the list grows during the loop
+        if node.generators or node.is_unique:
+            return None
+        digest.update(label_of(node).encode())
+        if node.kind is Kind.OPAQUE:
+            digest.update(read_contents(node.value, portable_hash).digest or b"")
+        if node.kind is not Kind.OBJECT:
+            continue
+        # Private attributes are often caches, which depend on the order of imports.
+        public = {name: part for name, part in node.state.attributes.items() if name[:1] != "_"}
+        is_set = issubclass(type(node.value), set | frozenset)
+        leaves = []
+        for part in node.state._replace(attributes=public).parts():
+            inner = baseline.nodes.get(id(part))
+            if part is UNKNOWN:
+                return None
+            if inner is None:
+                leaves.append(describe_leaf(part))
+            elif inner not in seen and not is_set:
+                seen.add(inner)
+                found.append(inner)
+        digest.update(ascii(sorted(leaves) if is_set else leaves).encode())
+    return digest.digest()
+
+
+# -- in arguments, results and stored values -----------------------------------------------------------------
+
+
+def reduce_imported(node: Node) -> Reduced | None:
+    """Reduce an object whose identity matters: a marker, or a class without a name. Return None for other objects."""
+    value = node.value
+    if node.kind in CODE_KINDS:
+        attributes = None
+        if node.kind is not Kind.CLASS or is_importable(value):
+            return None
+    elif (attributes := _attributes_of_marker(node)) is None:
+        return None
+    local = modules.find(node.module)
+    if local is None or local.is_copied or baseline.belongs_to_library(node):
+        return None
+    scope = imports_for([local.name]).scope
+    if node not in scope.parents:
+        return None
+    if noted_code.found is not None:
+        noted_code.found.add(local.module)
+    if attributes is None:
+        return _load_class, (scope.path_of(node),)
+    return _load_marker, (scope.path_of(node), type(value), attributes)
+
+
+def _attributes_of_marker(node: Node) -> dict[str, object] | None:
+    """A marker is compared by its identity, and has only numbers and strings in it."""
+    cls: Any = type(node.value)
+    if cls is object:
+        return {}
+    if node.kind is not Kind.OBJECT or cls.__eq__ is not object.__eq__ or layout_of(cls).has_own_pickle:
+        return None
+    attributes = read_state(node.value, node.kind).attributes
+    return attributes if ATOMS.issuperset(map(type, attributes.values())) else None
+
+
+def _load_class(path: Path) -> object:
+    return path.resolve().value
+
+
+def _load_marker(path: Path, cls: type, attributes: dict[str, object]) -> object:
+    with contextlib.suppress(DeserializationError):
+        node = path.resolve()
+        if repr(_attributes_of_marker(node)) == repr(attributes):
+            return node.value
+    copy: object = object.__new__(cls)
+    for name, value in attributes.items():
+        SetAttribute(copy, name, value).apply()
+    return copy

@@ -1,0 +1,256 @@
+"""The local modules that some code may use. A scope gives their objects paths, and finds their edits."""
+
+from __future__ import annotations
+
+import functools
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from rustray._base.errors import DeserializationError
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.local import baseline, importer
+from rustray._pickling.serialization.local.contents import read_contents
+from rustray._pickling.serialization.local.edits import AttributeEdit, Edit, difference
+from rustray._pickling.serialization.local.labels import Step, Via, label_of, members, named_parts
+from rustray._pickling.serialization.local.nodes import ATOMS, Kind, Node, State, is_internal
+
+
+class Path(NamedTuple):
+    """The way from a module to an object, as the import has left them. `label` says what the object is."""
+
+    module: str
+    steps: tuple[Step, ...]
+    label: str = ""
+
+    def __str__(self) -> str:
+        text = self.module
+        for step in self.steps:
+            if step.via is Via.ATTRIBUTE:
+                text += f".{step.key}"
+            else:
+                text += f"[{step.key!r}]" if step.via is Via.KEY else "[...]"
+        return text
+
+    @property
+    def names(self) -> list[str]:
+        """The variable of the module, and the attributes that follow it."""
+        return [step.key for step in self.steps if step.via is Via.ATTRIBUTE]
+
+    @property
+    def is_public(self) -> bool:
+        return not any(name[:1] == "<" or (name[:1] == "_" and not is_internal(name)) for name in self.names)
+
+    def resolve(self) -> Node:
+        """Find the object in this process. Raises DeserializationError."""
+        importer.import_all([self.module], required=[self.module])
+        node = None
+        if (local := modules.find(self.module)) is not None and baseline.home_of(local.module):
+            node = baseline.nodes[id(local.module)]
+        for step in self.steps:
+            if node is not None:
+                node = _parts(node, step.via in (Via.ATTRIBUTE, Via.KEY), baseline.version).by_step.get(step)
+        if node is None or label_of(node) != self.label:
+            raise DeserializationError(
+                f"The import of {self.module} has created `{self}` ({self.label}) in the sending process, but not in "
+                f"this one. If you have edited the module or its data, call importlib.reload({self.module}). "
+                "Otherwise, let the import create the same objects on all machines."
+            )
+        return node
+
+
+class _Parts(NamedTuple):
+    by_step: dict[Step, Node]
+    steps: dict[Node, Step]
+
+
+@functools.lru_cache(maxsize=1024)
+def _parts(node: Node, are_named: bool, _version: int) -> _Parts:
+    by_step = named_parts(node, baseline.nodes) if are_named else members(node, baseline.nodes)
+    return _Parts(by_step, {part: step for step, part in reversed(by_step.items())})
+
+
+class Changes(NamedTuple):
+    """`replaced` has the ids of the objects that cannot be edited in place. The `edits` assign copies of them."""
+
+    edits: list[Edit]
+    replaced: set[int]
+
+
+class Generator(NamedTuple):
+    """A random generator of the import. It has this `number` in an opaque `node`."""
+
+    value: object
+    node: Node
+    number: int
+
+
+class Scope:
+    """The objects of some modules. It is valid until the baseline changes.
+
+    Attributes
+    ----------
+    parents
+        For each node, the previous node on its path.
+    """
+
+    def __init__(self, names: Collection[str]) -> None:
+        self.modules = [local for local in modules.all_local() if local.name in names]
+        self.parents: dict[Node, Node | None] = {}
+        self._paths: dict[Node, Path] = {}
+        self._search()
+        self.opaque = [node for node in self.parents if node.kind is Kind.OPAQUE]
+        self.wrappers = [node for node in self.parents if node.kind is Kind.WRAPPER]
+        self._batches = [
+            batch for batch in baseline.batches if not self.parents.keys().isdisjoint(batch.nodes)
+        ]
+
+    def _search(self) -> None:
+        """Find the shortest paths. A path of names is preferred to a path through a list."""
+        nodes = baseline.nodes
+        waiting = deque(filter(None, (nodes.get(id(local.module)) for local in self.modules)))
+        self.parents.update(dict.fromkeys(waiting))
+        containers: deque[Node] = deque()
+        while waiting or containers:
+            parts: Iterable[object]
+            if waiting:
+                parent = waiting.popleft()
+                attributes, items = parent.state
+                parts = attributes.values()
+                if items:
+                    containers.append(parent)
+                    if isinstance(items, dict):
+                        parts = *parts, *(part for key, part in items.items() if type(key) in ATOMS)
+            else:
+                parent = containers.popleft()
+                parts = parent.state.parts()
+            for node in filter(None, map(nodes.get, map(id, parts))):
+                if node not in self.parents and node.kind is not Kind.MODULE:
+                    self.parents[node] = parent
+                    waiting.append(node)
+
+    def _lineage(self, node: Node) -> list[Node]:
+        """Return the nodes on a path, beginning with the module."""
+        lineage = [node]
+        while (parent := self.parents[lineage[-1]]) is not None:
+            lineage.append(parent)
+        return lineage[::-1]
+
+    def path_of(self, node: Node) -> Path:
+        if node not in self._paths:
+            lineage = self._lineage(node)
+            steps = []
+            for parent, child in zip(lineage, lineage[1:], strict=False):
+                named = _parts(parent, are_named=True, _version=baseline.version).steps.get(child)
+                steps.append(named or _parts(parent, are_named=False, _version=baseline.version).steps[child])
+            self._paths[node] = Path(lineage[0].module, tuple(steps), label_of(node))
+        return self._paths[node]
+
+    def place_of(self, edit: Edit) -> Path:
+        """Return the path of the attribute or of the container that an edit changes."""
+        path = self.path_of(baseline.nodes[id(edit.owner)])
+        if isinstance(edit, AttributeEdit):
+            return Path(path.module, (*path.steps, Step(Via.ATTRIBUTE, edit.key)))
+        return path
+
+    def classes_around(self, edit: Edit) -> list[type]:
+        """Return the classes of the objects on the path of an edit, with their bases."""
+        lineage = self._lineage(baseline.nodes[id(edit.owner)])
+        classes = (node.value if node.kind is Kind.CLASS else type(node.value) for node in lineage)
+        return [base for cls in classes for base in cls.__mro__]
+
+    def belongs_to_library(self, node: Node) -> bool:
+        return any(map(baseline.belongs_to_library, self._lineage(node)))
+
+    def revisions(self) -> list[Mapping[Node, State]]:
+        """Return objects that stay the very same while no entry changes."""
+        return [batch.changed() for batch in self._batches]
+
+    def changed_states(self, revisions: Iterable[Mapping[Node, State]] | None = None) -> dict[Node, State]:
+        return {
+            node: state
+            for changed in revisions or self.revisions()
+            for node, state in changed.items()
+            if node in self.parents and not self.belongs_to_library(node)
+        }
+
+    def entry_edits(self) -> list[Edit]:
+        """Return the edits without the changes inside opaque objects, which take longer to find."""
+        states = self.changed_states().items()
+        return [edit for node, state in states for edit in difference(node.value, node.state, state)]
+
+    def find_changes(self) -> Changes:
+        states = self.changed_states()
+        stale = []
+        for node in self.opaque:
+            contents = read_contents(node.value)
+            has_other_generators = list(map(id, contents.generators)) != list(map(id, node.generators))
+            if contents.digest != node.digest or has_other_generators:
+                stale.append(node)
+        stale += self._unique
+        replaced = set()
+        for node in stale:  # the list grows during the loop
+            if id(node.value) in replaced or self.belongs_to_library(node):
+                continue
+            replaced.add(id(node.value))
+            for holder in self._holders.get(node, ()):
+                if holder.is_immutable:
+                    stale.append(holder)
+                elif not self.belongs_to_library(holder):
+                    states.setdefault(holder, holder.state)
+        edits = []
+        for node, state in states.items():
+            if id(node.value) not in replaced:
+                edits += difference(node.value, node.state, state, replaced)
+        return Changes(edits, replaced)
+
+    def has_setting(self, names: Iterable[str]) -> bool:
+        """Return whether one of these names is a public variable or attribute with data."""
+        return not self._data_names.isdisjoint(names)
+
+    @functools.cached_property
+    def _data_names(self) -> set[str]:
+        entries = (entry for node in self.parents for entry in node.state.attributes.items())
+        return {name for name, value in entries if name[:1] != "_" and not callable(value)}
+
+    @functools.cached_property
+    def classes(self) -> frozenset[type]:
+        return frozenset(node.value for node in self.parents if node.kind is Kind.CLASS)
+
+    @functools.cached_property
+    def generators(self) -> dict[int, Generator]:
+        """By their ids."""
+        return {
+            id(value): Generator(value, node, number)
+            for node in self.opaque
+            for number, value in enumerate(node.generators)
+        }
+
+    @functools.cached_property
+    def _unique(self) -> list[Node]:
+        return [node for node in self.parents if node.is_unique]
+
+    @functools.cached_property
+    def _holders(self) -> dict[Node, list[Node]]:
+        holders: dict[Node, list[Node]] = {}
+        for holder in self.parents:
+            for node in filter(None, map(baseline.nodes.get, map(id, holder.state.parts()))):
+                holders.setdefault(node, []).append(holder)
+        return holders
+
+
+_scopes: dict[frozenset[str], Scope] = {}
+_version = 0
+
+
+def scope_of(names: frozenset[str]) -> Scope:
+    """Return the scope of exactly these modules."""
+    global _version
+    with baseline.lock:
+        if _version != baseline.version:
+            _version = baseline.version
+            _scopes.clear()
+            _parts.cache_clear()
+        if names not in _scopes:
+            _scopes[names] = Scope(names)
+        return _scopes[names]

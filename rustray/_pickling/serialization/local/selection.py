@@ -1,0 +1,129 @@
+"""Chooses the edits that a worker gets. A package changes itself when it is used, and that must not break a task.
+
+An edit stays behind if it does not survive a pickle. So do the edits that belong to it: a worker with the flag
+`_is_connected`, but without the connection, would never connect.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Sequence
+from io import BytesIO
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from rustray._pickling.integrations import NotSendable, class_name
+from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local.edits import Edit, SetAttribute
+from rustray._pickling.serialization.local.scopes import Changes, Path, Scope
+from rustray._pickling.serialization.local.writers import functions_around, written_with
+from rustray._pickling.serialization.pickler import ByValuePickler
+from rustray._pickling.serialization.unpicklable import find_unpicklable
+
+MAX_TRIAL_BYTES = 1 << 20
+"""A larger edit is not unpickled for a trial, because the driver may have no memory for a second copy."""
+
+
+class Selection(NamedTuple):
+    """`lost_settings` are the public variables among the edits that stay behind."""
+
+    sent: list[Edit]
+    left_behind: list[Path]
+    lost_settings: list[Edit]
+
+    def refuse_settings(self, scope: Scope, is_read: Callable[[Edit], bool]) -> None:
+        """Raise NotSendable if the code reads a public variable that cannot be pickled."""
+        for edit in filter(is_read, self.lost_settings):
+            kind = class_name(type(find_unpicklable(edit.value)[2]))
+            raise NotSendable(
+                f"`{scope.place_of(edit)}` has a {kind}, which cannot be pickled. Your program has set it after the "
+                "import, so a worker does not have it. Set it in a function with @rustray.setup, which each worker "
+                "runs too."
+            )
+
+
+def select(changes: Changes, scope: Scope, can_pickle: Callable[[object], bool]) -> Selection:
+    settings = {edit for edit in changes.edits if _is_public_variable(edit, scope)}
+
+    def arrive(edits: Sequence[Edit]) -> bool:
+        # If a setting cannot be unpickled, the worker reports that.
+        return can_pickle(edits) and _can_unpickle([edit for edit in edits if edit not in settings], changes)
+
+    failed = _find_failures(changes.edits, arrive)
+    behind = dict.fromkeys(failed)
+    for edit in {scope.place_of(edit): edit for edit in failed}.values():
+        behind |= dict.fromkeys(_companions(edit, changes.edits, scope))
+    sent = [edit for edit in changes.edits if edit not in behind]
+    return Selection(
+        sent, list(dict.fromkeys(map(scope.place_of, behind))), [edit for edit in failed if edit in settings]
+    )
+
+
+def _is_public_variable(edit: Edit, scope: Scope) -> bool:
+    is_variable = isinstance(edit, SetAttribute) and issubclass(type(edit.owner), ModuleType | type)
+    return is_variable and scope.place_of(edit).is_public
+
+
+def _find_failures(edits: Sequence[Edit], arrive: Callable[[Sequence[Edit]], bool]) -> list[Edit]:
+    if not edits or arrive(edits):
+        return []
+    if len(edits) == 1:
+        return list(edits)
+    middle = len(edits) // 2
+    return _find_failures(edits[:middle], arrive) + _find_failures(edits[middle:], arrive)
+
+
+def _companions(failed: Edit, edits: Sequence[Edit], scope: Scope) -> list[Edit]:
+    """Return the edits that the same functions make, and the other private edits inside the same variable."""
+    place = scope.place_of(failed)
+    together = written_with(place.names[-1], functions_around(failed, scope))
+    companions = []
+    for edit in edits:
+        other = scope.place_of(edit)
+        if other.module != place.module:
+            continue
+        is_same_variable = other.names[0] == place.names[0]
+        if other.names[-1] in together or (is_same_variable and not other.is_public):
+            companions.append(edit)
+    return companions
+
+
+class _TooLarge(Exception):
+    pass
+
+
+class _TrialFile(BytesIO):
+    def write(self, data: Any) -> int:
+        if self.tell() + memoryview(data).nbytes > MAX_TRIAL_BYTES:
+            raise _TooLarge
+        return super().write(data)
+
+
+def _can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
+    kept: list[object] = []
+
+    class Pickler(ByValuePickler):
+        def persistent_id(self, value: object) -> int | None:
+            cls = type(value)
+            is_imported = id(value) in baseline.nodes and id(value) not in changes.replaced
+            # When a copy is deleted, it may close or remove what the original uses.
+            if is_imported or issubclass(cls, FunctionType | type | ModuleType) or hasattr(cls, "__del__"):
+                kept.append(value)
+                return len(kept) - 1
+            return None
+
+    class Unpickler(pickle.Unpickler):
+        def persistent_load(self, number: int) -> object:
+            return kept[number]
+
+    file = _TrialFile()
+    try:
+        with collecting():
+            Pickler(file, 5).dump(edits)
+        Unpickler(BytesIO(file.getvalue())).load()
+    except _TooLarge:
+        return len(edits) == 1  # the caller tries the halves
+    except Exception:  # unpickling runs the code of users and libraries
+        return False
+    return True

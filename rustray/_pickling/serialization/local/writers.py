@@ -1,0 +1,80 @@
+"""Finds the names that code assigns or changes in place. It misses a change through another name for the object."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import inspect
+import warnings
+from collections.abc import Collection
+from types import CodeType
+
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.global_names import code_names, with_inner
+from rustray._pickling.serialization.local.edits import Edit
+from rustray._pickling.serialization.local.scopes import Scope
+
+_ASSIGNMENTS = frozenset({"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_ATTR", "DELETE_ATTR"})
+_ITEM_ASSIGNMENTS = frozenset({"STORE_SUBSCR", "DELETE_SUBSCR", "STORE_SLICE"})
+_LOADS = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_ATTR", "LOAD_METHOD"})
+_CHANGING_METHODS = frozenset(
+    {
+        *("add", "append", "appendleft", "clear", "discard", "extend", "fill", "insert", "move_to_end"),
+        *("pop", "popitem", "popleft", "remove", "reverse", "setdefault", "sort", "update"),
+    }
+)
+
+
+@functools.lru_cache(maxsize=20_000)
+def written_names(code: CodeType) -> frozenset[str]:
+    """Return "RATE" for `config.RATE = 1`, and "TABLE" for `config.TABLE[key] = 1` or `TABLE.update(rows)`."""
+    names = set()
+    for part in with_inner(code):
+        # All instructions of a chain such as `a.b[c].d` begin at the same place in the source.
+        last_names: dict[object, str] = {}
+        for step in dis.get_instructions(part):
+            start = step.positions and (step.positions.lineno, step.positions.col_offset)
+            is_load = step.opname in _LOADS
+            if step.opname in _ASSIGNMENTS:
+                names.add(step.argval)
+            elif step.opname in _ITEM_ASSIGNMENTS or (is_load and step.argval in _CHANGING_METHODS):
+                if start in last_names:
+                    names.add(last_names[start])
+            elif is_load:
+                last_names[start] = step.argval
+    return frozenset(names)
+
+
+@functools.lru_cache(maxsize=256)
+def _functions_in(text: bytes) -> list[CodeType]:
+    try:
+        with warnings.catch_warnings(action="ignore"):  # the import has shown them
+            module = compile(text, "<module>", "exec", dont_inherit=True)
+    except SyntaxError:  # the file was edited before RustRay could read it
+        return []
+    # A constructor writes to a new object.
+    return [
+        code
+        for code in with_inner(module)
+        if code.co_flags & inspect.CO_OPTIMIZED and code.co_name != "__init__"
+    ]
+
+
+def functions_around(edit: Edit, scope: Scope) -> list[CodeType]:
+    """Return the functions of the modules that define the edited object and its classes."""
+    names = {scope.place_of(edit).module, *(cls.__module__ for cls in scope.classes_around(edit))}
+    return [
+        code for local in filter(None, map(modules.find, names)) for code in _functions_in(local.source.text)
+    ]
+
+
+def writers_of(name: str, functions: Collection[CodeType]) -> list[CodeType]:
+    return [code for code in functions if name in code_names(code) and name in written_names(code)]
+
+
+def written_with(name: str, functions: Collection[CodeType]) -> set[str]:
+    """Return what the writers of a name and their callers write, such as the flag that a connection is open."""
+    found = writers_of(name, functions)
+    for writer in found:  # the list grows during the loop
+        found += [code for code in functions if writer.co_name in code_names(code) and code not in found]
+    return set().union(*map(written_names, found))
