@@ -69,6 +69,7 @@ validation:
 hooks: [docs/tools/repository_files.py]
 exclude_docs: |
   *.py
+  *.jinja
   __pycache__/
 watch: [rustray, README.md, ARCHITECTURE.md, CONTRIBUTING.md, SECURITY.md, CHANGELOG.md]
 
@@ -101,13 +102,16 @@ markdown_extensions:
 plugins:
   - search
   - mkdocstrings:
+      custom_templates: docs/tools/templates
       handlers:
         python:
           paths: [.]
           options:
             allow_inspection: false
-            docstring_style: null
-            extensions: [docs/tools/docstrings.py]
+            docstring_options: {warn_missing_types: false}
+            docstring_section_style: list
+            docstring_style: numpy
+            extensions: [docs/tools/docstring_links.py]
             filters: public
             line_length: 90
             members_order: source

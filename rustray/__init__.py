@@ -21,6 +21,7 @@ _collects = _gc.isenabled()
 _gc.disable()  # it finds nothing during these imports, but would take a tenth of their time
 try:
     from rustray import errors, exceptions, kv
+    from rustray._base.advice import RustRayWarning
     from rustray._base.errors import MapError
     from rustray._base.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, UniqueID, WorkerID
     from rustray._base.wire.builds import refuse_changed_modules as _refuse_changed_modules
@@ -87,6 +88,7 @@ __all__ = [
     "ObjectRefGenerator",
     "PlacementGroupID",
     "RemoteFunction",
+    "RustRayWarning",
     "TaskID",
     "UniqueID",
     "WorkerID",

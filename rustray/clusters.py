@@ -3,14 +3,14 @@
 The commands `rustray` and `jupyter rustray`, the Jupyter server and notebooks use the same registry. So each of them
 can show and stop all clusters.
 
-Example
--------
-cluster = rustray.clusters.start("work", nodes=2)
-rustray.init("work")            # in this or any other program or notebook of the same user
-rustray.clusters.list()
-cluster.scale(3)
-cluster.scale(4, on="slurm", arguments=["--partition=gpu"])    # nodes on other machines
-cluster.stop()
+Examples
+--------
+>>> cluster = rustray.clusters.start("work", nodes=2)
+>>> rustray.init("work")            # in this or any other program or notebook of the same user
+>>> rustray.clusters.list()
+>>> cluster.scale(3)
+>>> cluster.scale(4, on="slurm", arguments=["--partition=gpu"])    # nodes on other machines
+>>> cluster.stop()
 """
 
 from rustray._cluster.deploy.cluster import Cluster

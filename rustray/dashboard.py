@@ -1,9 +1,9 @@
 """Live panels of a cluster in a notebook. `rustray.dashboard` is a module that can be called like a function.
 
-Example
--------
-rustray.dashboard()                      # resources, progress and tasks
-rustray.dashboard("tasks", "nodes")      # the named panels; rustray.dashboard.PANELS lists all names
+Examples
+--------
+>>> rustray.dashboard()                      # resources, progress and tasks
+>>> rustray.dashboard("tasks", "nodes")      # the named panels; rustray.dashboard.PANELS lists all names
 """
 
 from __future__ import annotations

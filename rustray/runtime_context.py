@@ -58,8 +58,9 @@ class RuntimeContext:
 
         Raises
         ------
-        RuntimeError: the code does not run in a task, or it runs in an actor with async methods. A cancelled coroutine
-            receives an `asyncio.CancelledError` instead.
+        RuntimeError
+            The code does not run in a task, or it runs in an actor with async methods. A cancelled coroutine receives
+            an `asyncio.CancelledError` instead.
         """
         hooks = self._session.hooks
         task = hooks.running()

@@ -33,8 +33,10 @@ class Host:
 
     Parameters
     ----------
-    address: the address to listen on. Without `tls_folder`, connections have no TLS, even with other machines.
-    within: words of a command that starts the process there, such as ``ip netns exec NAME``. The command must not fork.
+    address
+        The address to listen on. Without `tls_folder`, connections have no TLS, even with other machines.
+    within
+        Words of a command that starts the process there, such as ``ip netns exec NAME``. The command must not fork.
     """
 
     address: str = "127.0.0.1"
@@ -56,18 +58,28 @@ class Cluster:
 
     Parameters
     ----------
-    heads: number of heads: 1, 3 or 5.
-    nodes: number of nodes at the start.
-    num_cpus, num_gpus, resources, labels: the resources and labels of each of these nodes.
-    object_store_memory: bytes of each node's object store; None for 30 % of the machine's memory.
-    tls_folder: a folder from `rustray certs`, or "" for connections without TLS.
-    hosts: one host for each head, then one for each node. By default, all of them use the loopback interface.
+    heads
+        Number of heads: 1, 3 or 5.
+    nodes
+        Number of nodes at the start.
+    num_cpus, num_gpus, resources, labels
+        The resources and labels of each of these nodes.
+    object_store_memory
+        Bytes of each node's object store; None for 30 % of the machine's memory.
+    tls_folder
+        A folder from `rustray certs`, or "" for connections without TLS.
+    hosts
+        One host for each head, then one for each node. By default, all of them use the loopback interface.
 
     Attributes
     ----------
-    heads, nodes: the processes, without killed and removed ones.
+    heads, nodes
+        The processes, without killed and removed ones.
 
-    Raises ClusterStartError with the output of a process that did not start.
+    Raises
+    ------
+    ClusterStartError
+        A process did not start. The message contains its output.
     """
 
     def __init__(

@@ -199,9 +199,12 @@ class Contacts:
 
     Parameters
     ----------
-    connect: opens a connection to the cluster with this name. It may block, and raises RustRayError.
-    timeout: maximum duration of a query in seconds.
-    idle: seconds without a query after which `close_idle` closes a connection.
+    connect
+        Opens a connection to the cluster with this name. It may block, and raises RustRayError.
+    timeout
+        Maximum duration of a query in seconds.
+    idle
+        Seconds without a query after which `close_idle` closes a connection.
     """
 
     def __init__(self, connect: Callable[[str], Contact], timeout: float, idle: float) -> None:

@@ -261,9 +261,10 @@ def policy(nonce: str, host: str) -> str:
 
     Parameters
     ----------
-    host: the Host header of the request. `'self'` includes WebSockets only in newer browsers (CSP 3), so the policy
-        names the host too. If a proxy changes the Host header, this has no effect and does no harm.
-        X-Forwarded-Host is ignored, because any client can send it.
+    host
+        The Host header of the request. `'self'` includes WebSockets only in newer browsers (CSP 3), so the policy names
+        the host too. If a proxy changes the Host header, this has no effect and does no harm. X-Forwarded-Host is
+        ignored, because any client can send it.
     """
     sockets = f" ws://{host} wss://{host}" if HOST.fullmatch(host) else ""
     return (

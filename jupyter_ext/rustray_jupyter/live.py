@@ -31,9 +31,12 @@ class Live:
 
     Parameters
     ----------
-    source: returns the function that fetches a cluster's data. Called when a loop starts.
-    started: returns the start time of a cluster, or None. If it changes, another cluster has taken the name.
-    every: seconds between two messages.
+    source
+        Returns the function that fetches a cluster's data. Called when a loop starts.
+    started
+        Returns the start time of a cluster, or None. If it changes, another cluster has taken the name.
+    every
+        Seconds between two messages.
     """
 
     def __init__(

@@ -89,17 +89,25 @@ def as_completed(
 
     Parameters
     ----------
-    chunk_size: number of values to wait for at a time; 10 by default. With 1, each value is returned as soon as it is
-        ready. Larger numbers are faster for very many short tasks.
-    yield_obj_refs: return the refs instead of their values.
-    waiting: other arguments of `rustray.wait`, such as `timeout` in seconds.
+    chunk_size
+        Number of values to wait for at a time; 10 by default. With 1, each value is returned as soon as it is ready.
+        Larger numbers are faster for very many short tasks.
+    yield_obj_refs
+        Return the refs instead of their values.
+    waiting
+        Other arguments of `rustray.wait`, such as `timeout` in seconds.
 
-    Raises ValueError if `chunk_size` is below 1 or `num_returns` is given. A failed task raises TaskError.
+    Raises
+    ------
+    ValueError
+        `chunk_size` is below 1, or `num_returns` is given.
+    TaskError
+        A task has failed.
 
-    Example
-    -------
-    for value in as_completed([train.remote(seed) for seed in range(10)], chunk_size=1):
-        print(value)
+    Examples
+    --------
+    >>> for value in as_completed([train.remote(seed) for seed in range(10)], chunk_size=1):
+    ...     print(value)
     """
     _check(chunk_size, waiting)
     left = list(refs)
@@ -121,15 +129,22 @@ def map_unordered(
 
     Parameters
     ----------
-    backpressure_size: maximum number of unfinished tasks; 100 by default, None for no limit.
-    chunk_size, yield_obj_refs, waiting: see `as_completed`.
+    backpressure_size
+        Maximum number of unfinished tasks; 100 by default, None for no limit.
+    chunk_size, yield_obj_refs, waiting
+        See `as_completed`.
 
-    Raises the same errors as `as_completed`, and ValueError if `backpressure_size` is below 1.
+    Raises
+    ------
+    ValueError
+        `backpressure_size` or `chunk_size` is below 1, or `num_returns` is given.
+    TaskError
+        A task has failed.
 
-    Example
-    -------
-    for size in map_unordered(compress, paths):
-        print(size)
+    Examples
+    --------
+    >>> for size in map_unordered(compress, paths):
+    ...     print(size)
     """
     _check(chunk_size, waiting)
     if backpressure_size is not None and backpressure_size <= 0:

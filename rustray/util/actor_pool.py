@@ -27,12 +27,13 @@ class ActorPool:
 
     Parameters
     ----------
-    actors: handles of actors that can do the same work.
+    actors
+        Handles of actors that can do the same work.
 
-    Example
-    -------
-    pool = ActorPool([Worker.remote() for _ in range(4)])
-    results = list(pool.map(lambda actor, value: actor.double.remote(value), range(100)))
+    Examples
+    --------
+    >>> pool = ActorPool([Worker.remote() for _ in range(4)])
+    >>> results = list(pool.map(lambda actor, value: actor.double.remote(value), range(100)))
     """
 
     def __init__(self, actors: Iterable[ActorHandle]) -> None:

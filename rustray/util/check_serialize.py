@@ -23,17 +23,21 @@ def inspect_serializability(
 
     Parameters
     ----------
-    name: the name of the value in the printed text.
-    depth: has no effect, because all levels are searched. Ray has this parameter.
-    print_file: the file for the text, by default the standard output.
+    name
+        The name of the value in the printed text.
+    depth
+        Has no effect, because all levels are searched. Ray has this parameter.
+    print_file
+        The file for the text, by default the standard output.
 
     Returns
     -------
-    Whether the value can be sent, and a set with the part that cannot be sent.
+    tuple[bool, set[FailureTuple]]
+        Whether the value can be sent, and a set with the part that cannot be sent.
 
-    Example
-    -------
-    inspect_serializability(train)  # train: global 'lock' used by train(): cannot pickle '_thread.lock' object
+    Examples
+    --------
+    >>> inspect_serializability(train)  # train: global 'lock' used by train(): cannot pickle '_thread.lock' object
     """
     from rustray._pickling.serialization.unpicklable import find_unpicklable
 

@@ -15,7 +15,6 @@ The import changes a default of Dask: `dataframe.shuffle.method` is "tasks". A v
 from __future__ import annotations
 
 import contextlib
-import warnings
 from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import Any
@@ -27,6 +26,7 @@ from dask.local import get_async, nested_get
 from dask.typing import Key
 from dask.utils import key_split
 
+from rustray._base.advice import advise
 from rustray._base.errors import UnsupportedError
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.dask import Annotations, separate_writes
@@ -54,7 +54,7 @@ def get(dsk: Any, keys: Key | list[Key], num_workers: int | None = None, **optio
     annotations: Annotations = {}
     for name, values in getattr(dsk, "__dask_annotations__", dict)().items():
         if name in ("priority", "workers"):
-            warnings.warn(f"RustRay ignores dask.annotate({name}=...). Use ray_remote_args=.", stacklevel=3)
+            advise(f"RustRay ignores dask.annotate({name}=...). Use ray_remote_args=.")
         for key in values.keys() & graph.keys():
             annotations.setdefault(key, {})[name] = values[key]
     graph, writes = separate_writes(graph, annotations)

@@ -19,19 +19,23 @@ class Executor(concurrent.futures.Executor):
 
     Parameters
     ----------
-    max_workers: the most calls at a time. By default, it is enough for the cluster at its present size.
-    mp_context: has no effect. The standard library has this parameter.
-    initializer, initargs: function that each worker calls first, and its arguments.
-    max_tasks_per_child: number of calls after which a worker is replaced by a new one.
-    options: options of `rustray.remote`, such as ``num_cpus=2``. Each call is a task with these options. With
-        `initializer` or `max_tasks_per_child`, each worker is an actor with these options.
+    max_workers
+        The most calls at a time. By default, it is enough for the cluster at its present size.
+    mp_context
+        Has no effect. The standard library has this parameter.
+    initializer, initargs
+        Function that each worker calls first, and its arguments.
+    max_tasks_per_child
+        Number of calls after which a worker is replaced by a new one.
+    options
+        Options of `rustray.remote`, such as ``num_cpus=2``. Each call is a task with these options. With `initializer`
+        or `max_tasks_per_child`, each worker is an actor with these options.
 
-    Example
-    -------
-    from rustray.util.executor import Executor
-
-    with Executor() as executor:
-        sizes = list(executor.map(compress, paths))
+    Examples
+    --------
+    >>> from rustray.util.executor import Executor
+    >>> with Executor() as executor:
+    ...     sizes = list(executor.map(compress, paths))
     """
 
     def __init__(

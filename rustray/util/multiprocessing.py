@@ -34,12 +34,18 @@ class Pool(multiprocessing.pool.ThreadPool):
 
     Parameters
     ----------
-    processes: number of actors; by default the number of CPUs of the cluster.
-    initializer, initargs: function that each actor calls first, and its arguments.
-    maxtasksperchild: number of calls after which an actor is replaced by a new one.
-    context: has no effect. The standard library has this parameter.
-    ray_address: the cluster for `rustray.init`, if this program has not joined one.
-    ray_remote_args: options of `rustray.remote` for the actors, such as {"num_gpus": 1}.
+    processes
+        Number of actors; by default the number of CPUs of the cluster.
+    initializer, initargs
+        Function that each actor calls first, and its arguments.
+    maxtasksperchild
+        Number of calls after which an actor is replaced by a new one.
+    context
+        Has no effect. The standard library has this parameter.
+    ray_address
+        The cluster for `rustray.init`, if this program has not joined one.
+    ray_remote_args
+        Options of `rustray.remote` for the actors, such as {"num_gpus": 1}.
     """
 
     def __init__(

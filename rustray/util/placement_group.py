@@ -1,11 +1,11 @@
 """Placement groups: resources that are reserved together, on one or several nodes.
 
-Example
--------
-group = rustray.util.placement_group([{"CPU": 2}, {"CPU": 2}], strategy="STRICT_SPREAD")
-rustray.get(group.ready())
-strategy = PlacementGroupSchedulingStrategy(group, placement_group_bundle_index=0)
-train.options(num_cpus=2, scheduling_strategy=strategy).remote()
+Examples
+--------
+>>> group = rustray.util.placement_group([{"CPU": 2}, {"CPU": 2}], strategy="STRICT_SPREAD")
+>>> rustray.get(group.ready())
+>>> strategy = PlacementGroupSchedulingStrategy(group, placement_group_bundle_index=0)
+>>> train.options(num_cpus=2, scheduling_strategy=strategy).remote()
 """
 
 from __future__ import annotations
@@ -103,14 +103,22 @@ def placement_group(
 
     Parameters
     ----------
-    bundles: the resources of each bundle, such as ``[{"CPU": 2, "GPU": 1}, {"CPU": 1}]``. Memory is in bytes, or "8GB".
-    strategy: "PACK" uses as few nodes as possible, "SPREAD" distributes the bundles evenly, "STRICT_PACK" uses one
-        node, and "STRICT_SPREAD" uses a different node for each bundle.
-    name: a name for `get_placement_group`.
-    lifetime: "detached" keeps the group after the end of its creator, a program or an actor.
-    bundle_label_selector: a label selector for each bundle: see `label_selector` of `rustray.remote`.
+    bundles
+        The resources of each bundle, such as ``[{"CPU": 2, "GPU": 1}, {"CPU": 1}]``. Memory is in bytes, or "8GB".
+    strategy
+        "PACK" uses as few nodes as possible, "SPREAD" distributes the bundles evenly, "STRICT_PACK" uses one node, and
+        "STRICT_SPREAD" uses a different node for each bundle.
+    name
+        A name for `get_placement_group`.
+    lifetime
+        "detached" keeps the group after the end of its creator, a program or an actor.
+    bundle_label_selector
+        A label selector for each bundle: see `label_selector` of `rustray.remote`.
 
-    Raises OptionError if a value is not allowed, or if another group has this name.
+    Raises
+    ------
+    OptionError
+        A value is not allowed, or another group has this name.
     """
     requested = _checked_bundles(bundles)
     strategy = option_checks.one_of(*VALID_PLACEMENT_GROUP_STRATEGIES)("strategy", strategy) or ""

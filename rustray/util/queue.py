@@ -40,12 +40,14 @@ class Queue:
         consumer.remote(queue)
         queue.put(1)
 
+    Each method raises ActorDiedError if the queue was shut down or its actor was lost. The items are lost too.
+
     Parameters
     ----------
-    maxsize: maximum number of items; 0 for no limit.
-    actor_options: options of the actor, such as ``{"name": "jobs", "lifetime": "detached"}``.
-
-    Each method raises ActorDiedError if the queue was shut down or its actor was lost. The items are lost too.
+    maxsize
+        Maximum number of items; 0 for no limit.
+    actor_options
+        Options of the actor, such as ``{"name": "jobs", "lifetime": "detached"}``.
     """
 
     def __init__(self, maxsize: int = 0, actor_options: dict[str, Any] | None = None) -> None:

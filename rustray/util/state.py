@@ -1,10 +1,10 @@
 """Lists of nodes, tasks, actors, objects and jobs, with the names of `ray.util.state`.
 
-Example
--------
-from rustray.util.state import list_actors
-actors = list_actors(filters=[("state", "=", "ALIVE")])
-actors[0].name  # or actors[0]["name"]
+Examples
+--------
+>>> from rustray.util.state import list_actors
+>>> actors = list_actors(filters=[("state", "=", "ALIVE")])
+>>> actors[0].name  # or actors[0]["name"]
 """
 
 from __future__ import annotations
@@ -224,15 +224,21 @@ def list_placement_groups(
 PARAMETERS = """
     Parameters
     ----------
-    filters: conditions that a row must meet, such as [("state", "!=", "DEAD")]. The case of letters is ignored.
-    limit: maximum number of rows.
-    timeout: maximum number of seconds to wait for the cluster.
-    detail: show all columns, and include actors and tasks of RustRay itself. The rows always have all fields.
+    filters
+        Conditions that a row must meet, such as [("state", "!=", "DEAD")]. The case of letters is ignored.
+    limit
+        Maximum number of rows.
+    timeout
+        Maximum number of seconds to wait for the cluster.
+    detail
+        Show all columns, and include actors and tasks of RustRay itself. The rows always have all fields.
 
     Raises
     ------
-    SessionError: this process is not connected to a cluster, or the cluster does not answer in time.
-    OptionError: a filter is not valid.
+    SessionError
+        This process is not connected to a cluster, or the cluster does not answer in time.
+    OptionError
+        A filter is not valid.
     """
 
 for _function in (list_nodes, list_tasks, list_actors, list_objects, list_jobs, list_placement_groups):

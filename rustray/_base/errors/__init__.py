@@ -70,10 +70,14 @@ class TaskTimeoutError(RustRayError, TimeoutError):
 
     Attributes
     ----------
-    timeout: the limit in seconds.
-    frames: where the task stood, as (file, line, function). The outermost frame comes first.
-    summary: such as "timed out after 10 min, at solver.py:88 in step()".
-    element: in a map, the index of the element that was running. Otherwise None.
+    timeout
+        The limit in seconds.
+    frames
+        Where the task stood, as (file, line, function). The outermost frame comes first.
+    summary
+        Such as "timed out after 10 min, at solver.py:88 in step()".
+    element
+        In a map, the index of the element that was running. Otherwise None.
     """
 
     timeout = 0.0

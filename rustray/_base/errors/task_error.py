@@ -74,11 +74,16 @@ class TaskError(RustRayError):
 
     Attributes
     ----------
-    function_name: the function or method that raised the exception.
-    traceback_str: the remote traceback as text, with the frames of the user's code and the message.
-    cause: the exception, or None if it could not be sent to this process.
-    pid, task_id: the process and the task that raised the exception.
-    callers: the tasks that waited for this task and failed with it. The nearest task comes first.
+    function_name
+        The function or method that raised the exception.
+    traceback_str
+        The remote traceback as text, with the frames of the user's code and the message.
+    cause
+        The exception, or None if it could not be sent to this process.
+    pid, task_id
+        The process and the task that raised the exception.
+    callers
+        The tasks that waited for this task and failed with it. The nearest task comes first.
     """
 
     _trace = Trace()

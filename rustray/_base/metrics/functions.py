@@ -31,13 +31,19 @@ class Ran(NamedTuple):
 
     Attributes
     ----------
-    runs: number of runs by bucket of SECONDS.
-    longest: longest run in seconds.
-    cpu: CPU time of the workers in seconds.
-    memory: largest memory of a worker in bytes; 0 if it was not measured.
-    stopped: number of cancelled runs. They are not in the other numbers, because their run times do not describe the
+    runs
+        Number of runs by bucket of SECONDS.
+    longest
+        Longest run in seconds.
+    cpu
+        CPU time of the workers in seconds.
+    memory
+        Largest memory of a worker in bytes; 0 if it was not measured.
+    stopped
+        Number of cancelled runs. They are not in the other numbers, because their run times do not describe the
         function.
-    elements: how many of the runs are elements of maps.
+    elements
+        How many of the runs are elements of maps.
     """
 
     name: str
@@ -58,12 +64,18 @@ class Owned(NamedTuple):
 
     Attributes
     ----------
-    waiting: number of tasks that have not started.
-    running, suspended: by node, the number of workers that run these tasks.
-    waits: number of tasks by bucket of SECONDS, from submission to start.
-    waited: sum of these waiting times.
-    retried: number of runs that failed and were repeated.
-    finished, map: only in the row of a map, its newly finished elements and its present state.
+    waiting
+        Number of tasks that have not started.
+    running, suspended
+        By node, the number of workers that run these tasks.
+    waits
+        Number of tasks by bucket of SECONDS, from submission to start.
+    waited
+        Sum of these waiting times.
+    retried
+        Number of runs that failed and were repeated.
+    finished, map
+        Only in the row of a map, its newly finished elements and its present state.
     """
 
     name: str

@@ -23,8 +23,10 @@ class Histogram:
 
     Attributes
     ----------
-    counts: number of values per bucket. The last bucket has the values above all bounds.
-    count, sum: number and sum of all values.
+    counts
+        Number of values per bucket. The last bucket has the values above all bounds.
+    count, sum
+        Number and sum of all values.
     """
 
     def __init__(self, bounds: Sequence[float] = SECONDS) -> None:

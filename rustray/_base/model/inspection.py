@@ -43,11 +43,16 @@ class Inspection(NamedTuple):
 
     Attributes
     ----------
-    threads: the threads with code of the user that are not in `tasks`.
-    is_held: whether compiled code holds the GIL. Then there are only `threads`.
-    running_s: for how long each long task has been running, by its id.
-    cpu: the CPU use of the worker and its child processes, in percent of one core.
-    computes: whether it uses the CPU, or would use it if the machine had a free core.
+    threads
+        The threads with code of the user that are not in `tasks`.
+    is_held
+        Whether compiled code holds the GIL. Then there are only `threads`.
+    running_s
+        For how long each long task has been running, by its id.
+    cpu
+        The CPU use of the worker and its child processes, in percent of one core.
+    computes
+        Whether it uses the CPU, or would use it if the machine had a free core.
     """
 
     tasks: list[TaskView]

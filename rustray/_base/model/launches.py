@@ -11,14 +11,22 @@ class LaunchedNode(NamedTuple):
 
     Attributes
     ----------
-    id: the launcher's id, such as the number of a Slurm job.
-    resources: of one machine, such as {"CPU": 4.0}. Until the node joins the cluster, only the requested resources.
-    leases: the number of its slots in use; None if it has not joined the cluster.
-    state: until it joins, "pending" in a queue, or "starting".
-    reason: why it is in this state, in words; "" if there is no special reason.
-    start: the expected start of a pending node in seconds since the epoch; 0 if it is unknown.
-    pid: the process of a node that has joined.
-    draining: whether it accepts no new tasks, for example because its time limit is near.
+    id
+        The launcher's id, such as the number of a Slurm job.
+    resources
+        Of one machine, such as {"CPU": 4.0}. Until the node joins the cluster, only the requested resources.
+    leases
+        The number of its slots in use; None if it has not joined the cluster.
+    state
+        Until it joins, "pending" in a queue, or "starting".
+    reason
+        Why it is in this state, in words; "" if there is no special reason.
+    start
+        The expected start of a pending node in seconds since the epoch; 0 if it is unknown.
+    pid
+        The process of a node that has joined.
+    draining
+        Whether it accepts no new tasks, for example because its time limit is near.
     """
 
     id: str
@@ -37,10 +45,13 @@ class Launch(NamedTuple):
 
     Attributes
     ----------
-    on: where it starts nodes, as the user has named it, such as "slurm".
-    problem: its last error, such as the answer of sbatch.
-    size: the most that a machine of its Slurm jobs has had of each resource. It is empty if the next node may have
-        more: no job has joined yet, a job is still starting, or the launcher does not use Slurm.
+    on
+        Where it starts nodes, as the user has named it, such as "slurm".
+    problem
+        Its last error, such as the answer of sbatch.
+    size
+        The most that a machine of its Slurm jobs has had of each resource. It is empty if the next node may have more:
+        no job has joined yet, a job is still starting, or the launcher does not use Slurm.
     """
 
     on: str

@@ -111,20 +111,29 @@ class _PlacementOptions(_Options):
 
     Parameters
     ----------
-    num_cpus, num_gpus: reserved while the task runs, or until the actor ends. Fractions are allowed.
-    resources: custom resources as {name: amount}.
-    memory: reserved bytes. Users may write a size such as "8GB".
-    accelerator_type: run only on nodes that have the resource "accelerator_type:NAME".
-    name: the name of the task, or the name of the actor for `get_actor`.
-    runtime_env: the environment of the workers, see `rustray.runtime_env`.
-    scheduling_strategy: "DEFAULT", "SPREAD" (evenly over the nodes) or an object from
-        `rustray.util.scheduling_strategies`. "DEFAULT" uses any node, even if the caller's placement group captures
-        child tasks.
-    label_selector: {label of a node: "value", "!value", "in(a, b)" or "!in(a, b)"}. The node must meet all conditions.
-    fallback_strategy: further choices, such as [{"label_selector": {"zone": "b"}}]. If no node meets `label_selector`,
-        the first choice that a node meets is used.
-    priority: from -10 to 10. Tasks with a higher priority run first, and others are suspended for them. For an actor,
-        it only affects the creation.
+    num_cpus, num_gpus
+        Reserved while the task runs, or until the actor ends. Fractions are allowed.
+    resources
+        Custom resources as {name: amount}.
+    memory
+        Reserved bytes. Users may write a size such as "8GB".
+    accelerator_type
+        Run only on nodes that have the resource "accelerator_type:NAME".
+    name
+        The name of the task, or the name of the actor for `get_actor`.
+    runtime_env
+        The environment of the workers, see `rustray.runtime_env`.
+    scheduling_strategy
+        "DEFAULT", "SPREAD" (evenly over the nodes) or an object from `rustray.util.scheduling_strategies`. "DEFAULT"
+        uses any node, even if the caller's placement group captures child tasks.
+    label_selector
+        {label of a node: "value", "!value", "in(a, b)" or "!in(a, b)"}. The node must meet all conditions.
+    fallback_strategy
+        Further choices, such as [{"label_selector": {"zone": "b"}}]. If no node meets `label_selector`, the first
+        choice that a node meets is used.
+    priority
+        From -10 to 10. Tasks with a higher priority run first, and others are suspended for them. For an actor, it only
+        affects the creation.
     """
 
     num_cpus: float = _option(1, check.amount)
@@ -185,19 +194,29 @@ class TaskOptions(_PlacementOptions):
 
     Parameters
     ----------
-    num_returns: the number of refs that a call returns. "streaming" returns a generator of refs. "dynamic" returns one
-        ref, whose value is a generator of all refs once the task has ended. None: "streaming" for generator functions,
+    num_returns
+        The number of refs that a call returns. "streaming" returns a generator of refs. "dynamic" returns one ref,
+        whose value is a generator of all refs once the task has ended. None: "streaming" for generator functions,
         otherwise 1.
-    max_retries: how often a task is retried if its worker dies. -1 means no limit.
-    retry_exceptions: whether a task is also retried if it raises an exception: True, False or a list of classes.
-    max_calls: the worker process ends after this number of calls of the function, for example to free the memory that a
+    max_retries
+        How often a task is retried if its worker dies. -1 means no limit.
+    retry_exceptions
+        Whether a task is also retried if it raises an exception: True, False or a list of classes.
+    max_calls
+        The worker process ends after this number of calls of the function, for example to free the memory that a
         library has leaked. 0 means no limit.
-    preemptible: whether the task may be suspended, and whether quick tasks may share its CPUs.
-    _generator_backpressure_num_objects: a generator waits while it has this many untaken values. -1 means no limit.
-    replicas: the number of nodes that keep a large result.
-    timeout: the limit of each task's running time, in seconds.
-    max_concurrency: how many tasks of the function may run at once.
-    cache: only for maps: whether results are saved on disk and used again. See docs/cache.md.
+    preemptible
+        Whether the task may be suspended, and whether quick tasks may share its CPUs.
+    _generator_backpressure_num_objects
+        A generator waits while it has this many untaken values. -1 means no limit.
+    replicas
+        The number of nodes that keep a large result.
+    timeout
+        The limit of each task's running time, in seconds.
+    max_concurrency
+        How many tasks of the function may run at once.
+    cache
+        Only for maps: whether results are saved on disk and used again. See docs/cache.md.
     """
 
     _kind = "a task"
@@ -220,17 +239,27 @@ class ActorOptions(_PlacementOptions):
 
     Parameters
     ----------
-    num_cpus: 0 by default, because most actors mostly wait.
-    max_restarts: how often the actor is restarted if its process dies. -1 means no limit.
-    max_task_retries: how often a call is retried if the actor dies during the call. -1 means no limit.
-    max_concurrency: the number of concurrent calls. The default is 1, or 1000 if the class has async methods.
-    max_pending_calls: the maximum number of unanswered calls from one process. -1 means no limit.
-    namespace: the namespace of the name.
-    lifetime: "detached" actors continue after their driver has ended.
-    get_if_exists: return the existing actor of this name, if there is one.
-    concurrency_groups: {group: number of concurrent calls}.
-    allow_out_of_order_execution: whether a call that waits for its arguments lets later calls run first. The default is
-        False, or True if the actor runs several calls at once.
+    num_cpus
+        0 by default, because most actors mostly wait.
+    max_restarts
+        How often the actor is restarted if its process dies. -1 means no limit.
+    max_task_retries
+        How often a call is retried if the actor dies during the call. -1 means no limit.
+    max_concurrency
+        The number of concurrent calls. The default is 1, or 1000 if the class has async methods.
+    max_pending_calls
+        The maximum number of unanswered calls from one process. -1 means no limit.
+    namespace
+        The namespace of the name.
+    lifetime
+        "detached" actors continue after their driver has ended.
+    get_if_exists
+        Return the existing actor of this name, if there is one.
+    concurrency_groups
+        {group: number of concurrent calls}.
+    allow_out_of_order_execution
+        Whether a call that waits for its arguments lets later calls run first. The default is False, or True if the
+        actor runs several calls at once.
     """
 
     _kind = "an actor"

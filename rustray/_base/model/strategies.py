@@ -33,11 +33,12 @@ class PlacementGroupSchedulingStrategy:
 
     Parameters
     ----------
-    placement_group: a group from `rustray.util.placement_group`. None: run outside of any group, even if the caller
-        runs in a group.
-    placement_group_bundle_index: the bundle, or -1 for any bundle.
-    placement_group_capture_child_tasks: whether child tasks and actors run in the group too, unless they have their own
-        strategy.
+    placement_group
+        A group from `rustray.util.placement_group`. None: run outside of any group, even if the caller runs in a group.
+    placement_group_bundle_index
+        The bundle, or -1 for any bundle.
+    placement_group_capture_child_tasks
+        Whether child tasks and actors run in the group too, unless they have their own strategy.
     """
 
     def __init__(
@@ -90,8 +91,10 @@ class NodeAffinitySchedulingStrategy:
 
     Parameters
     ----------
-    node_id: the id from `rustray.nodes()` or `get_runtime_context().get_node_id()`.
-    soft: use another node if this node has left the cluster or is too small. If it is only busy, the task waits.
+    node_id
+        The id from `rustray.nodes()` or `get_runtime_context().get_node_id()`.
+    soft
+        Use another node if this node has left the cluster or is too small. If it is only busy, the task waits.
     """
 
     def __init__(self, node_id: str, soft: bool = False) -> None:
@@ -152,8 +155,10 @@ class NodeLabelSchedulingStrategy:
 
     Parameters
     ----------
-    hard: expressions that the node must meet.
-    soft: expressions that the node should meet. Nodes that meet them are used first.
+    hard
+        Expressions that the node must meet.
+    soft
+        Expressions that the node should meet. Nodes that meet them are used first.
     """
 
     def __init__(self, hard: Expressions | None = None, *, soft: Expressions | None = None) -> None:

@@ -46,19 +46,28 @@ class PreparedEnv(TypedDict, total=False):
 class RuntimeEnv(dict[str, Any]):
     """The checked options of a runtime environment, such as `RuntimeEnv(env_vars={"A": "1"})`. Paths are absolute.
 
-    Parameters
-    ----------
-    env_vars: {name: value}. A value can contain variables of the worker, as in {"PATH": "${PATH}:/opt/bin"}.
-    working_dir: a folder or .zip file. Tasks run in a copy of it, and can import its modules.
-    py_modules: packages and modules to import: folders, .py, .zip and .whl files, or module objects.
-    excludes: files that are not copied, as patterns of .gitignore. They take precedence over the .gitignore files
-        of the folder. ".git", ".ssh", "__pycache__" and environments of Python are never copied.
-    pip, uv: packages to install with pip or uv, such as ["scipy==1.14", "emoji"], or the path of a requirements file.
-        A package can be a local folder or wheel, such as "./lib".
-        Each node installs them once, and keeps them until the cluster ends. Ray's form {"packages": [...]} is allowed.
+    Other Parameters
+    ----------------
+    env_vars
+        {name: value}. A value can contain variables of the worker, as in {"PATH": "${PATH}:/opt/bin"}.
+    working_dir
+        A folder or .zip file. Tasks run in a copy of it, and can import its modules.
+    py_modules
+        Packages and modules to import: folders, .py, .zip and .whl files, or module objects.
+    excludes
+        Files that are not copied, as patterns of .gitignore. They take precedence over the .gitignore files of the
+        folder. ".git", ".ssh", "__pycache__" and environments of Python are never copied.
+    pip, uv
+        Packages to install with pip or uv, such as ["scipy==1.14", "emoji"], or the path of a requirements file. A
+        package can be a local folder or wheel, such as "./lib". Each node installs them once, and keeps them until the
+        cluster ends. Ray's form {"packages": [...]} is allowed.
 
-    Raises OptionError if an option does not exist or its value is not allowed, and RuntimeEnvSetupError if a path does
-    not exist.
+    Raises
+    ------
+    OptionError
+        An option does not exist, or its value is not allowed.
+    RuntimeEnvSetupError
+        A path does not exist.
     """
 
     def __init__(self, options: Mapping[str, object] | None = None, /, **more: object) -> None:

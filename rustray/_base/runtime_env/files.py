@@ -140,12 +140,15 @@ def install_once(packages: Sequence[str], folder: str, report: Callable[[str], N
 
     Parameters
     ----------
-    packages: "pip" or "uv", and then the lines of a requirements file.
-    report: called with lines that show the progress.
+    packages
+        "pip" or "uv", and then the lines of a requirements file.
+    report
+        Called with lines that show the progress.
 
     Raises
     ------
-    RuntimeEnvSetupError: the installation failed.
+    RuntimeEnvSetupError
+        The installation failed.
     """
     name = blake2b(repr([sys.prefix, sys.version, *packages]).encode(), digest_size=16).hexdigest()
     target = os.path.join(folder, name)

@@ -11,8 +11,8 @@ import errno
 import functools
 import os
 import sys
-import warnings
 
+from rustray._base.advice import advise
 from rustray._base.system.files import allocate
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -48,10 +48,9 @@ def memory_folder() -> str | None:
 def warn_without_memfd() -> None:
     """Warn if this is a Linux without memory files. Its users expect that the object store needs no disk."""
     if sys.platform == "linux" and (folder := memory_folder()):
-        warnings.warn(
+        advise(
             f"This system does not offer memfd_create, so the object store uses files in {folder}. "
-            "To use another folder, such as /dev/shm, set TMPDIR.",
-            stacklevel=2,
+            "To use another folder, such as /dev/shm, set TMPDIR."
         )
 
 

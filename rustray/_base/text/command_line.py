@@ -33,10 +33,14 @@ class Parser(argparse.ArgumentParser):
 
     Attributes
     ----------
-    commands: the parsers of its subcommands, by name.
-    live_names: the names that completion offers for an argument: {argument: a kind of `notebook.commands.names`}.
-    takes_expression: whether its argument is Python code. `parse_line` returns the code unchanged.
-    rest: the key under which `parse_line` returns the words after "--"; "" if they are normal arguments.
+    commands
+        The parsers of its subcommands, by name.
+    live_names
+        The names that completion offers for an argument: {argument: a kind of `notebook.commands.names`}.
+    takes_expression
+        Whether its argument is Python code. `parse_line` returns the code unchanged.
+    rest
+        The key under which `parse_line` returns the words after "--"; "" if they are normal arguments.
     """
 
     def __init__(

@@ -65,13 +65,19 @@ class Channel:
 
     Attributes
     ----------
-    on_closed: called once with the reason when the other end has closed the channel, or the connection is lost.
-        It is not called after `close`.
-    on_drained: called after each batch if the backlog is below LOW_WATER.
-    backlog: bytes that wait for gRPC. gRPC accepts only slightly more bytes than the other end can buffer.
-    sent: bytes that gRPC has taken, after compression.
-    closed: whether the channel discards new messages.
-    feeds: the channel on which the received messages are sent on. This channel reads only as fast as that one writes.
+    on_closed
+        Called once with the reason when the other end has closed the channel, or the connection is lost. It is not
+        called after `close`.
+    on_drained
+        Called after each batch if the backlog is below LOW_WATER.
+    backlog
+        Bytes that wait for gRPC. gRPC accepts only slightly more bytes than the other end can buffer.
+    sent
+        Bytes that gRPC has taken, after compression.
+    closed
+        Whether the channel discards new messages.
+    feeds
+        The channel on which the received messages are sent on. This channel reads only as fast as that one writes.
     """
 
     def __init__(self, peer: str, accepts: type[Message], link: str = "") -> None:
@@ -339,11 +345,16 @@ async def dial(
 
     Parameters
     ----------
-    hello: the first message. If it is None, the caller sends the first message.
-    timeout: seconds within which the server must accept the channel.
-    bulk: use a separate TCP connection.
-    accepts: the direction of the server's messages.
-    via: a target of gRPC that forwards connections to `address`, such as "unix:PATH", through ssh.
+    hello
+        The first message. If it is None, the caller sends the first message.
+    timeout
+        Seconds within which the server must accept the channel.
+    bulk
+        Use a separate TCP connection.
+    accepts
+        The direction of the server's messages.
+    via
+        A target of gRPC that forwards connections to `address`, such as "unix:PATH", through ssh.
     """
     split_address(address)
     options: list[tuple[str, int | str]] = [*_CLIENT_OPTIONS, ("grpc.use_local_subchannel_pool", int(bulk))]

@@ -112,11 +112,15 @@ class Connection:
 
     Attributes
     ----------
-    fds: received file descriptors that the handlers have not taken yet. Without `takes_fds`, the peer may not send any.
-    short: whether the last attempt to send failed because the system had no memory. The socket may still count as
+    fds
+        Received file descriptors that the handlers have not taken yet. Without `takes_fds`, the peer may not send any.
+    short
+        Whether the last attempt to send failed because the system had no memory. The socket may still count as
         writable, so the event loop must wait for `SHORTAGE_PAUSE_S` before the next attempt.
-    error: set if the connection became unusable because this process may not open more files.
-    has_lost_socket: whether other code of this process has closed the descriptor. No poll reports this end.
+    error
+        Set if the connection became unusable because this process may not open more files.
+    has_lost_socket
+        Whether other code of this process has closed the descriptor. No poll reports this end.
     """
 
     def __init__(self, sock: socket.socket, accepts: type[Message], takes_fds: bool = False) -> None:

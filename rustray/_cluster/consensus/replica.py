@@ -75,22 +75,33 @@ class _PendingCommand(NamedTuple):
 class Replica:
     """The replica of one head. All methods must be called in the thread of `loop`, which also calls the callbacks.
 
-    Parameters
-    ----------
-    address: "host:port" of this head for the other heads.
-    others: the addresses of the other heads. There are 0, 2 or 4, and they never change.
-    folder: the folder for the state of this head. It is created if necessary.
-    password: the cluster's token. Heads use it to authenticate each other and to encrypt their messages.
-    state: the initial state. A snapshot replaces the attribute `state` by a new object of the same class.
-    on_leader: called when this head is the leader and has applied all committed entries.
-    on_follower: called when this head is no longer the leader.
-    bind: "host:port" to listen on; "" for `address`. A single head does not listen.
-    on_broadcast: called with the data of a `broadcast` by the leader.
-    on_failed: called with the error if the replica has stopped. The process should then end.
-    timing, compact_entries, segment_bytes: for tests.
-
     Raises ClusterStateError if the files are damaged or belong to other heads, and ClusterStartError if the port is not
     available or another process uses the folder.
+
+    Parameters
+    ----------
+    address
+        "host:port" of this head for the other heads.
+    others
+        The addresses of the other heads. There are 0, 2 or 4, and they never change.
+    folder
+        The folder for the state of this head. It is created if necessary.
+    password
+        The cluster's token. Heads use it to authenticate each other and to encrypt their messages.
+    state
+        The initial state. A snapshot replaces the attribute `state` by a new object of the same class.
+    on_leader
+        Called when this head is the leader and has applied all committed entries.
+    on_follower
+        Called when this head is no longer the leader.
+    bind
+        "host:port" to listen on; "" for `address`. A single head does not listen.
+    on_broadcast
+        Called with the data of a `broadcast` by the leader.
+    on_failed
+        Called with the error if the replica has stopped. The process should then end.
+    timing, compact_entries, segment_bytes
+        For tests.
     """
 
     def __init__(
@@ -170,17 +181,18 @@ class Replica:
     def submit(self, op: str, payload: Mapping[str, object], callback: Callback) -> None:
         """Apply a command on all heads. The loop calls `callback` once with the result, after this method returns.
 
-        Parameters
-        ----------
-        payload: plain values. Its "operation" is an id: a command that is sent again with the same id is applied only
-            once. If it is missing, the command gets a new id.
-
         The result comes from `state.apply`, or it is {"error": code, "message": text}. The codes are:
 
         - "not_leader": nothing was done. "leader" is the leader's address or None.
         - "read_only": nothing was done, because disks are full.
         - "busy", "bad_payload": nothing was done.
         - "unknown_outcome": the command may be applied or not. This comes after `COMMIT_TIMEOUT_S` at the latest.
+
+        Parameters
+        ----------
+        payload
+            Plain values. Its "operation" is an id: a command that is sent again with the same id is applied only once.
+            If it is missing, the command gets a new id.
         """
         refused = self._submit(op, payload, callback)
         if refused is not None:

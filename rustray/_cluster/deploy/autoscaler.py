@@ -33,9 +33,12 @@ class ScalingPlan(NamedTuple):
 
     Attributes
     ----------
-    start: how many nodes to start.
-    drain: the ids of nodes that finish their tasks and then leave.
-    failed: how many nodes have ended before they joined the cluster.
+    start
+        How many nodes to start.
+    drain
+        The ids of nodes that finish their tasks and then leave.
+    failed
+        How many nodes have ended before they joined the cluster.
     """
 
     start: int = 0

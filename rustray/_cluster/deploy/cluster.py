@@ -141,23 +141,32 @@ class Cluster:
     ) -> Cluster:
         """Change the number of nodes on this machine, or of the nodes that a launcher starts on other machines.
 
-        Parameters
-        ----------
-        nodes: the number of nodes. With `max_nodes`, this is the minimum.
-        force: allow 0 nodes on this machine.
-        on: where the nodes run: "slurm", "ssh:HOST,HOST", or a section of `launchers.toml`. The default
-            is this machine.
-        max_nodes: more nodes are started while tasks wait, up to this number. Idle nodes are released after 5 minutes.
-        arguments: options of sbatch or ssh, for example ["--partition=gpu"].
-
         On this machine, new nodes have the same settings as the first ones. The newest nodes are removed first. They
         have up to a minute to finish their tasks. 0 nodes need `force`, because programs on this machine lose their
         connection, and the cluster loses its objects.
 
         Nodes on other machines start later: `launches` and `rustray status` show why they are still waiting.
 
-        Raises OptionError if the number of nodes is not allowed, and ClusterStartError if the cluster has stopped or a
-        node did not start.
+        Parameters
+        ----------
+        nodes
+            The number of nodes. With `max_nodes`, this is the minimum.
+        force
+            Allow 0 nodes on this machine.
+        on
+            Where the nodes run: "slurm", "ssh:HOST,HOST", or a section of `launchers.toml`. The default is this
+            machine.
+        max_nodes
+            More nodes are started while tasks wait, up to this number. Idle nodes are released after 5 minutes.
+        arguments
+            Options of sbatch or ssh, for example ["--partition=gpu"].
+
+        Raises
+        ------
+        OptionError
+            The number of nodes is not allowed.
+        ClusterStartError
+            The cluster has stopped, or a node did not start.
         """
         check_counts(nodes=nodes)
         if on:

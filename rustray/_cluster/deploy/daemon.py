@@ -71,9 +71,12 @@ class Ticks:
 
     Parameters
     ----------
-    tick: does the periodic work.
-    is_idle: whether no periodic work is necessary soon.
-    on_wake: called at the times that `wake_at` requests.
+    tick
+        Does the periodic work.
+    is_idle
+        Whether no periodic work is necessary soon.
+    on_wake
+        Called at the times that `wake_at` requests.
     """
 
     def __init__(

@@ -15,6 +15,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from rustray._base.advice import advise
 from rustray._base.errors import ClusterStartError
 from rustray._base.model.rows import NodeRow
 from rustray._base.system import batch_jobs
@@ -33,7 +34,7 @@ def start(machines: int) -> JobCluster | None:
     """Start the cluster, and print one line. Return None if no command is known. Raises ClusterStartError."""
     command = os.environ.get(COMMAND_VARIABLE) or ("SLURM_JOB_ID" in os.environ and SRUN)
     if not command:
-        processes.show_progress(
+        advise(
             f"RustRay uses only one of the {machines} machines of this job. To use all, set {COMMAND_VARIABLE} to a "
             "command that runs a program once on each machine, such as 'mpirun --pernode'."
         )

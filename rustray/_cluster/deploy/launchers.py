@@ -92,11 +92,16 @@ class LaunchTarget:
 
     Attributes
     ----------
-    on: "slurm" or "ssh:HOST,HOST".
-    name: the name that the user has given, such as "slurm" or a section of a configuration file.
-    arguments: options of sbatch or ssh.
-    setup: shell commands that run before the node starts, such as ``module load python``.
-    python: the Python interpreter on the other machines; "" for the path of this interpreter.
+    on
+        "slurm" or "ssh:HOST,HOST".
+    name
+        The name that the user has given, such as "slurm" or a section of a configuration file.
+    arguments
+        Options of sbatch or ssh.
+    setup
+        Shell commands that run before the node starts, such as ``module load python``.
+    python
+        The Python interpreter on the other machines; "" for the path of this interpreter.
     """
 
     on: str

@@ -24,16 +24,27 @@ def start(
 
     Parameters
     ----------
-    name: lower-case letters, digits, "-" and "_".
-    num_cpus, num_gpus: resources of each node; all CPUs and GPUs of the machine if not given.
-    resources: custom resources of each node.
-    object_store_memory: shared memory of each node, in bytes or as "2GB"; by default 30 % of the machine's memory.
-    labels: labels of each node for label selectors, for example {"zone": "a"}.
-    heads: 1 or 3. A cluster with 3 heads survives the loss of one head.
-    nodes: the number of nodes, 0 or more.
+    name
+        Lower-case letters, digits, "-" and "_".
+    num_cpus, num_gpus
+        Resources of each node; all CPUs and GPUs of the machine if not given.
+    resources
+        Custom resources of each node.
+    object_store_memory
+        Shared memory of each node, in bytes or as "2GB"; by default 30 % of the machine's memory.
+    labels
+        Labels of each node for label selectors, for example {"zone": "a"}.
+    heads
+        1 or 3. A cluster with 3 heads survives the loss of one head.
+    nodes
+        The number of nodes, 0 or more.
 
-    Raises OptionError if an argument is not valid, and ClusterStartError if a cluster with this name is running or a
-    process did not start. After an error, none of the new processes keeps running.
+    Raises
+    ------
+    OptionError
+        An argument is not valid.
+    ClusterStartError
+        A cluster with this name is running, or a process did not start. None of the new processes keeps running.
     """
     node = cluster.node_settings(num_cpus, num_gpus, resources, object_store_memory, labels)
     cluster.start(name, node, heads, nodes)

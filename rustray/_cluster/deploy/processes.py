@@ -20,12 +20,12 @@ import subprocess
 import sys
 import tempfile
 import time
-import warnings
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
 from typing import ClassVar
 
 from rustray._base import errors
+from rustray._base.advice import advise
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import amount, byte_count, mapping_or_none, plain
 from rustray._base.model.resources import check_labels
@@ -193,7 +193,7 @@ def check_spilling_directory(folder: str) -> str:
         text = (
             f"object_spilling_directory={folder!r} is in memory (tmpfs), so spilling objects frees no memory."
         )
-        warnings.warn(f"{text} Use a folder on a disk.", stacklevel=3)
+        advise(f"{text} Use a folder on a disk.")
     return path
 
 

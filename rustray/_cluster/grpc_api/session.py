@@ -67,9 +67,12 @@ class DriverSession:
 
     Parameters
     ----------
-    path: the socket of the node.
-    name, namespace: the name and the namespace of the job. If `namespace` is empty, the job gets its own.
-    env: the runtime environment of the job, as in `init`.
+    path
+        The socket of the node.
+    name, namespace
+        The name and the namespace of the job. If `namespace` is empty, the job gets its own.
+    env
+        The runtime environment of the job, as in `init`.
     """
 
     def __init__(self, path: str, name: str, namespace: str, env: Mapping[str, object]) -> None:

@@ -44,9 +44,12 @@ class ActorStarts(Part):
 
     Attributes
     ----------
-    specs: the specs of all actors that are not dead.
-    unreported: actors that were restored by this leader and that no node has reported yet. They may be running.
-    backoff: the delays of restarts.
+    specs
+        The specs of all actors that are not dead.
+    unreported
+        Actors that were restored by this leader and that no node has reported yet. They may be running.
+    backoff
+        The delays of restarts.
     """
 
     def __init__(self, shared: Shared, jobs: Jobs, on_without_lease: Callable[[bytes], None]) -> None:

@@ -281,13 +281,16 @@ def register_actor(
 ) -> Result:
     """Create an actor in the state PENDING.
 
+    -> {"incarnation": 0}. The error "name_taken" also returns the existing "actor".
+
     Parameters
     ----------
-    name: unique among the living actors of the namespace, or "" for none.
-    max_restarts: -1 for any number.
-    complete: False if the constructor's arguments follow later (`actor_arguments`).
-
-    -> {"incarnation": 0}. The error "name_taken" also returns the existing "actor".
+    name
+        Unique among the living actors of the namespace, or "" for none.
+    max_restarts
+        -1 for any number.
+    complete
+        False if the constructor's arguments follow later (`actor_arguments`).
     """
     if actor in state.actors:
         raise CommandRefused("actor_exists", f"actor {actor.hex()} already exists")
@@ -430,12 +433,14 @@ def create_group(
 ) -> Result:
     """Create a placement group in the state PENDING. For the fields see `records.GroupRecord`.
 
+    The error "name_taken" also returns the existing "group".
+
     Parameters
     ----------
-    selectors: one label selector for each bundle, or none at all.
-    name: unique in the namespace, or "" for none.
-
-    The error "name_taken" also returns the existing "group".
+    selectors
+        One label selector for each bundle, or none at all.
+    name
+        Unique in the namespace, or "" for none.
     """
     selectors = selectors or [{} for _ in bundles]
     if not bundles or len(selectors) != len(bundles):

@@ -68,11 +68,16 @@ class ConnectedNode:
 
     Attributes
     ----------
-    info: the node's description of itself.
-    delayed: why the node cannot start worker processes now, or "".
-    busy: number of commands for messages from this node that are not committed yet.
-    open_reports: number of reports about the node's durable store that have not taken effect yet.
-    waiting: messages that wait for these commands or reports.
+    info
+        The node's description of itself.
+    delayed
+        Why the node cannot start worker processes now, or "".
+    busy
+        Number of commands for messages from this node that are not committed yet.
+    open_reports
+        Number of reports about the node's durable store that have not taken effect yet.
+    waiting
+        Messages that wait for these commands or reports.
     """
 
     name: str
@@ -93,9 +98,12 @@ class NodeLinks:
 
     Attributes
     ----------
-    by_name, by_number: the connected nodes. Only `add` and `remove` change them.
-    info: `ConnectedNode.info` by node name. It includes nodes that left recently.
-    disconnected: the silent gateways, and the time when each became silent. A new leader has no link to them.
+    by_name, by_number
+        The connected nodes. Only `add` and `remove` change them.
+    info
+        `ConnectedNode.info` by node name. It includes nodes that left recently.
+    disconnected
+        The silent gateways, and the time when each became silent. A new leader has no link to them.
     """
 
     def __init__(self) -> None:
@@ -172,14 +180,19 @@ class Commits:
 
     Parameters
     ----------
-    name: prefix for the ids of the head's own commands, or "" if the log never loses a command.
-    handle: handles a message, given the name of its node.
-    refuse: refuse(node, message, error) sends the error to the sender of a message. Never raises.
-    on_result: called with the result of each command, before its `then`.
+    name
+        Prefix for the ids of the head's own commands, or "" if the log never loses a command.
+    handle
+        Handles a message, given the name of its node.
+    refuse
+        refuse(node, message, error) sends the error to the sender of a message. Never raises.
+    on_result
+        Called with the result of each command, before its `then`.
 
     Attributes
     ----------
-    closed: True when this head is no longer the leader. `then` is not called after that.
+    closed
+        True when this head is no longer the leader. `then` is not called after that.
     """
 
     _log: Log
@@ -328,8 +341,10 @@ class Commits:
 
         Parameters
         ----------
-        operation: the id of the message, the same if the node sends the message again. "" if it is sent only once.
-        done: called when all commands of the message are committed.
+        operation
+            The id of the message, the same if the node sends the message again. "" if it is sent only once.
+        done
+            Called when all commands of the message are committed.
         """
         if isinstance(message, Acknowledged) and message.is_ordered:
             must_wait = link.open_reports > 0 and _reads_names(message)

@@ -39,15 +39,24 @@ class Head:
 
     Parameters
     ----------
-    now, wall: return monotonic seconds, and seconds since the epoch.
-    log: commits commands; `log.state` is the replicated state.
-    epoch: the number of this leader. The numbers of its leases start with it.
-    may_grow: whether nodes can join later. If so, tasks that fit on no node wait.
-    history: metrics from the time before this head was the leader.
-    wake_at: called with the time when `tick` is needed, if that is sooner than usual.
-    accepts_connections: returns whether something listens at the address of a node, or None if that is not known yet.
-    disconnect: disconnect(node, cause) closes the connection of a node and calls `members.on_node_lost`.
-    idle_s: see `IdleStop`.
+    now, wall
+        Return monotonic seconds, and seconds since the epoch.
+    log
+        Commits commands; `log.state` is the replicated state.
+    epoch
+        The number of this leader. The numbers of its leases start with it.
+    may_grow
+        Whether nodes can join later. If so, tasks that fit on no node wait.
+    history
+        Metrics from the time before this head was the leader.
+    wake_at
+        Called with the time when `tick` is needed, if that is sooner than usual.
+    accepts_connections
+        Returns whether something listens at the address of a node, or None if that is not known yet.
+    disconnect
+        disconnect(node, cause) closes the connection of a node and calls `members.on_node_lost`.
+    idle_s
+        See `IdleStop`.
     """
 
     def __init__(

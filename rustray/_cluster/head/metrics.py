@@ -163,9 +163,12 @@ class NodeMetrics(Part):
 
     Attributes
     ----------
-    network: by node, its connections.
-    running: by node, its long-running tasks.
-    head_rtt: by node, the round-trip time in seconds between the head and the node.
+    network
+        By node, its connections.
+    running
+        By node, its long-running tasks.
+    head_rtt
+        By node, the round-trip time in seconds between the head and the node.
     """
 
     def __init__(self, shared: Shared, history: History, epoch: int) -> None:

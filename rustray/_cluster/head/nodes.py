@@ -102,9 +102,12 @@ class NodeMembership(Part):
 
         Parameters
         ----------
-        joined: called with the node's number before the first `send`.
-        refused: called with the error of the log, if the node was removed or the log cannot store the node now.
-        report: the state of a node that joins again.
+        joined
+            Called with the node's number before the first `send`.
+        refused
+            Called with the error of the log, if the node was removed or the log cannot store the node now.
+        report
+            The state of a node that joins again.
         """
         name = info["name"]
         resources = info["resources"]

@@ -37,10 +37,14 @@ class JobRecord:
 
     Attributes
     ----------
-    client: the client number of the driver.
-    driver_info: the environment of the driver that workers need, packed. Empty when the job is over.
-    detached: number of detached actors that are not dead. They keep an ended job active.
-    end: None while the driver runs.
+    client
+        The client number of the driver.
+    driver_info
+        The environment of the driver that workers need, packed. Empty when the job is over.
+    detached
+        Number of detached actors that are not dead. They keep an ended job active.
+    end
+        None while the driver runs.
     """
 
     id: JobNumber
@@ -61,8 +65,10 @@ class NodeRecord:
 
     Attributes
     ----------
-    number: never used again for another node.
-    removed: None while the node belongs to the cluster.
+    number
+        Never used again for another node.
+    removed
+        None while the node belongs to the cluster.
     """
 
     name: str
@@ -84,10 +90,14 @@ class ActorRecord:
 
     Attributes
     ----------
-    spec: the packed specification of the actor. Empty when the actor is dead.
-    complete: whether the constructor's arguments are known. They are in `spec`, or in `arguments` if they came later.
-    incarnation: increases with each restart.
-    node, worker, pid: the process of an ALIVE actor. Otherwise "", 0 and 0.
+    spec
+        The packed specification of the actor. Empty when the actor is dead.
+    complete
+        Whether the constructor's arguments are known. They are in `spec`, or in `arguments` if they came later.
+    incarnation
+        Increases with each restart.
+    node, worker, pid
+        The process of an ALIVE actor. Otherwise "", 0 and 0.
     """
 
     id: bytes
@@ -116,11 +126,15 @@ class GroupRecord:
 
     Attributes
     ----------
-    actor: the actor that created the group, or b"" if the driver or a task did. The group ends with its creator, unless
-        it is `detached`.
-    selectors: the label selector of each bundle.
-    nodes: the node of each bundle, or "" if the bundle has none.
-    cause: why the group was removed or is rescheduled.
+    actor
+        The actor that created the group, or b"" if the driver or a task did. The group ends with its creator, unless it
+        is `detached`.
+    selectors
+        The label selector of each bundle.
+    nodes
+        The node of each bundle, or "" if the bundle has none.
+    cause
+        Why the group was removed or is rescheduled.
     """
 
     id: bytes

@@ -52,12 +52,18 @@ class ClusterState:
 
     Attributes
     ----------
-    epoch: number of leaders so far.
-    names, group_names: the ids of living actors and of placement groups by (namespace, name).
-    ended_jobs, removed_nodes, dead_actors, removed_groups: keys of records that are over, the oldest first.
-    groups_removed: the placement groups that the current command has removed. `apply` adds them to the result.
-    versions: the named values.
-    durable: the durable stores, and the commits that wait for them.
+    epoch
+        Number of leaders so far.
+    names, group_names
+        The ids of living actors and of placement groups by (namespace, name).
+    ended_jobs, removed_nodes, dead_actors, removed_groups
+        Keys of records that are over, the oldest first.
+    groups_removed
+        The placement groups that the current command has removed. `apply` adds them to the result.
+    versions
+        The named values.
+    durable
+        The durable stores, and the commits that wait for them.
     """
 
     READS: ClassVar[Collection[str]] = commands.READS

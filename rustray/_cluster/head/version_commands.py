@@ -37,11 +37,16 @@ class DurableState:
 
     Attributes
     ----------
-    stores: by node, the id of its store. problems: by node, why it cannot read its store.
-    times: by namespace and name, the time of the latest record. homes: the store that has this record.
-    queue: the waiting commits by their ticket, the oldest first.
-    write, writer: the write of the first commit in the queue, and its node.
-    deferred: reports of other nodes, as store and records. They may contain `write`, so they wait for its outcome.
+    stores
+        By node, the id of its store. problems: by node, why it cannot read its store.
+    times
+        By namespace and name, the time of the latest record. homes: the store that has this record.
+    queue
+        The waiting commits by their ticket, the oldest first.
+    write, writer
+        The write of the first commit in the queue, and its node.
+    deferred
+        Reports of other nodes, as store and records. They may contain `write`, so they wait for its outcome.
     """
 
     stores: dict[NodeNumber, str] = field(default_factory=dict)

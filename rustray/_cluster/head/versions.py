@@ -76,16 +76,26 @@ class Version:
 
     Attributes
     ----------
-    commit: the commit that created the version.
-    digest: a hash of the pickled value.
-    value: the pickled value if it is small, or None.
-    object: the id of the object with the value if it is large, or b"". A durable version has none until it is loaded.
-    nodes: the numbers of the nodes that keep the object.
-    replicas: how many nodes should keep the object.
-    key: identifies the value in durable stores, or b"" if the version is not durable.
-    info: details that the writer has added, such as its Python version and its namespace ("origin").
-    ended: the commit that removed the version, or 0.
-    store: the id of the durable store that has the value, or "".
+    commit
+        The commit that created the version.
+    digest
+        A hash of the pickled value.
+    value
+        The pickled value if it is small, or None.
+    object
+        The id of the object with the value if it is large, or b"". A durable version has none until it is loaded.
+    nodes
+        The numbers of the nodes that keep the object.
+    replicas
+        How many nodes should keep the object.
+    key
+        Identifies the value in durable stores, or b"" if the version is not durable.
+    info
+        Details that the writer has added, such as its Python version and its namespace ("origin").
+    ended
+        The commit that removed the version, or 0.
+    store
+        The id of the durable store that has the value, or "".
     """
 
     number: int
@@ -118,11 +128,16 @@ class Name:
 
     Attributes
     ----------
-    last: the highest number so far. Numbers are never used again, even if the name is deleted.
-    keep: how many versions are kept.
-    versions: the oldest first.
-    aliases: for each alias, the versions that it has named, as (commit, number), the latest last. Number 0 means none.
-    listed: the last commit that added or deleted the name.
+    last
+        The highest number so far. Numbers are never used again, even if the name is deleted.
+    keep
+        How many versions are kept.
+    versions
+        The oldest first.
+    aliases
+        For each alias, the versions that it has named, as (commit, number), the latest last. Number 0 means none.
+    listed
+        The last commit that added or deleted the name.
     """
 
     last: int = 0
@@ -156,14 +171,20 @@ class VersionIndex:
 
     Attributes
     ----------
-    commit: the number of the last commit.
-    names: by (namespace, name). A deleted name remains while an open snapshot contains one of its versions.
-    deleted: the last version number of each deleted name, because version numbers are never used again.
-    snapshots: the commit and the client of each open snapshot.
-    replaced: objects that were replaced by other objects with the same bytes, as (commit of the change, object, nodes).
+    commit
+        The number of the last commit.
+    names
+        By (namespace, name). A deleted name remains while an open snapshot contains one of its versions.
+    deleted
+        The last version number of each deleted name, because version numbers are never used again.
+    snapshots
+        The commit and the client of each open snapshot.
+    replaced
+        Objects that were replaced by other objects with the same bytes, as (commit of the change, object, nodes).
         Programs with an older snapshot may still read them.
-    released: objects that the versions no longer need, with the nodes that keep them. `ClusterState.apply` adds them to
-        the result.
+    released
+        Objects that the versions no longer need, with the nodes that keep them. `ClusterState.apply` adds them to the
+        result.
     """
 
     def __init__(self) -> None:

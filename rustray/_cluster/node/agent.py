@@ -55,13 +55,20 @@ class NodeAgent:
 
     Parameters
     ----------
-    resources: such as {"CPU": 2.0}.
-    folder: session folder.
-    object_store_memory: bytes. None: the default for this machine.
-    neighbours: sends messages to other nodes.
-    head: sends a message to the head. In an embedded server this is a function call, otherwise a `HeadLink`.
-    on_driver_gone: called when a driver has disconnected.
-    spill_folder: for objects that do not fit into memory; "" for the default folder.
+    resources
+        Such as {"CPU": 2.0}.
+    folder
+        Session folder.
+    object_store_memory
+        Bytes. None: the default for this machine.
+    neighbours
+        Sends messages to other nodes.
+    head
+        Sends a message to the head. In an embedded server this is a function call, otherwise a `HeadLink`.
+    on_driver_gone
+        Called when a driver has disconnected.
+    spill_folder
+        For objects that do not fit into memory; "" for the default folder.
     """
 
     def __init__(

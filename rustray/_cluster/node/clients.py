@@ -38,11 +38,16 @@ class Setting(NamedTuple):
 
     Parameters
     ----------
-    job: the worker has loaded the modules and classes of this job.
-    env_key: content hash of the runtime environment, b"" for the environment of the job.
-    threads: number of threads for BLAS and OpenMP. They read it when NumPy is imported.
-    gpus: the devices that the worker sees. CUDA reads them when it starts.
-    gpu_share: the requested GPUs, such as 0.5. Libraries keep the memory of a GPU until their process ends.
+    job
+        The worker has loaded the modules and classes of this job.
+    env_key
+        Content hash of the runtime environment, b"" for the environment of the job.
+    threads
+        Number of threads for BLAS and OpenMP. They read it when NumPy is imported.
+    gpus
+        The devices that the worker sees. CUDA reads them when it starts.
+    gpu_share
+        The requested GPUs, such as 0.5. Libraries keep the memory of a GPU until their process ends.
     """
 
     job: JobNumber

@@ -29,8 +29,10 @@ class NodeJobs:
 
     Parameters
     ----------
-    prestart: number of workers that start with a new job, before its first task.
-    welcome: sends a driver its job.
+    prestart
+        Number of workers that start with a new job, before its first task.
+    welcome
+        Sends a driver its job.
     """
 
     _clients: Clients

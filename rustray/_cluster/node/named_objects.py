@@ -41,9 +41,12 @@ class NamedObjects:
 
     Parameters
     ----------
-    is_gateway: this node ends with its driver, so other nodes must keep the objects.
-    neighbours: the other nodes.
-    head: sends a message to the head.
+    is_gateway
+        This node ends with its driver, so other nodes must keep the objects.
+    neighbours
+        The other nodes.
+    head
+        Sends a message to the head.
     """
 
     _loop: asyncio.AbstractEventLoop

@@ -88,9 +88,12 @@ class Neighbours:
 
     Parameters
     ----------
-    older: numbers of the nodes that were running when this node joined.
-    dial: None for a cluster with a single node.
-    on_epoch: called with the epoch of a later leader that another node knows.
+    older
+        Numbers of the nodes that were running when this node joined.
+    dial
+        None for a cluster with a single node.
+    on_epoch
+        Called with the epoch of a later leader that another node knows.
     """
 
     def __init__(

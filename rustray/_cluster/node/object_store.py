@@ -78,14 +78,17 @@ class StoreService:
 
     Parameters
     ----------
-    capacity: bytes of shared memory. None: 30 % of the memory that this process may use.
-    spill_folder: for the objects that do not fit into shared memory. Its files have no names.
-    locate: locate(client, oid) looks for an object whose owner has ended. It returns False if no other node
-        can have it.
+    capacity
+        Bytes of shared memory. None: 30 % of the memory that this process may use.
+    spill_folder
+        For the objects that do not fit into shared memory. Its files have no names.
+    locate
+        locate(client, oid) looks for an object whose owner has ended. It returns False if no other node can have it.
 
     Attributes
     ----------
-    keeper: the number of the internal client that holds the objects passed to `keep`.
+    keeper
+        The number of the internal client that holds the objects passed to `keep`.
     """
 
     def __init__(

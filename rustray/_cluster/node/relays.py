@@ -51,10 +51,12 @@ class Relays:
 
     Parameters
     ----------
-    deliver: deliver(node, client, message, fds) passes a message to a client of this node. Returns False if the client
-        has disconnected.
-    receive_first: called with a worker before its data is sent. It handles the worker's messages to its node,
-        because the node must know of new references before the other client can use them.
+    deliver
+        deliver(node, client, message, fds) passes a message to a client of this node. Returns False if the client has
+        disconnected.
+    receive_first
+        Called with a worker before its data is sent. It handles the worker's messages to its node, because the node
+        must know of new references before the other client can use them.
     """
 
     def __init__(

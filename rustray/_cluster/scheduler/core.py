@@ -42,8 +42,10 @@ class Scheduler:
 
     Parameters
     ----------
-    first_lease: number of the first lease. A new leader uses greater numbers than all earlier leaders.
-    recovering: grant no leases until `Recovered`, because some leases of earlier leaders are still unknown.
+    first_lease
+        Number of the first lease. A new leader uses greater numbers than all earlier leaders.
+    recovering
+        Grant no leases until `Recovered`, because some leases of earlier leaders are still unknown.
     """
 
     def __init__(self, first_lease: int = 1, recovering: bool = False) -> None:

@@ -35,14 +35,22 @@ class Constraint(Struct, frozen=True):
 
     Parameters
     ----------
-    spread: prefer nodes with few leases of the same shape.
-    node: name of the required node, or "" for any node.
-    soft: use other nodes if the required node has left or is too small. If it is only busy, the lease waits for it.
-    hard: required labels of the node.
-    fallbacks: other choices for `hard`. The first choice that a node could meet is used.
-    preferred: preferred labels of the node.
-    group: placement group in whose bundles the lease is placed, or b"".
-    bundle: index of the bundle, or ANY_BUNDLE.
+    spread
+        Prefer nodes with few leases of the same shape.
+    node
+        Name of the required node, or "" for any node.
+    soft
+        Use other nodes if the required node has left or is too small. If it is only busy, the lease waits for it.
+    hard
+        Required labels of the node.
+    fallbacks
+        Other choices for `hard`. The first choice that a node could meet is used.
+    preferred
+        Preferred labels of the node.
+    group
+        Placement group in whose bundles the lease is placed, or b"".
+    bundle
+        Index of the bundle, or ANY_BUNDLE.
     """
 
     spread: bool = False
@@ -74,8 +82,10 @@ class LeaseAdopted(Struct, frozen=True):
 
     Attributes
     ----------
-    blocked: whether the worker waits in `get`.
-    suspended: whether the worker is stopped.
+    blocked
+        Whether the worker waits in `get`.
+    suspended
+        Whether the worker is stopped.
     """
 
     lease: LeaseNumber
@@ -91,9 +101,12 @@ class NodeAdded(Struct, frozen=True):
 
     Attributes
     ----------
-    total: the resources of the node.
-    leases: leases that the node has already. They are counted before new leases are granted.
-    free_memory: see `NodeMemory`.
+    total
+        The resources of the node.
+    leases
+        Leases that the node has already. They are counted before new leases are granted.
+    free_memory
+        See `NodeMemory`.
     """
 
     node: str
@@ -122,11 +135,15 @@ class JobAdded(Struct, frozen=True):
 
     Attributes
     ----------
-    weight: waiting jobs share the cluster in proportion to their weights.
-    min_cpus: guaranteed CPUs. The job receives them before all other jobs, and keeps them. If all guarantees together
-        exceed the cluster, they shrink in proportion.
-    max_cpus: limit for the CPUs that the job uses at once. A worker that continues after a wait can exceed it briefly.
-    priority: added to the priority of each class that is added later.
+    weight
+        Waiting jobs share the cluster in proportion to their weights.
+    min_cpus
+        Guaranteed CPUs. The job receives them before all other jobs, and keeps them. If all guarantees together exceed
+        the cluster, they shrink in proportion.
+    max_cpus
+        Limit for the CPUs that the job uses at once. A worker that continues after a wait can exceed it briefly.
+    priority
+        Added to the priority of each class that is added later.
     """
 
     job: JobNumber
@@ -154,15 +171,24 @@ class ClassAdded(Struct, frozen=True):
 
     Attributes
     ----------
-    request: resources of one lease.
-    pinned: each lease hosts an actor and is never revoked. The class ends with its last demand and lease.
-    predicted: expected run time of a task in seconds. A class without a prediction is treated as quick at first.
-    predicted_memory: expected memory of a worker in bytes, or 0.
-    priority: each step is worth one level. Priority 1 at level 1 is as urgent as priority 0 at level 0.
-    preemptible: whether workers can be suspended, or share their CPUs with an extra slot. Ignored for actors and GPUs.
-    retriable: whether tasks can run again if their node runs out of memory.
-    constraint: on which nodes leases can be placed.
-    limit: the option `max_concurrency`.
+    request
+        Resources of one lease.
+    pinned
+        Each lease hosts an actor and is never revoked. The class ends with its last demand and lease.
+    predicted
+        Expected run time of a task in seconds. A class without a prediction is treated as quick at first.
+    predicted_memory
+        Expected memory of a worker in bytes, or 0.
+    priority
+        Each step is worth one level. Priority 1 at level 1 is as urgent as priority 0 at level 0.
+    preemptible
+        Whether workers can be suspended, or share their CPUs with an extra slot. Ignored for actors and GPUs.
+    retriable
+        Whether tasks can run again if their node runs out of memory.
+    constraint
+        On which nodes leases can be placed.
+    limit
+        The option `max_concurrency`.
     """
 
     key: bytes
@@ -224,9 +250,12 @@ class PlacementGroupAdded(Struct, frozen=True):
 
     Attributes
     ----------
-    strategy: "PACK", "SPREAD", "STRICT_PACK" or "STRICT_SPREAD".
-    selectors: required labels for the node of each bundle, or empty.
-    nodes: where an earlier leader placed the bundles, with "" for a bundle without a node. Send this event before the
+    strategy
+        "PACK", "SPREAD", "STRICT_PACK" or "STRICT_SPREAD".
+    selectors
+        Required labels for the node of each bundle, or empty.
+    nodes
+        Where an earlier leader placed the bundles, with "" for a bundle without a node. Send this event before the
         `NodeAdded` of these nodes.
     """
 
@@ -289,10 +318,13 @@ class Infeasible(Struct):
 
     Attributes
     ----------
-    missing: what the closest node lacks, for example {"GPU": 1.0}.
-    have: the resources of the closest node.
-    reason: which nodes are allowed, for example "on node n1". If the constraint allows no node, `missing` is empty and
-        the reason explains this, for example "no node has label zone=a".
+    missing
+        What the closest node lacks, for example {"GPU": 1.0}.
+    have
+        The resources of the closest node.
+    reason
+        Which nodes are allowed, for example "on node n1". If the constraint allows no node, `missing` is empty and the
+        reason explains this, for example "no node has label zone=a".
     """
 
     key: bytes

@@ -67,8 +67,10 @@ class Levels:
 
     Attributes
     ----------
-    active_weight: sum of the weights of all jobs with a demand.
-    expiries: running classes, ranked by the time when their allotment must be checked.
+    active_weight
+        Sum of the weights of all jobs with a demand.
+    expiries
+        Running classes, ranked by the time when their allotment must be checked.
     """
 
     def __init__(self, nodes: Nodes) -> None:
@@ -267,9 +269,12 @@ class JobShares:
 
     Attributes
     ----------
-    smallest_cost: lower bound for the share that one lease adds to a job.
-    most_service: largest service of a job with revocable leases or reservations, at the last update.
-    largest_jobs: jobs at the last update, the largest share first.
+    smallest_cost
+        Lower bound for the share that one lease adds to a job.
+    most_service
+        Largest service of a job with revocable leases or reservations, at the last update.
+    largest_jobs
+        Jobs at the last update, the largest share first.
     """
 
     def __init__(self) -> None:

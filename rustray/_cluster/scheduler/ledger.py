@@ -45,14 +45,22 @@ class Ledger:
 
     Attributes
     ----------
-    now: time of the current step in seconds.
-    actions: the actions of the current step, in order.
-    queues, revocable, levels, shares: parts for waiting demands, revocable leases, urgency, and the shares of jobs.
-    suspended: suspended leases, oldest first.
-    released: nodes that released resources since free slots were last granted.
-    reserved: shapes with reservations for new leases.
-    fulfillable: nodes on which a reservation may have its resources now.
-    overcommitted: nodes with more running workers than CPUs, and since when.
+    now
+        Time of the current step in seconds.
+    actions
+        The actions of the current step, in order.
+    queues, revocable, levels, shares
+        Parts for waiting demands, revocable leases, urgency, and the shares of jobs.
+    suspended
+        Suspended leases, oldest first.
+    released
+        Nodes that released resources since free slots were last granted.
+    reserved
+        Shapes with reservations for new leases.
+    fulfillable
+        Nodes on which a reservation may have its resources now.
+    overcommitted
+        Nodes with more running workers than CPUs, and since when.
     """
 
     def __init__(self, first_lease: int = 1) -> None:

@@ -25,12 +25,18 @@ class Nodes:
 
     Attributes
     ----------
-    shapes: by (request, constraint, permanent, memory).
-    total: resources of all nodes that are not draining.
-    permanent_cpus: units of CPU of permanent leases on all nodes.
-    groups: the bundles of each placement group. A group that was named in a request but not created yet has none.
-    bundles: all bundles that have resources, including bundles of removed groups in which tasks still run.
-    removed_groups: the latest removed groups. Tasks for them fail instead of waiting.
+    shapes
+        By (request, constraint, permanent, memory).
+    total
+        Resources of all nodes that are not draining.
+    permanent_cpus
+        Units of CPU of permanent leases on all nodes.
+    groups
+        The bundles of each placement group. A group that was named in a request but not created yet has none.
+    bundles
+        All bundles that have resources, including bundles of removed groups in which tasks still run.
+    removed_groups
+        The latest removed groups. Tasks for them fail instead of waiting.
     """
 
     def __init__(self) -> None:

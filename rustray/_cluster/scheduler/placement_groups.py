@@ -51,11 +51,16 @@ class Bundle:
 
     Attributes
     ----------
-    selector: required labels of the host.
-    node: the bundle as the tasks of the group see it.
-    host: the node on which the bundle is, or will be.
-    demand: the demand for the lease that reserves the bundle.
-    expected: name of the node on which an earlier leader placed the bundle, until that node joins.
+    selector
+        Required labels of the host.
+    node
+        The bundle as the tasks of the group see it.
+    host
+        The node on which the bundle is, or will be.
+    demand
+        The demand for the lease that reserves the bundle.
+    expected
+        Name of the node on which an earlier leader placed the bundle, until that node joins.
     """
 
     group: Group

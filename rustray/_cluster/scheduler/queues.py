@@ -22,9 +22,12 @@ class DemandQueues:
 
     Attributes
     ----------
-    waiting: shapes with waiting jobs.
-    unserved: shapes that have new waiting demands since free slots were last granted.
-    starved: suspended leases, and demands without a lease, ranked by the time of their next request.
+    waiting
+        Shapes with waiting jobs.
+    unserved
+        Shapes that have new waiting demands since free slots were last granted.
+    starved
+        Suspended leases, and demands without a lease, ranked by the time of their next request.
     """
 
     def __init__(self, turns: Iterator[int]) -> None:
@@ -119,9 +122,12 @@ class RevocableLeases:
 
     Attributes
     ----------
-    reservations: all reservations, by tier.
-    jobs: jobs with revocable leases, by tier. The leases are in `Job.revocable`.
-    idle: demands with idle leases, by shape. It is not known which of their leases are idle.
+    reservations
+        All reservations, by tier.
+    jobs
+        Jobs with revocable leases, by tier. The leases are in `Job.revocable`.
+    idle
+        Demands with idle leases, by shape. It is not known which of their leases are idle.
     """
 
     def __init__(self) -> None:

@@ -26,10 +26,13 @@ class _Settings(NamedTuple):
 
     Attributes
     ----------
-    printing: the level and formatter of the handler that prints.
-    sending: the lowest level of the other handlers.
-    has_own_class: a library creates the logger with its own class, as astropy does. The import of the library fails
-        if the logger already exists.
+    printing
+        The level and formatter of the handler that prints.
+    sending
+        The lowest level of the other handlers.
+    has_own_class
+        A library creates the logger with its own class, as astropy does. The import of the library fails if the logger
+        already exists.
     """
 
     level: int
@@ -50,9 +53,12 @@ class LoggingConfig:
 
     Parameters
     ----------
-    encoding: "TEXT", or "JSON" for one JSON object a line.
-    log_level: the lowest level that is printed, such as "DEBUG".
-    additional_log_standard_attrs: more attributes of `logging.LogRecord` for each line, such as ["name"].
+    encoding
+        "TEXT", or "JSON" for one JSON object a line.
+    log_level
+        The lowest level that is printed, such as "DEBUG".
+    additional_log_standard_attrs
+        More attributes of `logging.LogRecord` for each line, such as ["name"].
     """
 
     encoding: str = "TEXT"
@@ -107,8 +113,10 @@ class SentRecord(NamedTuple):
 
     Attributes
     ----------
-    logger: the name of the logger whose handlers get it. None for a record of loguru.
-    handled: the handlers that this logger has in the worker, because a module has added them at its import. They have
+    logger
+        The name of the logger whose handlers get it. None for a record of loguru.
+    handled
+        The handlers that this logger has in the worker, because a module has added them at its import. They have
         written the record, so the same handlers of the program must not write it again.
     """
 

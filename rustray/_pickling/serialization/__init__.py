@@ -41,8 +41,10 @@ class Packed(NamedTuple):
 
     Attributes
     ----------
-    buffers: one-dimensional bytes that share the memory of the value.
-    refs: the ObjectRefs and actor handles in the value.
+    buffers
+        One-dimensional bytes that share the memory of the value.
+    refs
+        The ObjectRefs and actor handles in the value.
     """
 
     pickle: bytes

@@ -71,9 +71,12 @@ class Variable:
 
     Attributes
     ----------
-    value: the value at the time of the search.
-    address: None unless the import of a local module has created the owner.
-    is_sent: whether a snapshot sets it in the worker's module. Other variables are serialized inside their owner.
+    value
+        The value at the time of the search.
+    address
+        None unless the import of a local module has created the owner.
+    is_sent
+        Whether a snapshot sets it in the worker's module. Other variables are serialized inside their owner.
     """
 
     owner: Any
@@ -140,10 +143,14 @@ class Bindings:
 
     Attributes
     ----------
-    variables: in the order in which they were found.
-    namespaces: the classes, functions and modules of which all variables count, also those that are added later.
-    modules: the local modules that a worker needs. submodules: the names of the installed ones that the code names.
-    code: all that was passed to `add`, and the code that it uses, by id.
+    variables
+        In the order in which they were found.
+    namespaces
+        The classes, functions and modules of which all variables count, also those that are added later.
+    modules
+        The local modules that a worker needs. submodules: the names of the installed ones that the code names.
+    code
+        All that was passed to `add`, and the code that it uses, by id.
     """
 
     def __init__(self) -> None:

@@ -154,15 +154,21 @@ class Watch:
 
     Parameters
     ----------
-    value: usually a function. With the code of a `cell`, it is the dict of the cell's variables.
-    ignored: objects whose changes do not count.
-    is_plain: ignore changes inside the objects of libraries. A tokenizer or a table changes itself when it is read.
-    in_worker: ignore the variables that have no value. Code may load one, as after `if model is None:`.
-    on_hashed: is called with the name of a variable, and the seconds that its hash has taken.
+    value
+        Usually a function. With the code of a `cell`, it is the dict of the cell's variables.
+    ignored
+        Objects whose changes do not count.
+    is_plain
+        Ignore changes inside the objects of libraries. A tokenizer or a table changes itself when it is read.
+    in_worker
+        Ignore the variables that have no value. Code may load one, as after `if model is None:`.
+    on_hashed
+        Is called with the name of a variable, and the seconds that its hash has taken.
 
     Attributes
     ----------
-    unset: the variables that `in_worker` ignores.
+    unset
+        The variables that `in_worker` ignores.
     """
 
     def __init__(

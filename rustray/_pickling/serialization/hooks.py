@@ -86,8 +86,10 @@ class OpenedFiles:
 
     Attributes
     ----------
-    count: how many files this process has opened in this way. A function is not cached if loading it increases this.
-    checks: since the last `release`, the functions that return whether such a file may still be open.
+    count
+        How many files this process has opened in this way. A function is not cached if loading it increases this.
+    checks
+        Since the last `release`, the functions that return whether such a file may still be open.
     """
 
     def __init__(self) -> None:
@@ -190,14 +192,18 @@ def register_serializer(
 
     Parameters
     ----------
-    cls: the class. Its subclasses are not affected.
-    serializer: converts an instance to something that can be pickled.
-    deserializer: restores the instance from it. This function is sent with the value, so other processes do not have to
-        register it.
+    cls
+        The class. Its subclasses are not affected.
+    serializer
+        Converts an instance to something that can be pickled.
+    deserializer
+        Restores the instance from it. This function is sent with the value, so other processes do not have to register
+        it.
 
     Raises
     ------
-    TypeError: `cls` is not a class, or a built-in class such as int or list.
+    TypeError
+        `cls` is not a class, or a built-in class such as int or list.
     """
     if not isinstance(cls, type) or cls in _BUILTIN:
         raise TypeError(f"register_serializer() does not accept {cls!r}. Use a class that is not built in.")

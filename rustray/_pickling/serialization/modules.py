@@ -107,10 +107,14 @@ class OwnModule:
 
     Attributes
     ----------
-    is_plain: whether Python's own loader has imported it. pytest has another loader for the files of tests.
-    definitions: the functions, classes and descriptors, by their paths.
-    imported: for the module and each class, by its path: the id of each variable.
-    compiled: for each definition that a library compiles, the hash of all that it used in the last snapshot.
+    is_plain
+        Whether Python's own loader has imported it. pytest has another loader for the files of tests.
+    definitions
+        The functions, classes and descriptors, by their paths.
+    imported
+        For the module and each class, by its path: the id of each variable.
+    compiled
+        For each definition that a library compiles, the hash of all that it used in the last snapshot.
     """
 
     name: str

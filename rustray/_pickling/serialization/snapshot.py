@@ -59,11 +59,16 @@ class Snapshot:
 
     Attributes
     ----------
-    pieces, buffers: the pickle of the value, the variables for local modules, and the random generators.
-    sources: of the local modules, or b"" if the code uses none. imports: the modules to import first.
-    constants: the variables with numbers and texts. They are set first, because a `__setstate__` may read them.
-    compiled: see `OwnModule.compiled`, by the name of the module.
-    is_shared: whether tasks with other snapshots may run at the same time in the worker's process.
+    pieces, buffers
+        The pickle of the value, the variables for local modules, and the random generators.
+    sources
+        Of the local modules, or b"" if the code uses none. imports: the modules to import first.
+    constants
+        The variables with numbers and texts. They are set first, because a `__setstate__` may read them.
+    compiled
+        See `OwnModule.compiled`, by the name of the module.
+    is_shared
+        Whether tasks with other snapshots may run at the same time in the worker's process.
     """
 
     pieces: list[Any]
@@ -174,9 +179,12 @@ class _Rest:
 
 
 class _Pickler(ByValuePickler):
-    """Attributes
+    """Pickles the variables of a snapshot.
+
+    Attributes
     ----------
-    imported: by their ids, how a worker finds the values that cannot be pickled. needed: the modules with such values.
+    imported
+        By their ids, how a worker finds the values that cannot be pickled. needed: the modules with such values.
     """
 
     def dump_all(self, value: Any, cell: CodeType | None, imported: dict[int, object]) -> None:
@@ -360,7 +368,8 @@ class Copy:
 
     Attributes
     ----------
-    value: the value that the program has passed to `take`. generators: the copies of `Taken.generators`.
+    value
+        The value that the program has passed to `take`. generators: the copies of `Taken.generators`.
     """
 
     value: Any

@@ -88,25 +88,31 @@ def method(
 def method(function: object = None, /, **options: object) -> object:
     """Set options for a method of an actor class. Without options, it only helps type checkers: see `ActorProxy`.
 
-    Parameters
-    ----------
-    num_returns: number of refs that a call returns.
-    concurrency_group: the name of the group whose limit applies to this method: see `rustray.remote`.
-    max_task_retries: how often a call is retried if the actor dies; by default the value for the whole actor.
-    retry_exceptions: also retry a call that raises an exception: True, or a list of exception types.
-    timeout: seconds that each call may run. If a call does not react to the interrupt, the actor is killed.
+    Other Parameters
+    ----------------
+    num_returns
+        Number of refs that a call returns.
+    concurrency_group
+        The name of the group whose limit applies to this method: see `rustray.remote`.
+    max_task_retries
+        How often a call is retried if the actor dies; by default the value for the whole actor.
+    retry_exceptions
+        Also retry a call that raises an exception: True, or a list of exception types.
+    timeout
+        Seconds that each call may run. If a call does not react to the interrupt, the actor is killed.
 
     Raises
     ------
-    OptionError: an option is not allowed.
+    OptionError
+        An option is not allowed.
 
-    Example
-    -------
-    @rustray.remote
-    class Reader:
-        @rustray.method(num_returns=2)
-        def read(self, path):
-            return open(path).read(), path
+    Examples
+    --------
+    >>> @rustray.remote
+    ... class Reader:
+    ...     @rustray.method(num_returns=2)
+    ...     def read(self, path):
+    ...         return open(path).read(), path
     """
     checked = MethodOptions.build(options)
 
@@ -178,9 +184,9 @@ class ActorClass(Generic[T_co]):
 
         The options are listed at `rustray.remote`.
 
-        Example
-        -------
-        Counter.options(name="counter", lifetime="detached").remote()
+        Examples
+        --------
+        >>> Counter.options(name="counter", lifetime="detached").remote()
         """
         return ActorClass(self._cls, self._options.updated(changes))
 
@@ -189,13 +195,15 @@ class ActorClass(Generic[T_co]):
 
         Raises
         ------
-        TypeError: the arguments do not match the constructor.
-        ActorAlreadyExistsError: another actor has this name. With ``get_if_exists=True``, its handle is returned.
+        TypeError
+            The arguments do not match the constructor.
+        ActorAlreadyExistsError
+            Another actor has this name. With ``get_if_exists=True``, its handle is returned.
 
-        Example
-        -------
-        counter = Counter.remote(start=10)
-        rustray.get(counter.increment.remote())  # 11
+        Examples
+        --------
+        >>> counter = Counter.remote(start=10)
+        >>> rustray.get(counter.increment.remote())  # 11
         """
         session = auto_init()
         session.check_open()
@@ -411,13 +419,17 @@ class ActorMethod:
 
         Returns
         -------
-        An `ObjectRef` for `rustray.get`. The option `num_returns` changes this to a list of refs or a generator.
+        ObjectRef
+            An `ObjectRef` for `rustray.get`. The option `num_returns` changes this to a list of refs or a generator.
 
         Raises
         ------
-        TypeError: the arguments do not match the method.
-        PendingCallsLimitExceeded: `max_pending_calls` calls from this process have no result yet.
-        SerializationError: an argument cannot be pickled.
+        TypeError
+            The arguments do not match the method.
+        PendingCallsLimitExceeded
+            `max_pending_calls` calls from this process have no result yet.
+        SerializationError
+            An argument cannot be pickled.
         """
         method = self._method
         if kwargs or not method.least <= len(args) <= method.most:
@@ -439,9 +451,9 @@ class ActorMethod:
     def options(self, **changes: object) -> ActorMethod:
         """Return the method with other options. The options are listed at `rustray.method`.
 
-        Example
-        -------
-        first, second = reader.read.options(num_returns=2).remote("data.txt")
+        Examples
+        --------
+        >>> first, second = reader.read.options(num_returns=2).remote("data.txt")
         """
         method = self._method.changed(MethodOptions.build(changes))
         handle = self._handle._handle

@@ -6,11 +6,11 @@ import atexit
 import importlib
 import inspect
 import os
-import warnings
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
 from rustray._base import runtime_env as runtime_envs
+from rustray._base.advice import advise
 from rustray._base.errors import OptionError, SessionError, VersionMismatchError
 from rustray._base.model import option_checks
 from rustray._base.model.options import job_options
@@ -69,10 +69,10 @@ class Context(dict[str, Any]):
     """The result of `init`: a dict with details of the connection. As a context manager, it calls `shutdown` at the
     end.
 
-    Example
-    -------
-    with rustray.init(num_cpus=4):
-        ...
+    Examples
+    --------
+    >>> with rustray.init(num_cpus=4):
+    ...     ...
     """
 
     dashboard_url = ""
@@ -123,11 +123,12 @@ def init(
 
     Parameters
     ----------
-    address: the cluster to connect to.
+    address
+        The cluster to connect to.
 
         - None: the cluster in the environment variable RUSTRAY_ADDRESS. If it is not set, start a new cluster, which
-          ends with this process. In a batch job with several machines, it has a node on each of them, unless you
-          give resources. See docs/engines.md.
+          ends with this process. In a batch job with several machines, it has a node on each of them, unless you give
+          resources. See docs/engines.md.
         - "auto": the cluster in RUSTRAY_ADDRESS, or else the newest cluster on this machine.
         - "local": always start a new cluster on this machine.
         - the name of a cluster on this machine: see `rustray.clusters`.
@@ -136,43 +137,63 @@ def init(
         - a session folder, or the socket of a node.
         - "ssh://[USER@]HOST[:PORT]": a server with an SSH login. This installs RustRay and this program's packages
           there, and starts a cluster. Options follow as in "ssh://login?on=slurm&max=8". See docs/how-to/ssh.md.
-        - "ray://HOST:PORT" or "dask://HOST:PORT": a Ray or Dask cluster. "ray" and "dask" start a new cluster on
-          this machine. If RAY_ADDRESS is set, "ray" connects to that cluster. See docs/engines.md.
-    num_cpus, num_gpus, resources: resources of a new cluster; by default all resources of this machine.
-    object_store_memory: shared memory for objects of a new cluster, in bytes or as "2GB"; by default 30 % of all.
-    object_spilling_directory: folder for a new cluster's objects that do not fit into memory; by default a temporary
-        folder.
-    labels: labels of the node of a new cluster, such as {"zone": "a"}. Tasks can require them.
-    namespace: the namespace of this program's named actors; by default a new namespace.
-    runtime_env: environment variables, files and packages for all tasks: see `rustray.runtime_env.RuntimeEnv`.
-    ignore_reinit_error: if this process is already connected, keep the connection instead of raising an error.
-    log_to_driver: print the output of tasks here; True by default.
-    job_name: the name of this program in lists; by default the name of its notebook or script.
-    qos: the kind of work. "interactive" has weight 2 and priority 1, "batch" has weight 0.5 and priority -1.
-    weight: the share of this program if several programs wait for resources, from 0.01 to 100; 1 by default.
-    priority: a number that is added to the priority of each task: see `rustray.remote`.
-    min_cpus: CPUs guaranteed to this program. While these CPUs are idle, other programs can use them.
-    max_cpus: maximum number of CPUs that this program uses.
-    logging_config: sets up `logging` in this program and in its tasks: see `rustray.LoggingConfig`. Without it, tasks
-        use the levels and the format that this program has set.
+        - "ray://HOST:PORT" or "dask://HOST:PORT": a Ray or Dask cluster. "ray" and "dask" start a new cluster on this
+          machine. If RAY_ADDRESS is set, "ray" connects to that cluster. See docs/engines.md.
+    num_cpus, num_gpus, resources
+        Resources of a new cluster; by default all resources of this machine.
+    object_store_memory
+        Shared memory for objects of a new cluster, in bytes or as "2GB"; by default 30 % of all.
+    object_spilling_directory
+        Folder for a new cluster's objects that do not fit into memory; by default a temporary folder.
+    labels
+        Labels of the node of a new cluster, such as {"zone": "a"}. Tasks can require them.
+    namespace
+        The namespace of this program's named actors; by default a new namespace.
+    runtime_env
+        Environment variables, files and packages for all tasks: see `rustray.runtime_env.RuntimeEnv`.
+    ignore_reinit_error
+        If this process is already connected, keep the connection instead of raising an error.
+    log_to_driver
+        Print the output of tasks here; True by default.
+    job_name
+        The name of this program in lists; by default the name of its notebook or script.
+    qos
+        The kind of work. "interactive" has weight 2 and priority 1, "batch" has weight 0.5 and priority -1.
+    weight
+        The share of this program if several programs wait for resources, from 0.01 to 100; 1 by default.
+    priority
+        A number that is added to the priority of each task: see `rustray.remote`.
+    min_cpus
+        CPUs guaranteed to this program. While these CPUs are idle, other programs can use them.
+    max_cpus
+        Maximum number of CPUs that this program uses.
+    logging_config
+        Sets up `logging` in this program and in its tasks: see `rustray.LoggingConfig`. Without it, tasks use the
+        levels and the format that this program has set.
 
     Returns
     -------
-    A dict with "address", "node_id", "session_dir", "job_id" and "namespace".
+    Context
+        A dict with "address", "node_id", "session_dir", "job_id" and "namespace".
 
     Raises
     ------
-    OptionError: an argument is not allowed.
-    SessionError: this process is already connected, or the cluster does not answer.
-    ClusterStartError: the new cluster did not start, or there is no cluster at `address`.
-    VersionMismatchError: the cluster has another version of Python, or another build of RustRay.
-    AuthenticationError: the token is wrong, or ssh needs a login.
+    OptionError
+        An argument is not allowed.
+    SessionError
+        This process is already connected, or the cluster does not answer.
+    ClusterStartError
+        The new cluster did not start, or there is no cluster at `address`.
+    VersionMismatchError
+        The cluster has another version of Python, or another build of RustRay.
+    AuthenticationError
+        The token is wrong, or ssh needs a login.
 
-    Example
-    -------
-    rustray.init()  # a new cluster with all cores of this machine
-    rustray.init("auto")  # the running cluster
-    rustray.init("head1:6380,head2:6380")  # a cluster in the network
+    Examples
+    --------
+    >>> rustray.init()  # a new cluster with all cores of this machine
+    >>> rustray.init("auto")  # the running cluster
+    >>> rustray.init("head1:6380,head2:6380")  # a cluster in the network
     """
     global _server
     for name in others:
@@ -181,10 +202,9 @@ def init(
     if others.get("job_config") is not None:
         raise OptionError("job_config is not supported. Pass namespace= and runtime_env= to init() instead.")
     if others.get("local_mode"):
-        warnings.warn(
+        advise(
             "local_mode=True has no effect. Tasks always run in worker processes. To debug a remote function f in this "
-            "process, call f._function(...).",
-            stacklevel=2,
+            "process, call f._function(...)."
         )
     log_to_driver = log_to_driver is not False
     terms = job_options(qos, weight, priority, min_cpus, max_cpus)
@@ -288,9 +308,8 @@ def _default_address(address: str | None, needs_new_cluster: bool) -> str | None
         return None
     newest = registry.default_cluster()
     if newest and newest != wanted:
-        warnings.warn(
-            f"The cluster {wanted!r} in {ADDRESS_VARIABLE} is not running. Using {newest!r}, the newest cluster.",
-            stacklevel=3,
+        advise(
+            f"The cluster {wanted!r} in {ADDRESS_VARIABLE} is not running. Using {newest!r}, the newest cluster."
         )
     return newest or wanted  # if no cluster is running, the error contains the wanted name
 
@@ -308,10 +327,14 @@ def init_again(
 
     Parameters
     ----------
-    notebook: identifies the notebook, and is the namespace of the job.
-    linger_s: seconds for which the cluster waits for the next kernel: see `processes.ServerSettings`.
-    must_keep_server: called when this process exits. Returns whether the next kernel will use the cluster.
-    new: always start a new cluster.
+    notebook
+        Identifies the notebook, and is the namespace of the job.
+    linger_s
+        Seconds for which the cluster waits for the next kernel: see `processes.ServerSettings`.
+    must_keep_server
+        Called when this process exits. Returns whether the next kernel will use the cluster.
+    new
+        Always start a new cluster.
     """
     global _server, _must_keep_server
     with this_process.init_lock:
@@ -441,7 +464,8 @@ def shutdown(_exiting_interpreter: bool = False) -> None:
 
     Raises
     ------
-    SessionError: a task or an actor has called this function.
+    SessionError
+        A task or an actor has called this function.
     """
     global _server, _must_keep_server
     with this_process.init_lock:

@@ -64,49 +64,64 @@ def remote(*args: object, **options: object) -> object:
     Use it as a decorator, with or without options. ``f.remote(...)`` runs the function on the cluster and returns an
     `ObjectRef` at once. ``f.options(...)`` changes options for single calls.
 
-    Options of functions and actor classes
-    --------------------------------------
-    num_cpus, num_gpus: CPUs and GPUs to reserve, such as 2 or 0.5. By default 1 CPU for a task, and none for an actor.
-    resources: custom resources to reserve, such as {"license": 1}.
-    memory: memory to reserve, in bytes or as a size such as "8GB". Without it, RustRay measures the memory.
-    runtime_env: environment variables, files and packages: see `rustray.runtime_env.RuntimeEnv`.
-    scheduling_strategy: "DEFAULT", "SPREAD" or a strategy from `rustray.util.scheduling_strategies`.
-    label_selector: labels that the node must have, such as {"zone": "a"} or {"zone": "!a"}.
-    priority: from -10 to 10. Tasks with a higher priority run first.
-    name: the name in lists and messages. For an actor, also the name for `get_actor`.
-
-    Options of functions
-    --------------------
-    num_returns: number of refs that a call returns. A generator function returns a generator of refs.
-    max_retries: how often a task is retried if its worker dies; 3 by default, -1 for no limit.
-    retry_exceptions: also retry the task if it raises an exception: True, or a list of exception types.
-    timeout: seconds that each task may run. Then it is stopped, and `get` raises TaskTimeoutError.
-    max_concurrency: number of tasks of this function that may run at a time.
-    preemptible: whether this task may be suspended, and may share its CPUs with quick tasks; True by default.
-    replicas: the number of nodes that keep a large result. So the task need not run again if a node is lost.
-
-    Options of actor classes
-    ------------------------
-    max_restarts, max_task_retries: how often the actor restarts, and how often a call is retried, if the process of
-        the actor dies; 0 by default, -1 for no limit.
-    max_concurrency: number of calls at a time; 1 by default, or 1000 for a class with async methods.
-    max_pending_calls: number of unanswered calls after which another call raises PendingCallsLimitExceeded.
-    concurrency_groups: number of calls at a time for groups of methods, such as {"io": 4}.
-    allow_out_of_order_execution: whether later calls can run before a call that waits for its arguments.
-    lifetime: "detached" keeps the actor when this program ends.
-    namespace, get_if_exists: where the name is valid, and whether to return an existing actor with this name.
+    Other Parameters
+    ----------------
+    num_cpus, num_gpus
+        CPUs and GPUs to reserve, such as 2 or 0.5. By default 1 CPU for a task, and none for an actor.
+    resources
+        Custom resources to reserve, such as {"license": 1}.
+    memory
+        Memory to reserve, in bytes or as a size such as "8GB". Without it, RustRay measures the memory.
+    runtime_env
+        Environment variables, files and packages: see `rustray.runtime_env.RuntimeEnv`.
+    scheduling_strategy
+        "DEFAULT", "SPREAD" or a strategy from `rustray.util.scheduling_strategies`.
+    label_selector
+        Labels that the node must have, such as {"zone": "a"} or {"zone": "!a"}.
+    max_concurrency
+        The number of tasks of a function that may run at a time. For an actor, the number of calls at a time: 1 by
+        default, or 1000 for a class with async methods.
+    priority
+        From -10 to 10. Tasks with a higher priority run first.
+    name
+        The name in lists and messages. For an actor, also the name for `get_actor`.
+    num_returns
+        For functions: number of refs that a call returns. A generator function returns a generator of refs.
+    max_retries
+        For functions: how often a task is retried if its worker dies; 3 by default, -1 for no limit.
+    retry_exceptions
+        For functions: also retry the task if it raises an exception: True, or a list of exception types.
+    timeout
+        For functions: seconds that each task may run. Then it is stopped, and `get` raises TaskTimeoutError.
+    preemptible
+        For functions: whether this task may be suspended, and may share its CPUs with quick tasks; True by default.
+    replicas
+        For functions: the number of nodes that keep a large result. So the task need not run again if a node is lost.
+    max_restarts, max_task_retries
+        For actors: how often the actor restarts, and how often a call is retried, if the process of the actor dies; 0
+        by default, -1 for no limit.
+    max_pending_calls
+        For actors: number of unanswered calls after which another call raises PendingCallsLimitExceeded.
+    concurrency_groups
+        For actors: number of calls at a time for groups of methods, such as {"io": 4}.
+    allow_out_of_order_execution
+        For actors: whether later calls can run before a call that waits for its arguments.
+    lifetime
+        For actors: "detached" keeps the actor when this program ends.
+    namespace, get_if_exists
+        For actors: where the name is valid, and whether to return an existing actor with this name.
 
     Raises
     ------
-    OptionError: the function, the class or an option is not allowed.
+    OptionError
+        The function, the class or an option is not allowed.
 
-    Example
-    -------
-    @rustray.remote(num_cpus=2)
-    def square(x):
-        return x * x
-
-    rustray.get(square.remote(3))  # 9
+    Examples
+    --------
+    >>> @rustray.remote(num_cpus=2)
+    ... def square(x):
+    ...     return x * x
+    >>> rustray.get(square.remote(3))  # 9
     """
     if len(args) == 1 and not options:
         return _make_remote(args[0], {})
@@ -155,24 +170,31 @@ def get(
 
     Parameters
     ----------
-    refs: an `ObjectRef`, a list of them, or the name of a value from ``put(value, name=...)``.
-    version, namespace: for a name, the number or the alias of the version, and the namespace given to `put`.
-    timeout: maximum number of seconds to wait. None or a negative number means no limit, as in Ray.
+    refs
+        An `ObjectRef`, a list of them, or the name of a value from ``put(value, name=...)``.
+    version, namespace
+        For a name, the number or the alias of the version, and the namespace given to `put`.
+    timeout
+        Maximum number of seconds to wait. None or a negative number means no limit, as in Ray.
 
     Returns
     -------
-    The value, or the list of values in the same order. Large arrays are shared with other processes until you write to
-    them. Changes are visible only in this process.
+    object
+        The value, or the list of values in the same order. Large arrays are shared with other processes until you write
+        to them. Changes are visible only in this process.
 
     Raises
     ------
-    GetTimeoutError: a value is not ready after `timeout` seconds.
-    TaskError: the task has raised an exception. The error is also an instance of the type of that exception.
-    ObjectNotFoundError: there is no value with this name or version.
+    GetTimeoutError
+        A value is not ready after `timeout` seconds.
+    TaskError
+        The task has raised an exception. The error is also an instance of the type of that exception.
+    ObjectNotFoundError
+        There is no value with this name or version.
 
-    Example
-    -------
-    values = rustray.get([square.remote(x) for x in range(10)], timeout=60)
+    Examples
+    --------
+    >>> values = rustray.get([square.remote(x) for x in range(10)], timeout=60)
     """
     session = current()
     if type(refs) is ObjectRef:
@@ -250,29 +272,39 @@ def put(
 
     Parameters
     ----------
-    name: keep the value under this name when this program ends. ``get(name)`` returns it in any program of the cluster.
+    name
+        Keep the value under this name when this program ends. ``get(name)`` returns it in any program of the cluster.
         Each new value is the next version of the name: 1, 2, 3 and so on. An unchanged value adds no new version.
-    namespace: names in different namespaces are independent. By default all programs of the cluster share their names.
-    keep: the number of versions to keep from now on; 10 for a new name.
-    expect: store the value only if this version is the newest. With 0, store it only if the name does not exist.
-    durable: also write the value to disk before `put` returns. It outlives the cluster: see docs/objects.md.
-    replicas: the number of nodes that keep a copy. A named value exists as long as one of these nodes is running.
-        By default, `durable` and `replicas` are the same as for the newest version of this name.
+    namespace
+        Names in different namespaces are independent. By default all programs of the cluster share their names.
+    keep
+        The number of versions to keep from now on; 10 for a new name.
+    expect
+        Store the value only if this version is the newest. With 0, store it only if the name does not exist.
+    durable
+        Also write the value to disk before `put` returns. It outlives the cluster: see docs/objects.md.
+    replicas
+        The number of nodes that keep a copy. A named value exists as long as one of these nodes is running. By default,
+        `durable` and `replicas` are the same as for the newest version of this name.
 
     Returns
     -------
-    An `ObjectRef`. Pass it as an argument to remote functions, or read the value with `get`.
+    ObjectRef[T]
+        An `ObjectRef`. Pass it as an argument to remote functions, or read the value with `get`.
 
     Raises
     ------
-    SerializationError: the value cannot be pickled.
-    ObjectStoreFullError: memory and disk are full. The message lists how much the processes hold.
-    ConflictError: the version that `expect` names is not the newest.
+    SerializationError
+        The value cannot be pickled.
+    ObjectStoreFullError
+        Memory and disk are full. The message lists how much the processes hold.
+    ConflictError
+        The version that `expect` names is not the newest.
 
-    Example
-    -------
-    data = rustray.put(large_array)
-    results = [analyze.remote(data, step) for step in range(10)]
+    Examples
+    --------
+    >>> data = rustray.put(large_array)
+    >>> results = [analyze.remote(data, step) for step in range(10)]
     """
     if type(value) is ObjectRef:
         raise TypeError("put() takes a value, not an ObjectRef. Pass the ObjectRef itself to tasks.")
@@ -319,25 +351,32 @@ def wait(
 
     Parameters
     ----------
-    refs: a list of `ObjectRef`s. It may also contain generators of tasks. A generator is ready when `next`
-        does not block.
-    num_returns: number of results to wait for.
-    timeout: maximum number of seconds to wait. With 0, return at once.
-    fetch_local: has no effect. Ray has this parameter.
+    refs
+        A list of `ObjectRef`s. It may also contain generators of tasks. A generator is ready when `next` does not
+        block.
+    num_returns
+        Number of results to wait for.
+    timeout
+        Maximum number of seconds to wait. With 0, return at once.
+    fetch_local
+        Has no effect. Ray has this parameter.
 
     Returns
     -------
-    (ready, not_ready): two lists in the order of `refs`. After a timeout, `ready` may have fewer than `num_returns`.
+    tuple[list, list]
+        The lists `ready` and `not_ready`, in the order of `refs`. After a timeout, `ready` may have fewer than
+        `num_returns`.
 
     Raises
     ------
-    ValueError: `num_returns` is not between 1 and the number of refs, or a ref occurs twice.
+    ValueError
+        `num_returns` is not between 1 and the number of refs, or a ref occurs twice.
 
-    Example
-    -------
-    while refs:
-        ready, refs = rustray.wait(refs)
-        print(rustray.get(ready[0]))
+    Examples
+    --------
+    >>> while refs:
+    ...     ready, refs = rustray.wait(refs)
+    ...     print(rustray.get(ready[0]))
     """
     session = current()
     if isinstance(refs, ObjectRef) or not isinstance(refs, list | tuple):
@@ -371,19 +410,23 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
 
     Parameters
     ----------
-    ref: the `ObjectRef` or generator that the task returned, the task's id from `ref.task_id()`, or a list of these.
-        An id is only valid in the process that has submitted the task.
-    force: kill the worker process instead of interrupting the task.
-    recursive: also cancel the tasks that this task has submitted.
+    ref
+        The `ObjectRef` or generator that the task returned, the task's id from `ref.task_id()`, or a list of these. An
+        id is only valid in the process that has submitted the task.
+    force
+        Kill the worker process instead of interrupting the task.
+    recursive
+        Also cancel the tasks that this task has submitted.
 
     Raises
     ------
-    ValueError: the id belongs to another process, or `force` is used for an actor's method.
+    ValueError
+        The id belongs to another process, or `force` is used for an actor's method.
 
-    Example
-    -------
-    ref = train.remote()
-    rustray.cancel(ref)
+    Examples
+    --------
+    >>> ref = train.remote()
+    >>> rustray.cancel(ref)
     """
     if isinstance(ref, list | tuple):
         for one in ref:
@@ -431,7 +474,8 @@ def cancel_all() -> Stopped:
 
     Returns
     -------
-    The numbers of tasks that were dropped, interrupted and killed. ``print`` shows them as text.
+    Stopped
+        The numbers of tasks that were dropped, interrupted and killed. ``print`` shows them as text.
     """
     session = current()
     tasks = [task for task in unfinished_tasks(session) if not ids.is_internal_code(task.target.name)]
@@ -446,11 +490,12 @@ def logs(ref: ObjectRef) -> TaskLog:
 
     Raises
     ------
-    OptionError: another process has submitted the task.
+    OptionError
+        Another process has submitted the task.
 
-    Example
-    -------
-    print(rustray.logs(ref))
+    Examples
+    --------
+    >>> print(rustray.logs(ref))
     """
     session = current()
     _check_refs([ref], session, "logs")
@@ -471,11 +516,13 @@ def kill(actor: ActorProxy, *, no_restart: bool = True) -> None:
 
     Parameters
     ----------
-    no_restart: if False, the actor restarts as often as its option `max_restarts` allows.
+    no_restart
+        If False, the actor restarts as often as its option `max_restarts` allows.
 
     Raises
     ------
-    ValueError: `actor` is not an actor handle. Use `cancel` for tasks.
+    ValueError
+        `actor` is not an actor handle. Use `cancel` for tasks.
     """
     if not isinstance(actor, ActorHandle):
         raise ValueError(f"kill() takes an actor handle, not {type_text(actor)}. Use cancel() for tasks.")
@@ -488,16 +535,18 @@ def get_actor(name: str, namespace: str | None = None) -> ActorHandle:
 
     Parameters
     ----------
-    namespace: the namespace of the actor; by default the namespace of this job.
+    namespace
+        The namespace of the actor; by default the namespace of this job.
 
     Raises
     ------
-    ActorNotFoundError (a ValueError): no running actor has this name.
+    ActorNotFoundError
+        No running actor has this name. It is also a ValueError.
 
-    Example
-    -------
-    Counter.options(name="counter", lifetime="detached").remote()
-    counter = rustray.get_actor("counter")
+    Examples
+    --------
+    >>> Counter.options(name="counter", lifetime="detached").remote()
+    >>> counter = rustray.get_actor("counter")
     """
     session = auto_init()
     name = option_checks.text("name", name)

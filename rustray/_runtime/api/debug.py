@@ -46,20 +46,24 @@ def debug(error: BaseException | ObjectRef | MapResults[object]) -> None:
 
     Parameters
     ----------
-    error: the error of a task, of an actor's call, of a cell or of a map. A ref or a map's results also work.
+    error
+        The error of a task, of an actor's call, of a cell or of a map. A ref or a map's results also work.
 
     Raises
     ------
-    OptionError: the user's code has not raised an exception in a task.
-    ObjectLostError: the frames are gone, and the call cannot run again.
-    UnsupportedError: the cluster is a Ray or Dask cluster.
+    OptionError
+        The user's code has not raised an exception in a task.
+    ObjectLostError
+        The frames are gone, and the call cannot run again.
+    UnsupportedError
+        The cluster is a Ray or Dask cluster.
 
-    Example
-    -------
-    try:
-        rustray.get(fit.remote(path))
-    except ValueError as error:
-        rustray.debug(error)
+    Examples
+    --------
+    >>> try:
+    ...     rustray.get(fit.remote(path))
+    ... except ValueError as error:
+    ...     rustray.debug(error)
     """
     failed = _task_error(error)
     session = current()

@@ -64,19 +64,22 @@ def explain(
 
     Parameters
     ----------
-    task: the ref or generator that a task returned, the results of a map, an actor handle or a placement group. For a
+    task
+        The ref or generator that a task returned, the results of a map, an actor handle or a placement group. For a
         list of refs, the first unfinished task is explained. A string is the name of a function, actor class, map or
         cell, or an id from `ref.hex()` or `ref.task_id()`. Without an argument, the longest running tasks of the
         cluster are explained.
 
     Raises
     ------
-    OptionError: nothing in the cluster has this name.
-    SessionError: the process that has submitted the task has ended, or it did not answer within 2 s.
+    OptionError
+        Nothing in the cluster has this name.
+    SessionError
+        The process that has submitted the task has ended, or it did not answer within 2 s.
 
-    Example
-    -------
-    rustray.explain(ref)  # "train() has been running for 9 min in worker process 4711, at model.py:88 in step()."
+    Examples
+    --------
+    >>> rustray.explain(ref)  # "train() has been running for 9 min in worker process 4711, at model.py:88 in step()."
     """
     session = current()
     session.check_open()

@@ -22,7 +22,8 @@ class Explanation:
 
     Attributes
     ----------
-    state: for a task, one of these:
+    state
+        For a task, one of these:
 
         - "waiting for arguments" or "waiting for its actor".
         - "waiting for a lease": it has no worker yet.
@@ -38,28 +39,49 @@ class Explanation:
 
         An actor is "pending", "alive" or "dead". A placement group is "pending", "created", "rescheduling" or
         "removed".
-    text: the state and its reason in one or two sentences.
-    task: the id of the task, as `ref.task_id()` returns it; "" for an actor.
-    function: the name of the function.
-    node, pid: where the task runs or was sent; "" and 0 if it has no worker.
-    since_s: seconds since the submitting process learned that the task is running.
-    behind: number of tasks that the worker or actor runs first.
-    position, queued: place in the queue of this process, counted from 1, and the length of the queue.
-    waits_for: ids of the objects that the task is waiting for, as `ref.hex()` returns them.
-    missing: {resource: amount} that even the most suitable node lacks.
-    holders: the functions and actors that hold these resources: rows of "class", "job", "pinned" (True for an actor)
-        and "leases".
-    level: scheduling level of the function, where 0 is most urgent; None if it is unknown.
-    ahead: number of other requests for workers that the scheduler serves before this task.
-    predicted_start_s: estimated seconds until the task starts, or None.
-    predicted_run_s: mean run time of the function in seconds, or None.
-    input, output: the shortened arguments, and the end of the printed text.
-    memory: bytes that the process of a running task uses, without shared memory; 0 for other tasks.
-    computes: whether this process computes or waits; None if the task is not running.
-    stack: the lines that are running, with "file", "line", "function" and "source". The outermost line comes first.
-    threads: the other threads of the process that run code of the user, with "name" and "lines".
-    related: explanations of the tasks that this task is waiting for. For a map or a name: of its running tasks.
-    facts: all details, as plain values.
+    text
+        The state and its reason in one or two sentences.
+    task
+        The id of the task, as `ref.task_id()` returns it; "" for an actor.
+    function
+        The name of the function.
+    node, pid
+        Where the task runs or was sent; "" and 0 if it has no worker.
+    since_s
+        Seconds since the submitting process learned that the task is running.
+    behind
+        Number of tasks that the worker or actor runs first.
+    position, queued
+        Place in the queue of this process, counted from 1, and the length of the queue.
+    waits_for
+        Ids of the objects that the task is waiting for, as `ref.hex()` returns them.
+    missing
+        {resource: amount} that even the most suitable node lacks.
+    holders
+        The functions and actors that hold these resources: rows of "class", "job", "pinned" (True for an actor) and
+        "leases".
+    level
+        Scheduling level of the function, where 0 is most urgent; None if it is unknown.
+    ahead
+        Number of other requests for workers that the scheduler serves before this task.
+    predicted_start_s
+        Estimated seconds until the task starts, or None.
+    predicted_run_s
+        Mean run time of the function in seconds, or None.
+    input, output
+        The shortened arguments, and the end of the printed text.
+    memory
+        Bytes that the process of a running task uses, without shared memory; 0 for other tasks.
+    computes
+        Whether this process computes or waits; None if the task is not running.
+    stack
+        The lines that are running, with "file", "line", "function" and "source". The outermost line comes first.
+    threads
+        The other threads of the process that run code of the user, with "name" and "lines".
+    related
+        Explanations of the tasks that this task is waiting for. For a map or a name: of its running tasks.
+    facts
+        All details, as plain values.
     """
 
     def __init__(self, facts: Description) -> None:

@@ -97,9 +97,9 @@ class RemoteFunction:
 
         The options are listed at `rustray.remote`.
 
-        Example
-        -------
-        f.options(num_cpus=4, max_retries=0).remote(x)
+        Examples
+        --------
+        >>> f.options(num_cpus=4, max_retries=0).remote(x)
         """
         changed = RemoteFunction(self._function, self._options.updated(changes))
         changed._origin = self._origin or self
@@ -112,17 +112,20 @@ class RemoteFunction:
 
         Returns
         -------
-        An `ObjectRef` for `rustray.get`. The option `num_returns` changes this to a list of refs or a generator.
+        ObjectRef
+            An `ObjectRef` for `rustray.get`. The option `num_returns` changes this to a list of refs or a generator.
 
         Raises
         ------
-        TypeError: the arguments do not match the function.
-        SerializationError: an argument cannot be pickled.
+        TypeError
+            The arguments do not match the function.
+        SerializationError
+            An argument cannot be pickled.
 
-        Example
-        -------
-        total = add.remote(square.remote(3), 1)
-        rustray.get(total)  # 10
+        Examples
+        --------
+        >>> total = add.remote(square.remote(3), 1)
+        >>> rustray.get(total)  # 10
         """
         if kwargs or not self._least <= len(args) <= self._most:
             self._check_arguments(args, kwargs)

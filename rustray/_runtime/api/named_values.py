@@ -98,11 +98,13 @@ def ref(name: str, *, version: int | str | None = None, namespace: str | None = 
 
     Parameters
     ----------
-    version: a number or an alias. By default the newest version.
+    version
+        A number or an alias. By default the newest version.
 
     Raises
     ------
-    ObjectNotFoundError: there is no such name or version.
+    ObjectNotFoundError
+        There is no such name or version.
     """
     session = current()
     return _ref(session, _find_loaded(session, _checked_namespace(namespace), _name(name), version))
@@ -139,7 +141,8 @@ def alias(name: str, alias: str, version: int, *, namespace: str | None = None) 
 
     Raises
     ------
-    ObjectNotFoundError: there is no such version.
+    ObjectNotFoundError
+        There is no such version.
     """
     number = option_checks.count(least=1)("version", version)
     rows = [queries.Alias(name=_name(name), alias=option_checks.text("alias", alias), number=number)]
@@ -153,7 +156,8 @@ def delete(name: str, *, version: int | None = None, namespace: str | None = Non
 
     Raises
     ------
-    ObjectNotFoundError: there is no such name or version.
+    ObjectNotFoundError
+        There is no such name or version.
     """
     number = 0 if version is None else option_checks.count(least=1)("version", version)
     session = current()
@@ -170,7 +174,8 @@ class Snapshot(Mapping[str, Any]):
 
     Attributes
     ----------
-    commit: the number of the last change that is visible.
+    commit
+        The number of the last change that is visible.
     """
 
     def __init__(self, session: Session, namespace: str | None = None) -> None:
@@ -350,10 +355,10 @@ class Transaction(Snapshot, MutableMapping[str, Any]):
 def snapshot(*, namespace: str | None = None) -> Snapshot:
     """Return all named values as they are now, for a ``with`` block. See `Snapshot`.
 
-    Example
-    -------
-    with rustray.snapshot() as values:
-        model, data = values["model"], values["data"]  # both from the same moment
+    Examples
+    --------
+    >>> with rustray.snapshot() as values:
+    ...     model, data = values["model"], values["data"]  # both from the same moment
     """
     opened = Snapshot(current(), namespace)
     opened._ahead.fetch()
@@ -365,12 +370,13 @@ def transaction(*, namespace: str | None = None) -> Transaction:
 
     Raises
     ------
-    ConflictError: at the end of the block, if a value that was read has changed. `transact` repeats the block.
+    ConflictError
+        At the end of the block, if a value that was read has changed. `transact` repeats the block.
 
-    Example
-    -------
-    with rustray.transaction() as values:
-        values["total"] = values["total"] + values["new"]
+    Examples
+    --------
+    >>> with rustray.transaction() as values:
+    ...     values["total"] = values["total"] + values["new"]
     """
     return Transaction(current(), namespace)
 
@@ -382,11 +388,12 @@ def transact(function: Callable[[Transaction], T], *, retries: int = 5, namespac
 
     Raises
     ------
-    ConflictError: there was still a conflict after `retries` repetitions.
+    ConflictError
+        There was still a conflict after `retries` repetitions.
 
-    Example
-    -------
-    rustray.transact(lambda values: values.update(total=values["total"] + 1))
+    Examples
+    --------
+    >>> rustray.transact(lambda values: values.update(total=values["total"] + 1))
     """
     retries = option_checks.count(least=0)("retries", retries)
     while True:
@@ -452,12 +459,13 @@ def watch(name: str, *, after: int | None = None, namespace: str | None = None) 
 
     Parameters
     ----------
-    after: start after this version. By default, start with the newest version that exists.
+    after
+        Start after this version. By default, start with the newest version that exists.
 
-    Example
-    -------
-    async for ref in rustray.watch("model"):
-        evaluate(await ref)
+    Examples
+    --------
+    >>> async for ref in rustray.watch("model"):
+    ...     evaluate(await ref)
     """
     session = current()
     space = _checked_namespace(namespace)

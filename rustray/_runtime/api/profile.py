@@ -22,13 +22,14 @@ def profile(*, show: bool = True) -> Iterator[Profile]:
 
     Parameters
     ----------
-    show: if False, show nothing at the end of the block.
+    show
+        If False, show nothing at the end of the block.
 
-    Example
-    -------
-    with rustray.profile() as profile:
-        rustray.map(fit, files)
-    seconds, place, source = profile.lines()[0]
+    Examples
+    --------
+    >>> with rustray.profile() as profile:
+    ...     rustray.map(fit, files)
+    >>> seconds, place, source = profile.lines()[0]
     """
     session = auto_init()
     result = Profile()

@@ -41,22 +41,28 @@ def progress(refs: Refs, *, desc: str = "", block: bool = True) -> Refs:
 
     Parameters
     ----------
-    refs: a ref, or a list, tuple or set of refs.
-    desc: text in front of the bar.
-    block: wait until all tasks have ended. If False, return at once and update the bar in the background.
+    refs
+        A ref, or a list, tuple or set of refs.
+    desc
+        Text in front of the bar.
+    block
+        Wait until all tasks have ended. If False, return at once and update the bar in the background.
 
     Returns
     -------
-    The refs, so that the call can be the argument of `rustray.get`.
+    Refs
+        The refs, so that the call can be the argument of `rustray.get`.
 
     Raises
     ------
-    OptionError: `refs` contains other values than refs.
-    SessionError: this process is not connected to a cluster.
+    OptionError
+        `refs` contains other values than refs.
+    SessionError
+        This process is not connected to a cluster.
 
-    Example
-    -------
-    values = rustray.get(rustray.progress([work.remote(n) for n in range(100)], desc="work"))
+    Examples
+    --------
+    >>> values = rustray.get(rustray.progress([work.remote(n) for n in range(100)], desc="work"))
     """
     checked = _refs(refs)
     session = current()

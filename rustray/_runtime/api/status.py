@@ -30,7 +30,8 @@ class NodeStatus:
 
     Attributes
     ----------
-    resources: {name: (reserved, total)}. Memory is in bytes.
+    resources
+        {name: (reserved, total)}. Memory is in bytes.
     """
 
     name: str
@@ -45,8 +46,10 @@ class FunctionStatus:
 
     Attributes
     ----------
-    run_s: mean run time in seconds; None before the first task finished.
-    memory: memory of a worker that runs the function, in bytes; 0 if unknown.
+    run_s
+        Mean run time in seconds; None before the first task finished.
+    memory
+        Memory of a worker that runs the function, in bytes; 0 if unknown.
     """
 
     name: str
@@ -66,17 +69,27 @@ class ClusterStatus:
 
     Attributes
     ----------
-    workers: number of worker processes.
-    busy: number of busy workers; None before the first measurement.
-    cpu: CPU use of the nodes' machines in percent.
-    memory, memory_total: used and total memory of these machines in bytes. A machine with several nodes counts once.
-        0 before the first measurement.
-    store, store_capacity: used and total size of the object store in bytes.
-    tasks_per_s: finished tasks per second.
-    functions: the recent functions, the latest first.
-    stops: when the cluster stops by itself, in words; "" if it does not.
-    launches: why nodes on other machines have not started yet, such as Slurm's reason for a pending job.
-    workspaces: for each workspace of the cluster, its name, its resources and its namespace.
+    workers
+        Number of worker processes.
+    busy
+        Number of busy workers; None before the first measurement.
+    cpu
+        CPU use of the nodes' machines in percent.
+    memory, memory_total
+        Used and total memory of these machines in bytes. A machine with several nodes counts once. 0 before the first
+        measurement.
+    store, store_capacity
+        Used and total size of the object store in bytes.
+    tasks_per_s
+        Finished tasks per second.
+    functions
+        The recent functions, the latest first.
+    stops
+        When the cluster stops by itself, in words; "" if it does not.
+    launches
+        Why nodes on other machines have not started yet, such as Slurm's reason for a pending job.
+    workspaces
+        For each workspace of the cluster, its name, its resources and its namespace.
     """
 
     nodes: tuple[NodeStatus, ...]
@@ -222,20 +235,24 @@ def timeline(filename: str | os.PathLike[str] | None = None) -> list[dict[str, A
 
     Parameters
     ----------
-    filename: write the trace to this JSON file. Open the file in ui.perfetto.dev or chrome://tracing.
+    filename
+        Write the trace to this JSON file. Open the file in ui.perfetto.dev or chrome://tracing.
 
     Returns
     -------
-    The events of the trace, or None with a filename.
+    list[dict[str, Any]] | None
+        The events of the trace, or None with a filename.
 
     Raises
     ------
-    SessionError: this process is not connected to a cluster.
-    OSError: the file cannot be written.
+    SessionError
+        This process is not connected to a cluster.
+    OSError
+        The file cannot be written.
 
-    Example
-    -------
-    rustray.timeline("trace.json")
+    Examples
+    --------
+    >>> rustray.timeline("trace.json")
     """
     trace = chrome_trace(task_events(current().requests.query))
     if filename is None:

@@ -21,11 +21,16 @@ class CodeFacts(NamedTuple):
 
     Attributes
     ----------
-    digests: the hash of the whole code, followed by the hash of each function and class inside it.
-    names: the names of variables and attributes that it may read.
-    words: all constant texts. They may name attributes or environment variables.
-    texts: the constants that may be paths, or parts of paths.
-    imports: the modules that it may import. Relative names begin with dots.
+    digests
+        The hash of the whole code, followed by the hash of each function and class inside it.
+    names
+        The names of variables and attributes that it may read.
+    words
+        All constant texts. They may name attributes or environment variables.
+    texts
+        The constants that may be paths, or parts of paths.
+    imports
+        The modules that it may import. Relative names begin with dots.
     """
 
     digests: list[bytes]

@@ -51,7 +51,8 @@ class Files:
 
     Attributes
     ----------
-    watched: the paths of the results so far. has_unseen: whether one of these results may depend on other files.
+    watched
+        The paths of the results so far. has_unseen: whether one of these results may depend on other files.
     """
 
     def __init__(self, store: str, texts: Collection[str], libraries: set[str], ask: Ask) -> None:

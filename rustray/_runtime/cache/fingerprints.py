@@ -37,12 +37,18 @@ class Subject:
 
     Attributes
     ----------
-    name: the name in `rustray cache`, and in the search for earlier runs.
-    code: a callable, or the source of a cell after IPython's changes. variables: those of the cell.
-    values: other values that the results depend on, by their names in reasons, such as "the seed".
-    settings: see `read_settings`.
-    is_named: whether the user has given the name. Then a plain function may be replaced by any other one.
-    is_resumable: whether the name tells this code from other code.
+    name
+        The name in `rustray cache`, and in the search for earlier runs.
+    code
+        A callable, or the source of a cell after IPython's changes. variables: those of the cell.
+    values
+        Other values that the results depend on, by their names in reasons, such as "the seed".
+    settings
+        See `read_settings`.
+    is_named
+        Whether the user has given the name. Then a plain function may be replaced by any other one.
+    is_resumable
+        Whether the name tells this code from other code.
     """
 
     name: str
@@ -59,9 +65,12 @@ class Key(Struct, frozen=True, gc=False):
 
     Attributes
     ----------
-    name: a number or a short text itself, or else a hash in which code has only its name. code: the hash of that code.
-    texts, identities: see `ValueHasher`.
-    doubt: the reason why the cache cannot have its result, or "".
+    name
+        A number or a short text itself, or else a hash in which code has only its name. code: the hash of that code.
+    texts, identities
+        See `ValueHasher`.
+    doubt
+        The reason why the cache cannot have its result, or "".
     """
 
     name: Any
@@ -79,8 +88,10 @@ class Fingerprint:
 
     Attributes
     ----------
-    parts, variables, libraries, texts, identities: see `PartHasher`. digest: the hash of all parts.
-    doubt: the reason why the cache cannot be used, or "".
+    parts, variables, libraries, texts, identities
+        See `PartHasher`. digest: the hash of all parts.
+    doubt
+        The reason why the cache cannot be used, or "".
     """
 
     def __init__(self, subject: Subject, options: TaskOptions, streams: Mapping[int, object]) -> None:

@@ -60,9 +60,12 @@ class Reads(NamedTuple):
 
     Attributes
     ----------
-    since: a file that has not changed since this time is as all elements have seen it.
-    common: counts for all elements. own: by the position in the batch.
-    is_cumulative: whether the reads of an element also count for the later ones.
+    since
+        A file that has not changed since this time is as all elements have seen it.
+    common
+        Counts for all elements. own: by the position in the batch.
+    is_cumulative
+        Whether the reads of an element also count for the later ones.
     """
 
     since: float

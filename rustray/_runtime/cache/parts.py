@@ -51,9 +51,12 @@ class PartHasher(ValueHasher):
 
     Attributes
     ----------
-    parts: the hash of each part, by a name such as "`load`". A line break may follow, and more that makes it unique.
-    variables: the parts that are not code.
-    libraries: the top-level names of the modules that the code uses, except its own Python modules.
+    parts
+        The hash of each part, by a name such as "`load`". A line break may follow, and more that makes it unique.
+    variables
+        The parts that are not code.
+    libraries
+        The top-level names of the modules that the code uses, except its own Python modules.
     """
 
     def __init__(self, with_versions: bool, streams: Mapping[int, object]) -> None:

@@ -52,10 +52,13 @@ class ValueHasher(ABC):
 
     Attributes
     ----------
-    texts: the texts in the values that may be paths.
-    identities: pickles contain a random identity for each marker and for each class that is sent with its code. This
-        maps each identity to a substitute that is the same in every process. It is replaced, and never changed.
-    doubt: the reason why the cache cannot rely on a hash, or "".
+    texts
+        The texts in the values that may be paths.
+    identities
+        Pickles contain a random identity for each marker and for each class that is sent with its code. This maps each
+        identity to a substitute that is the same in every process. It is replaced, and never changed.
+    doubt
+        The reason why the cache cannot rely on a hash, or "".
     """
 
     def __init__(self, streams: Mapping[int, object]) -> None:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from itertools import dropwhile
 from weakref import WeakValueDictionary
 
+from rustray._base.advice import advise
 from rustray._base.errors import InfeasibleError, error_packing
 from rustray._base.model.ids import ClientNumber, LeaseNumber, NodeNumber, node_of
 from rustray._base.text import byte_size
@@ -350,11 +351,11 @@ class LeaseManager:
                 return
             target.has_memory_notice = True
             count = len(target.leases)
-            line = (
-                f"rustray: {target.name}() needs about {byte_size(message.memory)}, so {count} "
-                f"{'runs' if count == 1 else 'run'} at a time instead of {min(message.slots, count + target.queued)}.\n"
+            text = (
+                f"{target.name}() needs about {byte_size(message.memory)}, so {count} "
+                f"{'runs' if count == 1 else 'run'} at a time instead of {min(message.slots, count + target.queued)}."
             )
-            self._on_output(target.queue[0], Printed("stderr", line), "")
+            advise(text, write=lambda line: self._on_output(target.queue[0], Printed("stderr", line), ""))
 
     def on_withdrawn(self, message: TasksWithdrawn) -> None:
         with self.lock:

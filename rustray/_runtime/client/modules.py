@@ -22,8 +22,8 @@ class ModuleChanges:
 
     Attributes
     ----------
-    update_packages: installs the program's new packages for the workers, if they follow it. It returns the number of
-        updates.
+    update_packages
+        Installs the program's new packages for the workers, if they follow it. It returns the number of updates.
     """
 
     def __init__(self, are_copied: bool) -> None:

@@ -36,9 +36,11 @@ class NodeBackend:
 
     Parameters
     ----------
-    hello: None for a worker, which the node knows already.
-    exit_reason: a function that returns how the server of this process has ended, or "". The parameter is None if this
-        process has not started a server.
+    hello
+        None for a worker, which the node knows already.
+    exit_reason
+        A function that returns how the server of this process has ended, or "". The parameter is None if this process
+        has not started a server.
     """
 
     is_native = True

@@ -73,8 +73,8 @@ class UserWaits:
 
     Attributes
     ----------
-    for_node: one item for each thread that has requested objects and may still receive them from the store of this
-        node.
+    for_node
+        One item for each thread that has requested objects and may still receive them from the store of this node.
     """
 
     def __init__(
@@ -367,9 +367,11 @@ class HeadContact:
 
     Attributes
     ----------
-    lost_since: monotonic time at which the head was lost; None while there is a head.
-    on_wait: functions that are called repeatedly while a request waits for a head. Their arguments are the present time
-        and the time of the request.
+    lost_since
+        Monotonic time at which the head was lost; None while there is a head.
+    on_wait
+        Functions that are called repeatedly while a request waits for a head. Their arguments are the present time and
+        the time of the request.
     """
 
     def __init__(self, wait: Wait) -> None:

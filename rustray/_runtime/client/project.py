@@ -46,10 +46,14 @@ class ProjectLink:
 
     Attributes
     ----------
-    program: only in a driver whose cluster can have other machines.
-    before_submit: brings `state` up to date before a task or an actor is created.
-    explain: adds a note to the error of a task if a missing file has caused it.
-    is_receiving: whether a task has written files that the program does not have yet.
+    program
+        Only in a driver whose cluster can have other machines.
+    before_submit
+        Brings `state` up to date before a task or an actor is created.
+    explain
+        Adds a note to the error of a task if a missing file has caused it.
+    is_receiving
+        Whether a task has written files that the program does not have yet.
     """
 
     def __init__(self) -> None:

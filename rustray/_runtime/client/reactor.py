@@ -54,10 +54,14 @@ class Reactor:
 
     Parameters
     ----------
-    on_tick: called about ten times a second by the thread that has the turn.
-    on_alarm: called with the present time when `clock.now()` reaches `alarm`.
-    on_defect: called with the exception if a handler raises.
-    on_background: called each time the background thread starts to poll.
+    on_tick
+        Called about ten times a second by the thread that has the turn.
+    on_alarm
+        Called with the present time when `clock.now()` reaches `alarm`.
+    on_defect
+        Called with the exception if a handler raises.
+    on_background
+        Called each time the background thread starts to poll.
     """
 
     def __init__(

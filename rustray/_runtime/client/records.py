@@ -183,12 +183,18 @@ class Task:
 
     Parameters
     ----------
-    number: identifies the task at this client, and is part of the ids of its results.
-    method: the method of an actor, see `actor_target.call_name`. "" for a function.
-    retries: how often the task may still be retried; -1 for no limit.
-    thread: number of the thread that submitted the task: see `number_of`.
-    output: receives the output of the task, instead of the sink of the session.
-    timeout: the limit of its running time in seconds.
+    number
+        Identifies the task at this client, and is part of the ids of its results.
+    method
+        The method of an actor, see `actor_target.call_name`. "" for a function.
+    retries
+        How often the task may still be retried; -1 for no limit.
+    thread
+        Number of the thread that submitted the task: see `number_of`.
+    output
+        Receives the output of the task, instead of the sink of the session.
+    timeout
+        The limit of its running time in seconds.
     """
 
     number: int

@@ -46,8 +46,10 @@ class Session:
 
     Parameters
     ----------
-    output: receives the output of tasks. By default, it is discarded.
-    hooks: the callbacks and message handlers that only a worker has; None in a driver.
+    output
+        Receives the output of tasks. By default, it is discarded.
+    hooks
+        The callbacks and message handlers that only a worker has; None in a driver.
     """
 
     has_own_server = False

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import functools
 import pickle
-import sys
 import threading
 from collections import defaultdict
 from collections.abc import Collection, Sequence
@@ -20,6 +19,7 @@ from types import CodeType, ModuleType
 from typing import Any, NamedTuple, Protocol
 from weakref import WeakSet
 
+from rustray._base.advice import advise
 from rustray._pickling import serialization
 from rustray._pickling.integrations.logging import LoggerSettings, read_loggers, use_loggers
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, take_seed
@@ -39,7 +39,7 @@ STORED_BYTES = 1 << 20
 ADDITIONS_KEPT = 16
 NOTABLE_S = 1.0
 SLOW_VARIABLE = (
-    "rustray: `{}` can change in place, so each call of .remote() reads all of it. This has taken {:.1f} s so far. "
+    "`{}` can change in place, so each call of .remote() reads all of it. This has taken {:.1f} s so far. "
     "Store it once with rustray.put and pass the ref, or use rustray.map."
 )
 
@@ -124,7 +124,7 @@ class Snapshots:
         if seconds > 1e-4 and self._seconds[name] < NOTABLE_S:
             self._seconds[name] += seconds
             if self._seconds[name] >= NOTABLE_S:
-                print(SLOW_VARIABLE.format(name, self._seconds[name]), file=sys.stderr)
+                advise(SLOW_VARIABLE.format(name, self._seconds[name]))
 
     def addition(self, definitions: Collection[object]) -> Taken:
         """Return the snapshot for definitions of local modules that a pickle contains only by their names."""

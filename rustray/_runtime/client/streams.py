@@ -187,10 +187,10 @@ class ObjectRefGenerator(Iterator[ObjectRef[T_co]], AsyncIterator[ObjectRef[T_co
     Each reference is available as soon as the task has yielded its value. If the task raises an exception, `get` of the
     last reference raises it. If the generator is deleted, the task continues. ``rustray.cancel(generator)`` cancels it.
 
-    Example
-    -------
-    for ref in numbers.remote(10):
-        print(rustray.get(ref))
+    Examples
+    --------
+    >>> for ref in numbers.remote(10):
+    ...     print(rustray.get(ref))
     """
 
     def __init__(self, stream: Stream) -> None:

@@ -28,10 +28,14 @@ class Bar(NamedTuple):
 
     Parameters
     ----------
-    name: text in front of the bar, or "".
-    done, total: steps that are done, and all steps; `total` is None if it is unknown.
-    details: texts after the numbers.
-    failed, stopped, running: numbers of tasks in these states.
+    name
+        Text in front of the bar, or "".
+    done, total
+        Steps that are done, and all steps; `total` is None if it is unknown.
+    details
+        Texts after the numbers.
+    failed, stopped, running
+        Numbers of tasks in these states.
     """
 
     name: str

@@ -120,8 +120,10 @@ class Transcript:
 
     Parameters
     ----------
-    logs: the command that shows hidden output, such as "rustray.logs(ref)"; "" if there is none.
-    rewrites: whether "\\r" returns to the start of a line, as in a notebook or a terminal. In a file it does not.
+    logs
+        The command that shows hidden output, such as "rustray.logs(ref)"; "" if there is none.
+    rewrites
+        Whether "\\r" returns to the start of a line, as in a notebook or a terminal. In a file it does not.
     """
 
     def __init__(self, logs: str, rewrites: bool = True) -> None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from typing import TYPE_CHECKING
 
+from rustray._base.advice import advise
 from rustray._base.model.descriptions import Description
 from rustray._base.text import text_of
 from rustray._base.wire.messages.queries import CompleteDescription
@@ -41,9 +42,12 @@ class WaitWarnings:
 
     Parameters
     ----------
-    write: prints a line.
-    waits: returns whether a caller waits for objects. Default: whether any thread of this process does.
-    place: returns an id of the waiting cell or task, or None if there is none. Each place gets one warning.
+    write
+        Prints a line.
+    waits
+        Returns whether a caller waits for objects. Default: whether any thread of this process does.
+    place
+        Returns an id of the waiting cell or task, or None if there is none. Each place gets one warning.
     """
 
     def __init__(
@@ -141,7 +145,7 @@ class WaitWarnings:
         place = self._place()
         if (subject, place) not in self._warned:
             self._warned.add((subject, place))
-            self._write(f"rustray: {text}.\n")
+            advise(f"{text}.", write=self._write)
 
 
 def needs_warning(details: Description, job: int) -> bool:

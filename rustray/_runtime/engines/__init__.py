@@ -24,15 +24,20 @@ class Engine(Protocol):
 
     Attributes
     ----------
-    name: the name in messages, such as "Ray".
-    can: what this engine supports beyond tasks, actors and objects. Other uses raise UnsupportedError.
+    name
+        The name in messages, such as "Ray".
+    can
+        What this engine supports beyond tasks, actors and objects. Other uses raise UnsupportedError.
 
         - "streams": tasks with several results that arrive one after another.
         - "interrupt": cancel a running task.
         - "spread": distribute tasks evenly over the nodes.
-    event_address: where other processes send the events of this process's tasks. None if it has no such address.
-    runs_one_task: whether a worker process runs only one task at a time, in its main thread.
-    lend: lets other tasks run while a task waits. None if `wait` does this.
+    event_address
+        Where other processes send the events of this process's tasks. None if it has no such address.
+    runs_one_task
+        Whether a worker process runs only one task at a time, in its main thread.
+    lend
+        Lets other tasks run while a task waits. None if `wait` does this.
     """
 
     name: str

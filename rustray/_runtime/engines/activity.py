@@ -32,8 +32,10 @@ class Activity:
 
     Attributes
     ----------
-    usage: returns {node: usage}. Each value is the entry "usage" of a row of `Engine.nodes`.
-    functions: returns the functions of the session.
+    usage
+        Returns {node: usage}. Each value is the entry "usage" of a row of `Engine.nodes`.
+    functions
+        Returns the functions of the session.
     """
 
     usage: Callable[[], dict[str, dict[str, float]]]

@@ -45,8 +45,10 @@ class EngineStore:
 
     Parameters
     ----------
-    _when_done: see `EngineBackend.when_done`.
-    _job_of: returns the job of an unfinished task, or None if the task cannot be sent yet.
+    _when_done
+        See `EngineBackend.when_done`.
+    _job_of
+        Returns the job of an unfinished task, or None if the task cannot be sent yet.
     """
 
     _engine: Engine

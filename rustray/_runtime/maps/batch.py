@@ -97,10 +97,13 @@ class BatchRunner:
 
     Attributes
     ----------
-    id: "", or a string that makes the pickle different. Maps with equal pickles have one scheduling class, so a map can
+    id
+        "", or a string that makes the pickle different. Maps with equal pickles have one scheduling class, so a map can
         use the leases of the map before. Maps that run at once must not share it, or workers would load them in turns.
-    seed, with_torch: the option `seed`, and whether the program has imported PyTorch.
-    is_plain_cell: see `Layout`. is_cached: the option `cache`. is_copy: see `cache.paths.Paths`.
+    seed, with_torch
+        The option `seed`, and whether the program has imported PyTorch.
+    is_plain_cell
+        See `Layout`. is_cached: the option `cache`. is_copy: see `cache.paths.Paths`.
     """
 
     id: str

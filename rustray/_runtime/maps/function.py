@@ -55,31 +55,45 @@ def map(  # noqa: A001
 
     Parameters
     ----------
-    function: a plain or a remote function, or a `functools.partial` of one.
-    iterables: one for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
+    function
+        A plain or a remote function, or a `functools.partial` of one.
+    iterables
+        One for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
         `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
-    timeout: the seconds after which an element is interrupted and fails.
-    cache: save each value on disk. Later runs compute only new or changed elements.
-    max_concurrency: how many elements may run at the same time.
-    batch_size: call the function with a list of up to this many inputs, or one list for each iterable. It returns
-        one value for each input. docs/models.md has the rules.
-    resume: keep the values of this function's runs that failed or were stopped, if only the code has changed. Or pass
+    timeout
+        The seconds after which an element is interrupted and fails.
+    cache
+        Save each value on disk. Later runs compute only new or changed elements.
+    max_concurrency
+        How many elements may run at the same time.
+    batch_size
+        Call the function with a list of up to this many inputs, or one list for each iterable. It returns one value for
+        each input. docs/models.md has the rules.
+    resume
+        Keep the values of this function's runs that failed or were stopped, if only the code has changed. Or pass
         earlier results, to keep their values without any check.
-    errors: "keep" returns the results even if elements have failed, and never stops early.
-    block: if False, return `MapResults` at once, which are then not a `list`. See their `as_completed` and `wait`.
-    seed: seed the global generators of `random`, NumPy and PyTorch for each element, from this number and its index.
-    progress: if False, show a card or a bar only for failures and notes. A quick map does that anyway.
-    options: the options of tasks, such as `num_gpus` and `max_retries`. They apply to each element.
+    errors
+        "keep" returns the results even if elements have failed, and never stops early.
+    block
+        If False, return `MapResults` at once, which are then not a `list`. See their `as_completed` and `wait`.
+    seed
+        Seed the global generators of `random`, NumPy and PyTorch for each element, from this number and its index.
+    progress
+        If False, show a card or a bar only for failures and notes. A quick map does that anyway.
+    options
+        The options of tasks, such as `num_gpus` and `max_retries`. They apply to each element.
 
     Raises
     ------
-    MapError: elements have failed. The message names their inputs, and `results` has the other values.
-    SerializationError: the function or an input cannot be pickled.
+    MapError
+        Elements have failed. The message names their inputs, and `results` has the other values.
+    SerializationError
+        The function or an input cannot be pickled.
 
-    Example
-    -------
-    fits = rustray.map(fit, files, timeout=600, cache=True)
-    table = fits.to_pandas()
+    Examples
+    --------
+    >>> fits = rustray.map(fit, files, timeout=600, cache=True)
+    >>> table = fits.to_pandas()
     """
     task_options = TaskOptions()
     if isinstance(function, RemoteFunction):

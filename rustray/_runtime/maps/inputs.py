@@ -45,12 +45,13 @@ def grid(**values: Iterable[object]) -> list[Point]:
 
     Raises
     ------
-    OptionError: a value is a string, or is not iterable.
+    OptionError
+        A value is a string, or is not iterable.
 
-    Example
-    -------
-    points = rustray.grid(rate=[0.1, 0.01], depth=range(8))
-    table = rustray.map(train, points).to_pandas()  # calls train(rate=0.1, depth=0), ...
+    Examples
+    --------
+    >>> points = rustray.grid(rate=[0.1, 0.01], depth=range(8))
+    >>> table = rustray.map(train, points).to_pandas()  # calls train(rate=0.1, depth=0), ...
     """
     for name, options in values.items():
         if isinstance(options, str | bytes) or not isinstance(options, Iterable):
@@ -125,10 +126,14 @@ class Read(NamedTuple):
 
     Attributes
     ----------
-    values: the inputs. shown: what the results have for them, which may be their keys or descriptions.
-    items, labels: `values` and `shown`, encoded. `labels` are only for a new kernel.
-    keys: the results of `describe`, or None if the values can be described later. size: the bytes of the items.
-    source: see `Chunk`.
+    values
+        The inputs. shown: what the results have for them, which may be their keys or descriptions.
+    items, labels
+        `values` and `shown`, encoded. `labels` are only for a new kernel.
+    keys
+        The results of `describe`, or None if the values can be described later. size: the bytes of the items.
+    source
+        See `Chunk`.
     """
 
     values: Sequence[object]
@@ -146,14 +151,22 @@ class Inputs:
 
     Attributes
     ----------
-    total: their number, or None if they are read one by one. shown: what the results have for all, if `total` is known.
-    expected: the length that the iterable claims to have. A loop does not rely on it, so it never limits the inputs.
-    index: the index of a Series of pandas, or None.
-    hides_column: whether the inputs are groups with a column "name".
-    count: how many were read. is_exhausted: whether these are all.
-    repeats: finds a random generator that is in several inputs.
-    describe: if it is set, it gets each input that may change, before the next one is read.
-    group: the option `batch_size`. Each read but the last gives a multiple of it.
+    total
+        Their number, or None if they are read one by one. shown: what the results have for all, if `total` is known.
+    expected
+        The length that the iterable claims to have. A loop does not rely on it, so it never limits the inputs.
+    index
+        The index of a Series of pandas, or None.
+    hides_column
+        Whether the inputs are groups with a column "name".
+    count
+        How many were read. is_exhausted: whether these are all.
+    repeats
+        Finds a random generator that is in several inputs.
+    describe
+        If it is set, it gets each input that may change, before the next one is read.
+    group
+        The option `batch_size`. Each read but the last gives a multiple of it.
     """
 
     def __init__(self, iterable: Iterable[Any], has_keys: bool = False, expected: int | None = None) -> None:

@@ -92,13 +92,17 @@ class MapJob:
 
     Parameters
     ----------
-    output: receives the output of the elements.
-    on_end: called in the job's thread when the map has ended.
-    keeps: keep all labels and results for another kernel. Otherwise they are dropped after their report.
+    output
+        Receives the output of the elements.
+    on_end
+        Called in the job's thread when the map has ended.
+    keeps
+        Keep all labels and results for another kernel. Otherwise they are dropped after their report.
 
     Attributes
     ----------
-    refs: for a cell without `--map`, its value and the variables of `-o`. They exist once `has_started` is set.
+    refs
+        For a cell without `--map`, its value and the variables of `-o`. They exist once `has_started` is set.
     """
 
     def __init__(

@@ -50,11 +50,16 @@ class Batch(Generic[C]):
 
     Attributes
     ----------
-    largest: the limit for batches of these elements, and so also for their groups.
-    first: the position of the first element that the worker has received.
-    is_alone: whether the worker has received only one element.
-    stalled: the position of the element that takes long, if the worker has reported one.
-    seconds: after this time, the worker starts no further element.
+    largest
+        The limit for batches of these elements, and so also for their groups.
+    first
+        The position of the first element that the worker has received.
+    is_alone
+        Whether the worker has received only one element.
+    stalled
+        The position of the element that takes long, if the worker has reported one.
+    seconds
+        After this time, the worker starts no further element.
     """
 
     chunk: C
@@ -72,9 +77,12 @@ class Plan(Generic[C]):
 
     Attributes
     ----------
-    waiting: the number of elements that are in no batch.
-    element_s: the expected seconds of an element. While it is unknown, each batch has one element.
-    may_give_up: whether the map stops if its first elements fail in the same way. A value ends this trial.
+    waiting
+        The number of elements that are in no batch.
+    element_s
+        The expected seconds of an element. While it is unknown, each batch has one element.
+    may_give_up
+        Whether the map stops if its first elements fail in the same way. A value ends this trial.
     """
 
     def __init__(

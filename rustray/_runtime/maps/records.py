@@ -182,14 +182,22 @@ class Layout(NamedTuple):
 
     Attributes
     ----------
-    total: the number of elements, or None for an iterator.
-    inputs: the names of the columns for an input. With several names, each input has as many parts.
-    outputs: only for a cell, "value" and the variables of `-o`. An element gives a tuple of these, or () to be skipped.
-    may_skip: whether the cell contains `continue`.
-    keeps_errors: the option errors="keep".
-    expected: see `Inputs.expected`.
-    is_plain_cell: whether it is a cell without `--map`. Then the outputs are further results of its only task.
-    batch_size: the option, or None.
+    total
+        The number of elements, or None for an iterator.
+    inputs
+        The names of the columns for an input. With several names, each input has as many parts.
+    outputs
+        Only for a cell, "value" and the variables of `-o`. An element gives a tuple of these, or () to be skipped.
+    may_skip
+        Whether the cell contains `continue`.
+    keeps_errors
+        The option errors="keep".
+    expected
+        See `Inputs.expected`.
+    is_plain_cell
+        Whether it is a cell without `--map`. Then the outputs are further results of its only task.
+    batch_size
+        The option, or None.
     """
 
     name: str
@@ -209,10 +217,14 @@ class MapRequest:
 
     Attributes
     ----------
-    code: the pickled `batch.BatchRunner`.
-    content: the key of its run times. environment, process_context, recipes: see `scheduling_class`.
-    cache, host: where a cell server saves results while its kernel is disconnected, and the machine of this cache.
-    cell_names: see `text.file_names`. A cell server names the lines of errors, but does not unpickle their functions.
+    code
+        The pickled `batch.BatchRunner`.
+    content
+        The key of its run times. environment, process_context, recipes: see `scheduling_class`.
+    cache, host
+        Where a cell server saves results while its kernel is disconnected, and the machine of this cache.
+    cell_names
+        See `text.file_names`. A cell server names the lines of errors, but does not unpickle their functions.
     """
 
     id: str
@@ -236,15 +248,24 @@ class Outcome:
 
     Attributes
     ----------
-    values: the encoded value of each element, or None if it has failed.
-    errors: the packed errors, by position.
-    has_raised: whether the last element has ended the task with its error, such as a time limit or an interrupt.
-    changed: the name of a shared variable that the elements have changed, or "".
-    drawn: the numbers of the generators from which an element has drawn, by its index.
-    reads: the files of the elements, or None if they were not observed.
-    is_plain: whether it is known that no value needs `decode`. size: the bytes of the values that are items.
-    has_failed_to_load: whether the error of `has_raised` comes from the factory of `rustray.per_worker`.
-    failed_group: if this error belongs to a group that must be divided, its number of inputs. Otherwise 0.
+    values
+        The encoded value of each element, or None if it has failed.
+    errors
+        The packed errors, by position.
+    has_raised
+        Whether the last element has ended the task with its error, such as a time limit or an interrupt.
+    changed
+        The name of a shared variable that the elements have changed, or "".
+    drawn
+        The numbers of the generators from which an element has drawn, by its index.
+    reads
+        The files of the elements, or None if they were not observed.
+    is_plain
+        Whether it is known that no value needs `decode`. size: the bytes of the values that are items.
+    has_failed_to_load
+        Whether the error of `has_raised` comes from the factory of `rustray.per_worker`.
+    failed_group
+        If this error belongs to a group that must be divided, its number of inputs. Otherwise 0.
     """
 
     values: list[object] = field(default_factory=list)
@@ -265,9 +286,12 @@ class Elements(NamedTuple):
 
     Attributes
     ----------
-    map: the id of the map. seconds: after this time, no further element starts.
-    is_trial: whether the batch ends with its first error, because no element of the map has a value yet.
-    batch_size: see `Layout`.
+    map
+        The id of the map. seconds: after this time, no further element starts.
+    is_trial
+        Whether the batch ends with its first error, because no element of the map has a value yet.
+    batch_size
+        See `Layout`.
     """
 
     map: str
@@ -302,14 +326,22 @@ class Chunk:
 
     Attributes
     ----------
-    labels: for each of these inputs, what a new kernel shows for it, encoded.
-    known: the elements that have a value already.
-    indices, items: the other elements, and their encoded inputs.
-    keys, addresses: only with the cache, see `saved.Recorder`.
-    is_plain: whether no item needs `decode`.
-    source: None, or an encoded array or `Groups` with all inputs. Then each item is a position in it.
-    added: the variables for the code of local modules in the items.
-    is_last: whether the map has no further inputs.
+    labels
+        For each of these inputs, what a new kernel shows for it, encoded.
+    known
+        The elements that have a value already.
+    indices, items
+        The other elements, and their encoded inputs.
+    keys, addresses
+        Only with the cache, see `saved.Recorder`.
+    is_plain
+        Whether no item needs `decode`.
+    source
+        None, or an encoded array or `Groups` with all inputs. Then each item is a position in it.
+    added
+        The variables for the code of local modules in the items.
+    is_last
+        Whether the map has no further inputs.
     """
 
     labels: Sequence[object] | Rows
@@ -348,12 +380,18 @@ class Report:
 
     Attributes
     ----------
-    running: the elements that run, or that ran at the stop.
-    tasks: the ids of the oldest tasks, each with its long element or None.
-    batches: the number of running tasks. window: the number of tasks that should exist.
-    space: how many more inputs keep the workers busy.
-    notes: sentences for the user.
-    expected_s: the run time of earlier runs of a cell without `--map`.
+    running
+        The elements that run, or that ran at the stop.
+    tasks
+        The ids of the oldest tasks, each with its long element or None.
+    batches
+        The number of running tasks. window: the number of tasks that should exist.
+    space
+        How many more inputs keep the workers busy.
+    notes
+        Sentences for the user.
+    expected_s
+        The run time of earlier runs of a cell without `--map`.
     """
 
     status: Status = Status.RUNNING

@@ -47,12 +47,12 @@ class MapResults(Sequence[T]):
 
     An element that has failed or was stopped has its exception in place of a value.
 
-    Example
-    -------
-    fits = rustray.map(fit, files, errors="keep")
-    for path, error in fits.failed:
-        print(path, error)
-    table = fits.to_pandas(time=True)
+    Examples
+    --------
+    >>> fits = rustray.map(fit, files, errors="keep")
+    >>> for path, error in fits.failed:
+    ...     print(path, error)
+    >>> table = fits.to_pandas(time=True)
     """
 
     def __init__(self, state: MapState, column: int = 0) -> None:
@@ -100,8 +100,10 @@ class MapResults(Sequence[T]):
 
         Raises
         ------
-        MapError: an element has failed or was stopped, unless the map has errors="keep".
-        GetTimeoutError: the map has not ended after `timeout` seconds. It continues.
+        MapError
+            An element has failed or was stopped, unless the map has errors="keep".
+        GetTimeoutError
+            The map has not ended after `timeout` seconds. It continues.
         """
         state = self._wait(timeout)
         if state.problem is not None:
@@ -145,8 +147,10 @@ class MapResults(Sequence[T]):
 
         Parameters
         ----------
-        time: add the column "seconds" with the running time of each element.
-        error: add the column "error" with a description of each failure.
+        time
+            Add the column "seconds" with the running time of each element.
+        error
+            Add the column "error" with a description of each failure.
         """
         import pandas
 

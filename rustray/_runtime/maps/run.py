@@ -98,8 +98,10 @@ class Work:
 
     Attributes
     ----------
-    shared, cell: the function, or the variables and the code of a cell. `build` gets a copy of `shared`.
-    content: the key of its run times.
+    shared, cell
+        The function, or the variables and the code of a cell. `build` gets a copy of `shared`.
+    content
+        The key of its run times.
     """
 
     subject: Subject

@@ -25,9 +25,12 @@ class SharedCopy:
 
     Attributes
     ----------
-    call: runs an element.
-    streams: the number, the copy and the seed of each random generator.
-    drawn: see `Outcome.drawn`. Each batch replaces it.
+    call
+        Runs an element.
+    streams
+        The number, the copy and the seed of each random generator.
+    drawn
+        See `Outcome.drawn`. Each batch replaces it.
     """
 
     def __init__(self, shared: Seeded, build: Build, cell: CodeType | None, is_watched: bool) -> None:

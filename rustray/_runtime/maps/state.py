@@ -49,17 +49,28 @@ class MapState:
 
     Attributes
     ----------
-    inputs: the inputs that were read so far. For a dict or a groupby, their keys. index: see `Inputs`.
-    values, seconds: for each of these inputs. errors: the packed errors, by index.
-    keeps_stored: whether a large value stays in the object store. has_stored: whether `values` has a `StoredValue`.
-    order: the indices of each piece, in the order of arrival.
-    report: the last report of the owner, without pieces.
-    problem: an error of the map as a whole, such as an error of the iterator.
-    has_ended: whether nothing changes any more. `changed` is notified for this and for each piece.
-    watched: the number of files on which saved values depend.
-    cancel: stops the map. repeat: runs it again for one input, for a debugger.
-    outputs: the end of the text that some elements have printed, by index. The thread that shows output writes it.
-    card_cell: the id of the notebook cell that shows the card, or None.
+    inputs
+        The inputs that were read so far. For a dict or a groupby, their keys. index: see `Inputs`.
+    values, seconds
+        For each of these inputs. errors: the packed errors, by index.
+    keeps_stored
+        Whether a large value stays in the object store. has_stored: whether `values` has a `StoredValue`.
+    order
+        The indices of each piece, in the order of arrival.
+    report
+        The last report of the owner, without pieces.
+    problem
+        An error of the map as a whole, such as an error of the iterator.
+    has_ended
+        Whether nothing changes any more. `changed` is notified for this and for each piece.
+    watched
+        The number of files on which saved values depend.
+    cancel
+        Stops the map. repeat: runs it again for one input, for a debugger.
+    outputs
+        The end of the text that some elements have printed, by index. The thread that shows output writes it.
+    card_cell
+        The id of the notebook cell that shows the card, or None.
     """
 
     def __init__(self, layout: Layout, started: float, ended: float | None = None) -> None:

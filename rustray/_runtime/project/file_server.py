@@ -11,12 +11,12 @@ import pickle
 import socket
 import threading
 import time
-import warnings
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Concatenate, NamedTuple, ParamSpec, TypeVar, cast
 
+from rustray._base.advice import advise
 from rustray._base.errors import ActorError, SessionError
 from rustray._base.model.ids import FILE_SERVER_PREFIX
 from rustray._base.model.options import ActorOptions
@@ -76,10 +76,9 @@ def _take_index(folder: Path) -> _Index | None:
     except FileNotFoundError:
         return _Index()
     except Exception as error:  # pickle raises many kinds of errors for damaged data
-        warnings.warn(
+        advise(
             f"Cannot read {folder / 'index'} on {socket.gethostname()}: {error!r}. Files that earlier tasks "
-            f"have written may not have reached you. Copy what you need from {folder}, and then remove this folder.",
-            stacklevel=1,
+            f"have written may not have reached you. Copy what you need from {folder}, and then remove this folder."
         )
         return None
     (folder / "index").unlink()

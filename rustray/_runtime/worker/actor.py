@@ -101,11 +101,16 @@ class ActorHost:
 
     Parameters
     ----------
-    spec: "code" (the pickled class), "name", "arguments" (a pickled `Call`), "concurrency", "groups", "asynchronous".
-    owner: receives the output while no call runs.
-    leave: ends this process with an exit status. Only the main thread calls it.
-    exit_soon: makes the main thread end this process with an exit status.
-    enter: sets the working directory and the variables of the actor.
+    spec
+        "code" (the pickled class), "name", "arguments" (a pickled `Call`), "concurrency", "groups", "asynchronous".
+    owner
+        Receives the output while no call runs.
+    leave
+        Ends this process with an exit status. Only the main thread calls it.
+    exit_soon
+        Makes the main thread end this process with an exit status.
+    enter
+        Sets the working directory and the variables of the actor.
     """
 
     def __init__(

@@ -93,8 +93,10 @@ class PartialFailure(BaseException):
 
     Parameters
     ----------
-    error: the error of all other results.
-    values: the results by index.
+    error
+        The error of all other results.
+    values
+        The results by index.
     """
 
     def __init__(self, error: BaseException, values: dict[int, object]) -> None:
@@ -107,9 +109,12 @@ class Exit(BaseException):
 
     Parameters
     ----------
-    text: why an actor is dead, such as "f() called exit_actor()". "" if the node ends the process.
-    code: the exit status.
-    answer: the result of the task. Without a result, a task is lost with the worker, and an actor's call fails.
+    text
+        Why an actor is dead, such as "f() called exit_actor()". "" if the node ends the process.
+    code
+        The exit status.
+    answer
+        The result of the task. Without a result, a task is lost with the worker, and an actor's call fails.
     """
 
     def __init__(self, text: str, code: int, answer: TaskAnswer | None = None) -> None:
@@ -128,13 +133,20 @@ class Executor:
 
     Attributes
     ----------
-    output, metrics: None if this process does not capture the output of tasks, or does not measure them.
-    inline_limit: results of this many bytes or more are stored.
-    forked: True in a child process that a task has forked. It must not send results.
-    keeps_resources: True after an actor's constructor. Calls keep their resources while they wait for lost arguments.
-    retiring: True after the last call that `max_calls` allows. The process takes no further task.
-    clocks: None if this process runs no tasks with time limits.
-    files: None on the program's machine.
+    output, metrics
+        None if this process does not capture the output of tasks, or does not measure them.
+    inline_limit
+        Results of this many bytes or more are stored.
+    forked
+        True in a child process that a task has forked. It must not send results.
+    keeps_resources
+        True after an actor's constructor. Calls keep their resources while they wait for lost arguments.
+    retiring
+        True after the last call that `max_calls` allows. The process takes no further task.
+    clocks
+        None if this process runs no tasks with time limits.
+    files
+        None on the program's machine.
     """
 
     session: Session

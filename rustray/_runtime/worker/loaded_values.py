@@ -78,12 +78,13 @@ def per_worker(factory: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) ->
 
     Raises
     ------
-    OptionError: `factory` is not callable.
+    OptionError
+        `factory` is not callable.
 
-    Example
-    -------
-    model = rustray.per_worker(SentenceTransformer, "sentence-transformers/all-MiniLM-L6-v2")
-    vectors = rustray.map(lambda texts: model().encode(texts), sentences, batch_size=64)
+    Examples
+    --------
+    >>> model = rustray.per_worker(SentenceTransformer, "sentence-transformers/all-MiniLM-L6-v2")
+    >>> vectors = rustray.map(lambda texts: model().encode(texts), sentences, batch_size=64)
     """
     if not callable(factory):
         raise OptionError(

@@ -74,9 +74,12 @@ class Clock:
 
     Attributes
     ----------
-    cancel: interrupts the task, if it is a coroutine.
-    frames: where the task stood when its time ended. None before that.
-    error: the last error that `check` has raised.
+    cancel
+        Interrupts the task, if it is a coroutine.
+    frames
+        Where the task stood when its time ended. None before that.
+    error
+        The last error that `check` has raised.
     """
 
     def __init__(self, clocks: Clocks, task: Running, timeout: float) -> None:

@@ -18,6 +18,7 @@ from itertools import chain
 from typing import Any, Literal, NamedTuple, Self
 
 from rustray import kv
+from rustray._base.advice import advise
 from rustray._base.errors import (
     ActorDiedError,
     ActorNotFoundError,
@@ -87,20 +88,25 @@ class Workspace:
 
     Parameters
     ----------
-    ranks: the number of processes. They get the environment variables of `torchrun`, and `run` returns a list.
-    num_cpus, num_gpus, memory, resources: reserved for each rank until `close`. The default is one CPU.
+    ranks
+        The number of processes. They get the environment variables of `torchrun`, and `run` returns a list.
+    num_cpus, num_gpus, memory, resources
+        Reserved for each rank until `close`. The default is one CPU.
 
     Raises
     ------
-    OptionError: the workspace exists with other options.
-    InfeasibleError: the cluster is too small.
-    UnsupportedError: the cluster is a Ray or Dask cluster.
+    OptionError
+        The workspace exists with other options.
+    InfeasibleError
+        The cluster is too small.
+    UnsupportedError
+        The cluster is a Ray or Dask cluster.
 
-    Example
-    -------
-    with rustray.Workspace("train", num_gpus=1) as workspace:
-        workspace.run(lambda space: space.update(model=load_model()))
-        workspace.run(lambda space: space["model"].predict(images))
+    Examples
+    --------
+    >>> with rustray.Workspace("train", num_gpus=1) as workspace:
+    ...     workspace.run(lambda space: space.update(model=load_model()))
+    ...     workspace.run(lambda space: space["model"].predict(images))
     """
 
     def __init__(
@@ -125,8 +131,10 @@ class Workspace:
 
         Raises
         ------
-        ActorDiedError: a rank has lost its process. The next run starts it again, without its variables.
-        OptionError: the workspace was closed.
+        ActorDiedError
+            A rank has lost its process. The next run starts it again, without its variables.
+        OptionError
+            The workspace was closed.
         """
         if self.name not in _used:
             raise OptionError(f"The workspace {self.name!r} was closed. Create a new one with Workspace().")
@@ -257,7 +265,7 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
     refs = [actor.prepare.remote() for actor in actors]
     if core.wait(refs, num_returns=len(refs), timeout=QUIET_S)[1]:
         reason = placement_group_table(group)["reason"] or "it is starting, or an earlier run has not ended"
-        _note(f"Waiting for the workspace {name!r}: {reason}. rustray.status() shows what is in use.")
+        advise(f"Waiting for the workspace {name!r}: {reason}. rustray.status() shows what is in use.")
     names: list[Names] = core.get(refs)
     if ranks.gives_lists:
         # Each run gets a new port. On the old one, `init_process_group` would read the addresses of the old group.

@@ -15,7 +15,6 @@ import json
 import os
 import threading
 import time
-import warnings
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
@@ -24,6 +23,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from rustray._base.advice import advise
 from rustray._base.errors import DurableStoreError
 from rustray._base.system.files import sync_folder
 from rustray._storage.durable import FOLDER_VARIABLE, sorted_files
@@ -374,4 +374,4 @@ def _flush_at_exit() -> None:
             if os.path.isdir(state.tree.path):
                 ResultTable(folder).flush()
         except DurableStoreError as error:
-            warnings.warn(str(error), RuntimeWarning, stacklevel=1)
+            advise(str(error))

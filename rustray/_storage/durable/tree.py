@@ -19,7 +19,6 @@ import errno
 import os
 import re
 import time
-import warnings
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -27,6 +26,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from rustray._base.advice import advise
 from rustray._base.system.files import sync_file, sync_folder, write_at
 from rustray._storage.durable import sorted_files
 from rustray._storage.durable.sorted_files import Extent, File, Function, Index, Row, short_hash
@@ -178,7 +178,7 @@ class Snapshot:
             text = (
                 f"The cache file {self._tree.path}/{name} is damaged. The damaged results are computed again."
             )
-            warnings.warn(text, RuntimeWarning, stacklevel=1)
+            advise(text)
         return None
 
     def _read_index(self, name: str) -> Index:

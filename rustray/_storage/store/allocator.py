@@ -37,10 +37,14 @@ class Allocator:
 
     Attributes
     ----------
-    limit: the total size that segments can have now. It is below `capacity` if the system could not create a segment.
-    total, used: the size of all segments, and of all blocks.
-    idle: the ready segments without blocks. The segment that has been idle longest comes first.
-    retired: the idle segments that have retired ranges.
+    limit
+        The total size that segments can have now. It is below `capacity` if the system could not create a segment.
+    total, used
+        The size of all segments, and of all blocks.
+    idle
+        The ready segments without blocks. The segment that has been idle longest comes first.
+    retired
+        The idle segments that have retired ranges.
     """
 
     def __init__(self, capacity: int, is_on_disk: bool = False) -> None:

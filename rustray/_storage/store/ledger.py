@@ -145,10 +145,14 @@ class ObjectLedger:
 
         Parameters
         ----------
-        contains: the objects that the value contains.
-        holder: the owner, which gets one reference, even if a repeated task seals the value again.
-        reading: whether the holder also learns the location, so that it will send `unread`.
-        origin: shows users which code has created the value.
+        contains
+            The objects that the value contains.
+        holder
+            The owner, which gets one reference, even if a repeated task seals the value again.
+        reading
+            Whether the holder also learns the location, so that it will send `unread`.
+        origin
+            Shows users which code has created the value.
         """
         table = self._table
         lifecycle = self._lifecycle

@@ -42,11 +42,14 @@ class StoreTable:
 
     Attributes
     ----------
-    out: the actions that follow from the current call. `Lifecycle.finish` returns them.
-    has_released: whether a block was released or became evictable since this attribute was set to False. If so,
-        requests that found no space are tried again.
-    to_recheck: the entries that may have no users left. `Lifecycle.finish` checks them at the end of each call. So a
-        value is freed first, then the objects that it contained, and so on, without recursion.
+    out
+        The actions that follow from the current call. `Lifecycle.finish` returns them.
+    has_released
+        Whether a block was released or became evictable since this attribute was set to False. If so, requests that
+        found no space are tried again.
+    to_recheck
+        The entries that may have no users left. `Lifecycle.finish` checks them at the end of each call. So a value is
+        freed first, then the objects that it contained, and so on, without recursion.
     """
 
     def __init__(self, capacity: int) -> None:

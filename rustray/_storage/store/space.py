@@ -56,9 +56,12 @@ class Space:
 
     Attributes
     ----------
-    delayed: the requests that wait because memory and disk are full. They are tried again when something is released.
-    unsealed: the blocks to which clients may be writing, by client, segment and offset.
-    describe: returns the name of a client for an error, such as "a worker (pid 4711)".
+    delayed
+        The requests that wait because memory and disk are full. They are tried again when something is released.
+    unsealed
+        The blocks to which clients may be writing, by client, segment and offset.
+    describe
+        Returns the name of a client for an error, such as "a worker (pid 4711)".
     """
 
     def __init__(self, lifecycle: Lifecycle) -> None:

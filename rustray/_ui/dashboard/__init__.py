@@ -18,12 +18,15 @@ def show(*panels: str) -> Dashboard:
 
     Parameters
     ----------
-    panels: names from PANELS, in display order. Default: resources, progress and tasks, and gpus if there are any.
+    panels
+        Names from PANELS, in display order. Default: resources, progress and tasks, and gpus if there are any.
 
     Raises
     ------
-    OptionError: a name is not in PANELS.
-    SessionError: this process is not connected to a cluster, or a required package is missing.
+    OptionError
+        A name is not in PANELS.
+    SessionError
+        This process is not connected to a cluster, or a required package is missing.
     """
     check_panels(panels)
     try:

@@ -298,10 +298,14 @@ class ProgressRow:
 
     Attributes
     ----------
-    total: None for a map over an iterator without a length.
-    rate: finished and failed tasks per second.
-    remaining_s: estimated time until all tasks are done; None if unknown.
-    last_active: seconds since the epoch.
+    total
+        None for a map over an iterator without a length.
+    rate
+        Finished and failed tasks per second.
+    remaining_s
+        Estimated time until all tasks are done; None if unknown.
+    last_active
+        Seconds since the epoch.
     """
 
     name: str

@@ -45,12 +45,17 @@ class PanelsWidget(anywidget.AnyWidget):
 
     Attributes
     ----------
-    bokehjs_gz: BokehJS, compressed. So the widget does not depend on the scripts of the page.
-    problem: why there is no update at the moment, or "".
-    ended: why the updates have ended, or "".
-    key: identifies the picture of this widget, see `Dashboard`.
-    cluster: the cluster's name, or "" if it has none. After the kernel has stopped, the page gets the data of the
-        cluster with this name from the Jupyter server.
+    bokehjs_gz
+        BokehJS, compressed. So the widget does not depend on the scripts of the page.
+    problem
+        Why there is no update at the moment, or "".
+    ended
+        Why the updates have ended, or "".
+    key
+        Identifies the picture of this widget, see `Dashboard`.
+    cluster
+        The cluster's name, or "" if it has none. After the kernel has stopped, the page gets the data of the cluster
+        with this name from the Jupyter server.
     """
 
     _esm = SCRIPTS
@@ -79,9 +84,12 @@ class Dashboard:
 
     Attributes
     ----------
-    panels: names of the panels.
-    widget: the widget that shows them.
-    seen: when its page last reported that it is visible, in monotonic seconds.
+    panels
+        Names of the panels.
+    widget
+        The widget that shows them.
+    seen
+        When its page last reported that it is visible, in monotonic seconds.
     """
 
     def __init__(

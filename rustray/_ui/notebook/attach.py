@@ -73,7 +73,8 @@ def attach() -> Attached:
 
     Raises
     ------
-    SessionError, ClusterStartError: connecting to a cluster failed.
+    SessionError, ClusterStartError
+        Connecting to a cluster failed.
     """
     found: list[tuple[CellClient, CellState]] = []
     for client in earlier_clients(notebook_session(resumes=True)):

@@ -25,11 +25,16 @@ class CellState(NamedTuple):
 
     Attributes
     ----------
-    cell: the id of this run. name: the name that the user sees.
-    started, ended: in seconds since the epoch. `ended` is None while the cell runs.
-    wanted: the variables of `-o`.
-    mapped: whether it is a map of the user, and not a cell without `--map`.
-    has_results: whether the cell server still has its results.
+    cell
+        The id of this run. name: the name that the user sees.
+    started, ended
+        In seconds since the epoch. `ended` is None while the cell runs.
+    wanted
+        The variables of `-o`.
+    mapped
+        Whether it is a map of the user, and not a cell without `--map`.
+    has_results
+        Whether the cell server still has its results.
     """
 
     cell: str
@@ -66,10 +71,14 @@ class Record:
 
     Attributes
     ----------
-    job: the creator of the record sets it.
-    timer: stops a cell with `--timeout`.
-    number: the number of the task of a cell without `--map`, once a kernel has its refs.
-    is_seen: whether a later kernel has asked for its results after its end. Then they are not saved.
+    job
+        The creator of the record sets it.
+    timer
+        Stops a cell with `--timeout`.
+    number
+        The number of the task of a cell without `--map`, once a kernel has its refs.
+    is_seen
+        Whether a later kernel has asked for its results after its end. Then they are not saved.
     """
 
     job: MapJob | RanksJob | EndedMap

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Sequence
 from html import escape
 from types import FunctionType
 from typing import Any
 
 from rustray import clusters
+from rustray._base.advice import advise
 from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError, UnsupportedError
 from rustray._base.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
 from rustray._base.model.option_checks import type_text, unknown_name
@@ -130,12 +130,15 @@ def store(
 
     Parameters
     ----------
-    names: variables. With `restore`, the default is everything that this notebook has stored.
-    no_durable: keep the values only in the cluster, and not on disk.
+    names
+        Variables. With `restore`, the default is everything that this notebook has stored.
+    no_durable
+        Keep the values only in the cluster, and not on disk.
 
     Raises
     ------
-    RustRayError: some variables could not be restored. The other variables are restored.
+    RustRayError
+        Some variables could not be restored. The other variables are restored.
     """
     if list:
         notebook_session()
@@ -164,10 +167,9 @@ def store(
                 alias(row.name, notebook, row.origins[notebook])
     print(f"Stored: {', '.join(names)}. Other notebooks can read them: rustray.get({names[0]!r})")
     if no_durable and notebook and notebook != session.info["namespace"] and has_own_cluster(session):
-        print(
+        advise(
             "These values will not survive a restart of the kernel, because rustray.init() has started this cluster. "
-            "To keep them, store them without --no-durable.",
-            file=sys.stderr,
+            "To keep them, store them without --no-durable."
         )
     return None
 

@@ -99,9 +99,12 @@ def running_cluster(
 
     Parameters
     ----------
-    running: names of the running clusters that do not belong to a notebook or program, the newest last.
-    preferred: the address in the environment variable RUSTRAY_ADDRESS.
-    has_previous: whether the cluster of the notebook's previous kernel is still running.
+    running
+        Names of the running clusters that do not belong to a notebook or program, the newest last.
+    preferred
+        The address in the environment variable RUSTRAY_ADDRESS.
+    has_previous
+        Whether the cluster of the notebook's previous kernel is still running.
     """
     if address and (name or new or num_cpus is not None):
         raise OptionError(

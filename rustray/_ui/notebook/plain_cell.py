@@ -142,7 +142,8 @@ class _Owner(map_owner.ServerOwner):
 
     Attributes
     ----------
-    refs: the results of a background cell.
+    refs
+        The results of a background cell.
     """
 
     def __init__(
@@ -228,9 +229,12 @@ class CellCard(MapCard):
 
     Attributes
     ----------
-    quiet_since: the monotonic time of the start or of the last output, or None if the card appears at once.
-    is_sending: whether the kernel is sending the variables.
-    value: the ref of a background cell.
+    quiet_since
+        The monotonic time of the start or of the last output, or None if the card appears at once.
+    is_sending
+        Whether the kernel is sending the variables.
+    value
+        The ref of a background cell.
     """
 
     def __init__(self, state: MapState, id: str, label: str = "") -> None:

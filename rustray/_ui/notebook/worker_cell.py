@@ -49,7 +49,8 @@ class PlainCell:
 
     Attributes
     ----------
-    results: the value and the `wanted` variables, by their positions among the results of the task.
+    results
+        The value and the `wanted` variables, by their positions among the results of the task.
     """
 
     def __init__(

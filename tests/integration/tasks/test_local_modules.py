@@ -163,7 +163,7 @@ def test_a_task_starts_from_the_values_of_its_call_but_keeps_what_it_has_loaded(
 
 
 def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
-    load: Load, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    load: Load, tmp_path: Path, recwarn: pytest.WarningsRecorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rustray._runtime.client.snapshots.NOTABLE_S", 0.001)
     module = load(
@@ -177,7 +177,7 @@ def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
     assert ticks(tmp_path / "loads") == len({pid for _value, pid in results})
     module.table.data[-1] = 7
     assert rustray.get(task.remote())[0] == 7
-    assert capsys.readouterr().err.count(".table` can change in place") == 1
+    assert sum(".table` can change in place" in str(warning.message) for warning in recwarn) == 1
 
 
 @pytest.mark.parametrize(

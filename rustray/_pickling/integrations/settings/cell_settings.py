@@ -14,6 +14,7 @@ from collections.abc import Iterator
 
 import cloudpickle
 
+from rustray._base.advice import advise
 from rustray._base.runtime_env import forget_shown_warnings
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import Settings, SettingsAccess
@@ -46,10 +47,10 @@ def _note_on_error(setting: str, step: str) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        note = f"rustray: {setting} cannot be {step}: {error!r}. Set it in the function or cell itself."
+        note = f"{setting} cannot be {step}: {error!r}. Set it in the function or cell itself."
         if note not in _noted:
             _noted.add(note)
-            print(note, file=sys.stderr)
+            advise(note)
 
 
 def read_settings() -> dict[str, Settings]:

@@ -10,6 +10,7 @@ import warnings
 import numpy as np
 import pytest
 
+from rustray import RustRayWarning
 from rustray._pickling.integrations.settings.cell_settings import read_settings, use_settings
 
 
@@ -59,12 +60,12 @@ def test_a_warning_is_shown_once_for_all_batches() -> None:
     assert len(shown) == 1
 
 
-def test_a_setting_that_cannot_travel_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_setting_that_cannot_travel_is_named(recwarn: pytest.WarningsRecorder) -> None:
     lock = threading.Lock()
     with np.errstate(call=lambda *_: lock, over="raise"):
         settings = read_settings()
-    assert "'handler' of numpy cannot be sent" in capsys.readouterr().err
+    assert "'handler' of numpy cannot be sent" in str(recwarn.pop(RustRayWarning).message)
     settings["decimal"] = {"from_a_later_version": 1, "prec": 9}
     with use_settings(settings):
         assert np.geterr()["over"] == "raise" and decimal.getcontext().prec == 9
-    assert "'from_a_later_version' of decimal cannot be applied" in capsys.readouterr().err
+    assert "'from_a_later_version' of decimal cannot be applied" in str(recwarn.pop(RustRayWarning).message)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from rustray import RustRayWarning
 from rustray._storage.durable import results, tree
 from rustray._storage.durable.results import FILE_NAME, CacheEntry, ResultTable
 from rustray.errors import DurableStoreError
@@ -116,7 +117,7 @@ def test_damage_costs_only_its_block_and_is_repaired(folder: str, place: str, mo
     places = {"value": data.index(b"value 100"), "block": data.index(b"key 100")}
     data[places.get(place, int(file.name.split("-")[2]))] ^= 1
     file.write_bytes(data)
-    with pytest.warns(RuntimeWarning, match="is damaged"):
+    with pytest.warns(RustRayWarning, match="is damaged"):
         found = load(folder, *values)
     assert found.items() <= values.items() and len(found) == len(values) - most_lost
     assert load(folder, *values) == found and not file.exists()
