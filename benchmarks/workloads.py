@@ -7,6 +7,9 @@ The rows must belong to one group. SIZE is a factor for the amount of work. Each
 
 from __future__ import annotations
 
+import importlib.util
+import tempfile
+
 import gc
 import importlib
 import os
@@ -251,6 +254,63 @@ def quick_beside_long(system: System) -> float:
     seconds = timed(lambda: system.get(quick(1)), 1)
     system.get(running)
     return seconds * 1e3
+
+
+# -- tasks that read variables ---------------------------------------------------------------------------------
+# Ray pickles a function once, and never sees a later change of its variables. RustRay compares them for each call.
+
+
+def reading(system: System, function: Callable[[int], object]) -> float:
+    """Return the seconds of 300 calls, after the workers have loaded the function."""
+    submit, numbers = system.submitter(function), range(scaled(300))
+    expected = list(map(function, numbers))
+
+    def work() -> object:
+        return system.get([submit(number) for number in numbers])
+
+    work()
+    return typical(work, expected)
+
+
+def global_array(system: System) -> float:
+    import numpy as np
+
+    array = np.arange(1_000_000.0)
+    return reading(system, lambda index: float(array[index]))
+
+
+def global_table(system: System) -> float:
+    import numpy as np
+    import pandas as pd
+
+    table = pd.DataFrame(np.random.default_rng(0).random((100_000, 4)), columns=list("abcd"))
+    table["name"] = [f"row {number}" for number in range(len(table))]
+    return reading(system, lambda index: float(table.a.iloc[index]))
+
+
+def global_dict(system: System) -> float:
+    words = {f"word{number}": number for number in range(50_000)}
+    return reading(system, lambda index: words[f"word{index}"])
+
+
+def global_forest(system: System) -> float:
+    import numpy as np
+    from sklearn.ensemble import RandomForestRegressor
+
+    points = np.random.default_rng(0).random((500, 5))
+    forest = RandomForestRegressor(50, random_state=0).fit(points, points[:, 0])
+    return reading(system, lambda index: int(forest.estimators_[index % 50].tree_.node_count))
+
+
+def local_package(system: System) -> float:
+    """Ray's workers import the installed package, which has the same files."""
+    installed: Any = importlib.util.find_spec("networkx")
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "networkx").symlink_to(Path(installed.origin).parent)
+        sys.path.insert(0, folder)
+        nx = importlib.import_module("networkx")
+        assert str(nx.__file__).startswith(folder)
+        return reading(system, lambda index: nx.shortest_path_length(nx.path_graph(5), 0, index % 5))
 
 
 # -- large data and limits -------------------------------------------------------------------------------------

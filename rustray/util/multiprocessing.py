@@ -84,6 +84,10 @@ class Pool(multiprocessing.pool.ThreadPool):
         """Return a thread that waits for the actors. It gets no `maxtasksperchild`, which applies to the actors."""
         return multiprocessing.dummy.DummyProcess(target=target, args=args[:2])
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # A global object may have `pool.map` beside what the calls need, as the toolbox of DEAP does.
+        return _ParentPool, ()
+
     def _setup_queues(self) -> None:
         self._outqueue: SimpleQueue[object] = SimpleQueue()
         self._quick_put = self._inqueue.send
@@ -103,6 +107,15 @@ class Pool(multiprocessing.pool.ThreadPool):
         self, func: Callable[..., Any], iterable: Iterable[Any], chunksize: int | None = 1
     ) -> Any:
         return _Results(super().imap_unordered(func, iter(iterable), chunksize))
+
+
+class _ParentPool:
+    """Stands for a pool in another process."""
+
+    def __getattr__(self, name: str) -> object:
+        raise AttributeError(
+            "A Pool works only in the process that has created it. Create another Pool here."
+        )
 
 
 class _Results(Iterator[Any]):

@@ -50,7 +50,6 @@ def capacity(options: TaskOptions | ActorOptions) -> int:
 def _freeze(value: object, name: str, pickler: Any = ByValuePickler) -> object:
     """Return an argument for a task. It arrives as a function that returns `value` as it is now."""
     session = auto_init()
-    session.code.modules.check_new()
     with noted_code as definitions:
         pickled, buffers, refs = serialization.serialize_with(partial(dumps, pickler=pickler), value, name)
     context = session.code.context((), definitions) if definitions else None

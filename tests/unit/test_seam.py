@@ -50,7 +50,7 @@ def test_no_class_outside_the_client_inherits_from_a_class_of_the_client() -> No
 WORKER = """
 import pickle, sys
 
-sys.modules.update(dict.fromkeys(("msgspec", "setproctitle", "pathspec", "platformdirs", "psutil", "grpc")))
+sys.modules.update(dict.fromkeys(("msgspec", "setproctitle", "pathspec", "platformdirs", "psutil", "grpc", "xxhash")))
 import rustray._ui.notebook.worker_cell, rustray._runtime.worker.coroutines
 from rustray._runtime.engines.worker import run_task
 

@@ -199,7 +199,7 @@ class Watch:
             bindings.add_cell(cell, value)
         self._record_values(None if cell else value, with_modules=not in_worker)
         self._version = None if in_worker else baseline.version
-        self._revisions = self.scope.revisions() if self.scope else []
+        self._revisions: Sequence[object] = self.scope.revisions() if self.scope else []
 
         empty = [
             variable for variable in bindings.variables if variable.value is None or variable.value is ABSENT

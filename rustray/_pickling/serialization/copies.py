@@ -7,17 +7,17 @@ further snapshot, with the local modules of the code among the arguments of a ca
 from __future__ import annotations
 
 import builtins
+import contextlib
 import importlib
-import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from rustray._pickling import serialization
 from rustray._pickling.serialization import classes
-from rustray._pickling.serialization.local import importer, layers
+from rustray._pickling.serialization.local import baseline, importer, layers, turns
+from rustray._pickling.serialization.local.lasting import LastingEdits
 from rustray._pickling.serialization.local.layers import (
-    LastingEdits,
     Layer,
     PackedModules,
     ReferenceUnpickler,
@@ -34,15 +34,12 @@ class Snapshot:
         The pickle of the value, followed by the pickle of the random generators.
     submodules
         The installed modules to import first.
-    is_shared
-        Whether tasks with other snapshots may run at the same time in the worker's process.
     """
 
     pieces: list[Any]
     buffers: list[Any]
     submodules: Sequence[str]
     local: PackedModules | None = None
-    is_shared: bool = False
 
 
 lasting: dict[str, Any] = {"__name__": "__main__", "__builtins__": builtins}
@@ -57,11 +54,20 @@ def variables_of(module: str) -> dict[str, Any]:
     return vars(importlib.import_module(module))
 
 
-_lock = threading.RLock()
-_active: list[Copy] = []
-"""The copy of the running task, followed by its additions."""
+_of_process: list[Copy] = []
 _is_actor = False
 _workspace: LastingEdits | None = None
+
+
+def _active() -> list[Copy]:
+    """Return the copy of the running task, followed by its additions."""
+    turn = turns.current.get()
+    return _of_process if turn is None else turn.copies
+
+
+def _layers_of_others() -> list[Layer]:
+    turn = turns.current.get()
+    return [] if turn is None else turn.layers_of_others()
 
 
 class Copy:
@@ -85,24 +91,34 @@ class Copy:
     def __init__(self, code: bytes, is_addition: bool = False, *, is_fresh: bool = False) -> None:
         snapshot: Snapshot = serialization.deserialize(code)
         self._is_addition = is_addition
-        self._is_shared = snapshot.is_shared
-        self._local = snapshot.local
-        self._layer: Layer | None = None
-        with _lock:
+        self.modules = snapshot.local
+        self.layer: Layer | None = None
+        with turns.lock:
             self._make_room()
-            if self._local is not None and _workspace is not None:
-                self._layer = _workspace.use(self._local)
-            elif self._local is not None:
-                active = [copy._layer for copy in _active if copy._layer is not None]
-                self._layer = layers.use(self._local, active, is_fresh=is_fresh)
+            if self.modules is not None:
+                self._wait_for_turn()
+                own = [copy.layer for copy in _active() if copy.layer is not None]
+                self.use_layer([*_layers_of_others(), *own], is_fresh=is_fresh)
             importer.import_all(snapshot.submodules, required=snapshot.submodules)
             unpickler = ReferenceUnpickler(
-                snapshot.pieces, snapshot.buffers, self._layer.shared if self._layer else {}
+                snapshot.pieces, snapshot.buffers, self.layer.shared if self.layer else {}
             )
             with classes.recording() as self._updates:
                 _large, self.value = unpickler.read()
             self.generators = unpickler.read()
             self._activate(updates=[])
+
+    def use_layer(self, active: Sequence[Layer], *, is_fresh: bool = False) -> Layer:
+        assert self.modules is not None
+        if _workspace is not None:
+            self.layer = _workspace.use(self.modules)
+        else:
+            self.layer = layers.use(self.modules, active, is_fresh=is_fresh)
+        return self.layer
+
+    def _wait_for_turn(self) -> None:
+        if self.modules is not None and (turn := turns.current.get()) is not None:
+            turn.claim(self.modules)
 
     def _make_room(self) -> None:
         if not self._is_addition:
@@ -110,13 +126,13 @@ class Copy:
             classes.forget_order()
 
     def _activate(self, updates: list[classes.Update]) -> None:
-        _active.append(self)
-        in_edits = self._layer.updates if self._layer else []
-        if self._local and self._layer and self._layer.guard:
+        _active().append(self)
+        if self.modules and self.layer and self.layer.guard:
             if not self._is_addition:
-                self._layer.guard.task_names.clear()
-            self._layer.guard.task_names.update(self._local.task_names)
+                self.layer.guard.task_names.clear()
+            self.layer.guard.task_names.update(self.modules.task_names)
         if not self._is_addition:
+            in_edits = self.layer.updates if self.layer else []
             for update in (*in_edits, *updates):
                 update()
             classes.pin([*in_edits, *self._updates])
@@ -126,49 +142,69 @@ class Copy:
 
         The elements of a map share their changes of local modules. A new task does not get a changed setting.
         """
-        if _active and _active[-1] is self and self._layer is None:
+        active = _active()
+        if active and active[-1] is self and self.layer is None:
             return True
-        with _lock:
-            is_active = self in _active
-            if is_active and not self._is_addition and not _is_actor:
-                del _active[1:]
-            if self._layer is not None and not _is_actor:
-                # The copy of the task has already checked a layer that it shares with this addition.
-                is_checked = self._is_addition and any(copy._layer is self._layer for copy in _active[:1])
-                must_check = (is_new_task or not is_active) and not is_checked
-                if self._layer.is_removed or (must_check and not self._layer.is_intact()):
-                    self.leave()
-                    return False
+        with turns.lock:
+            is_active = self in active
+            if is_active and not (self._is_addition or _is_actor):
+                del active[1:]
+            self._wait_for_turn()
+            if not self._has_valid_layer(checks_settings=is_new_task or not is_active):
+                self.leave()
+                return False
             if not is_active:
                 self._make_room()
                 self._activate(self._updates)
             return True
 
+    def _has_valid_layer(self, *, checks_settings: bool) -> bool:
+        if self.layer is None or _is_actor:
+            return True
+        # A layer that is in use cannot be reset.
+        in_use: list[Layer | None] = [*_layers_of_others()]
+        if self._is_addition:
+            in_use += [copy.layer for copy in _active() if copy is not self]
+        if checks_settings and self.layer not in in_use:
+            return self.layer.is_intact()
+        return not self.layer.is_removed
+
     def leave(self) -> None:
-        if self in _active:
-            _active.remove(self)
+        if self in _active():
+            _active().remove(self)
 
 
 def leave() -> None:
     """Let no copy be active, so that nothing refers to its values any more. An actor keeps its copy."""
-    with _lock:
-        if not _is_actor:
-            _active.clear()
+    if not _is_actor:
+        _active().clear()
 
 
 def release() -> None:
     """Let this idle worker keep no stored objects and no open files."""
-    with _lock:
+    with turns.lock:
         leave()
-        layers.release()
+        layers.release(turns.layers_in_use())
+
+
+@contextlib.contextmanager
+def as_import() -> Iterator[None]:
+    """Let the changes of local modules in this block count as a part of their import. Each process must run it."""
+    is_worker = bool(importer.in_use)
+    baseline.adopt_unseen()
+    before = baseline.changed_states()
+    with importer.repeating_driver() if is_worker else contextlib.nullcontext():
+        yield
+    baseline.absorb(before, author=None)
 
 
 def keep_changes() -> None:
     """In a workspace, the next copy replaces the variables that it has. All other changes of earlier copies stay."""
     global _is_actor, _workspace
     _is_actor = False
-    _workspace = _workspace or LastingEdits()
-    _active.clear()
+    if turns.current.get() is None:
+        _workspace = _workspace or LastingEdits()
+    _active().clear()
 
 
 def is_actor() -> bool:
@@ -178,5 +214,5 @@ def is_actor() -> bool:
 def become_actor() -> None:
     """Let the active copy stay for the life of this process. Later copies of a class still update the class."""
     global _is_actor
-    _is_actor = not (_active and _active[0]._is_shared)
+    _is_actor = turns.current.get() is None  # a Dask worker also runs tasks
     classes.pin([])

@@ -28,6 +28,7 @@ DISPATCHER = functools.singledispatch(lambda _value: None).__code__  # type: ign
 """The code of all functions that `functools.singledispatch` makes."""
 MAIN = "__main__", "__mp_main__"
 
+_MODULE_DICT = vars(ModuleType)["__dict__"]
 _PACKAGE = __file__.rsplit(os.sep, __name__.count("."))[0]
 _INSTALLED = tuple(
     os.path.join(folder, "")
@@ -79,7 +80,7 @@ def variables_of(module: object) -> dict[str, Any]:
     """Return the variables of an entry of `sys.modules`. Unlike `vars`, this does not load a lazy module."""
     if not issubclass(type(module), ModuleType):
         return {}
-    variables: dict[str, Any] = ModuleType.__dict__["__dict__"].__get__(module)
+    variables: dict[str, Any] = _MODULE_DICT.__get__(module)
     return variables
 
 

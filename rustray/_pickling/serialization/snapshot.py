@@ -10,7 +10,6 @@ Tasks, new actors, maps and cells send their code in this way. `copies` loads a 
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import os
 import pickle
@@ -29,9 +28,9 @@ from rustray._pickling.serialization.changes import content_hash
 from rustray._pickling.serialization.copies import Snapshot, find_lasting, variables_of
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting, note_ref
-from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local import baseline, importer
 from rustray._pickling.serialization.local.imports import imports_for
-from rustray._pickling.serialization.local.layers import PackedModules
+from rustray._pickling.serialization.local.layers import PackedModules, process_name
 from rustray._pickling.serialization.local.nodes import ATOMS, CODE_KINDS, Kind, Node
 from rustray._pickling.serialization.local.reach import Reach
 from rustray._pickling.serialization.local.references import Imported, refer_to_data
@@ -82,10 +81,11 @@ class Overlay(dict[str, object]):
         self.hidden = hidden
 
 
-def take(value: object, name: str, cell: CodeType | None = None, is_shared: bool = False) -> Taken:
+def take(value: object, name: str, cell: CodeType | None = None, is_for_engine: bool = False) -> Taken:
     """Take a snapshot. With the code of a `cell`, the value is the dict of its variables.
 
-    `is_shared` is described at `Snapshot`. Raises SerializationError, with `name` in its message.
+    The workers of an engine have no files of the driver, and may run several tasks at once.
+    Raises SerializationError, with `name` in its message.
     """
     attempt: _Attempt
 
@@ -93,7 +93,7 @@ def take(value: object, name: str, cell: CodeType | None = None, is_shared: bool
         nonlocal attempt
         attempt = _Attempt(value, cell, roots=())
         # The pickle may find more local modules, for example for the class of a variable.
-        while (snapshot := attempt.run(is_shared=is_shared)) is None:
+        while (snapshot := attempt.run(is_for_engine=is_for_engine)) is None:
             attempt = _Attempt(value, cell, roots=list(attempt.bindings.modules))
         return pickle.dumps(snapshot, 5, buffer_callback=buffer_callback)
 
@@ -134,29 +134,27 @@ class _Attempt:
         if not self._covered.issuperset(self.bindings.modules):
             raise _MoreModules
 
-    def run(self, *, is_shared: bool) -> Snapshot | None:
+    def run(self, *, is_for_engine: bool) -> Snapshot | None:
         """Return None if another attempt is needed."""
         if self._version != baseline.version:  # what counts as imported code may have changed
             return None
         try:
             with collecting() as refs:
-                snapshot = self._pickle(is_shared=is_shared)
+                snapshot = self._pickle(is_for_engine=is_for_engine)
         except _MoreModules:
             return None
         for ref in refs:
             note_ref(ref)
         return snapshot
 
-    def _pickle(self, *, is_shared: bool) -> Snapshot:
-        sources = self._imports.pack_sources(with_unimported=is_shared)
+    def _pickle(self, *, is_for_engine: bool) -> Snapshot:
+        sources = self._imports.pack_sources(with_unimported=is_for_engine)
         if not sources:
             pickler = _Pickler(self)
             self._dump_value(pickler)
             self.generators = pickler.search.found
             pickler.dump(self.generators)
-            return Snapshot(
-                pickler.pieces(), pickler.buffers, list(self.bindings.submodules), is_shared=is_shared
-            )
+            return Snapshot(pickler.pieces(), pickler.buffers, list(self.bindings.submodules))
 
         scope = self._imports.scope
         changes = scope.find_changes()
@@ -179,10 +177,13 @@ class _Attempt:
         in_modules = [*edits.search.found, *(generator.value for generator in imported)]
         self.generators = list({id(part): part for part in (*values.search.found, *in_modules)}.values())
         values.dump(self.generators)
-        self.classes = scope.classes
+        # An argument of another class needs an addition, because its methods may draw from more generators.
+        self.classes = reach.reached(scope.classes) if scope.generators else scope.classes
         self.left_behind = selection.left_behind
         task_names = self._task_names(values, scope)
-        is_exclusive = is_shared and bool(in_modules or scope.has_setting(task_names | reach.written_names()))
+        is_exclusive = is_for_engine and bool(
+            in_modules or scope.has_setting(task_names | reach.written_names())
+        )
         local = PackedModules(
             imports=self._imports,
             sources=sources,
@@ -192,8 +193,9 @@ class _Attempt:
             uses_store=bool(refs or edits.buffers),
             task_names=task_names,
             is_exclusive=is_exclusive,
+            driver=process_name() if is_for_engine and not importer.in_use else None,
         )
-        return Snapshot(values.pieces(), values.buffers, list(self.bindings.submodules), local, is_shared)
+        return Snapshot(values.pieces(), values.buffers, list(self.bindings.submodules), local)
 
     def _can_pickle(self, edits: object, scope: Scope, changes: Changes) -> bool:
         try:
@@ -341,9 +343,6 @@ class _EditPickler(_ReferencePickler):
         digest = fast_hash()
         for part in (*self.pieces(), *self.buffers):
             digest.update(part.raw())
-        digest.update(ascii(sorted(os.environb.items())).encode())
-        with contextlib.suppress(FileNotFoundError):
-            digest.update(os.getcwdb())
         return digest.digest()
 
 

@@ -424,7 +424,6 @@ def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) 
 
 def _attach(session: Session, log_to_driver: bool) -> None:
     """Make `session` the session of this process, and show the output of its tasks."""
-    session.on_end.append(session.code.modules.close)
     debug.install()
     session.questions.on(
         ReadLine, lambda query, answer: answer(cells.read_line(query.prompt, query.question))

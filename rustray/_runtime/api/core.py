@@ -316,7 +316,6 @@ def put(
         )
     session = auto_init()
     session.check_open()
-    session.code.modules.check_new()
     if replicas is None or (replicas := option_checks.count(least=1)("replicas", replicas)) == 1:
         return session.writer.put(value)
     ref = session.writer.put_pickled(

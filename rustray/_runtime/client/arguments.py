@@ -99,7 +99,6 @@ class Arguments:
         pins: tuple[Entry, ...] = ()
         definitions: set[object] = set()
         if size < 0:
-            self._snapshots.modules.check_new()
             with noted_code as definitions:
                 whole = packed = serialization.serialize_call(tuple(values), kwargs, signature, name)
         if size >= 0:

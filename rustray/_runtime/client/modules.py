@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sys
 from collections.abc import Callable
-from types import ModuleType
-
-import cloudpickle
 
 from rustray._base.system.files import module_path
-from rustray._pickling.serialization import modules
 
 
 class ModuleChanges:
     """The changes of a program's search for modules since the start of its session.
 
-    With `are_copied`, each pickle has its own copy of the program's modules. A worker of an engine may run several
-    tasks in one process, and each of them needs its own values in a module.
+    The workers of an engine do not follow these changes.
 
     Attributes
     ----------
@@ -26,36 +20,19 @@ class ModuleChanges:
         Installs the program's new packages for the workers, if they follow it. It returns the number of updates.
     """
 
-    def __init__(self, are_copied: bool) -> None:
-        self.are_copied = are_copied
+    def __init__(self, is_engine: bool) -> None:
+        self.is_engine = is_engine
         self.update_packages: Callable[[], int] | None = None
         self._path = set(module_path())
-        self._copied: list[ModuleType] = []
         self._updates = 0
-        # The lengths of `sys.modules` at the last searches.
-        self._copied_at = self._updated_at = 0
-
-    def check_new(self) -> None:
-        """Look for new modules to copy. Call it before values are pickled."""
-        if self.are_copied and self._copied_at != len(sys.modules):
-            self._copied_at = len(sys.modules)
-            for own in modules.all_local():
-                if not own.is_copied:
-                    cloudpickle.register_pickle_by_value(own.module)
-                    self._copied.append(own.module)
+        self._updated_at = 0  # the length of `sys.modules` at the last update
 
     def expire(self) -> None:
-        self._copied_at = self._updated_at = 0
-
-    def close(self) -> None:
-        """Let the next session decide again which modules are copied. Modules that the user has registered stay."""
-        while self._copied:
-            with contextlib.suppress(ValueError):  # the user has unregistered the module
-                cloudpickle.unregister_pickle_by_value(self._copied.pop())
+        self._updated_at = 0
 
     def for_workers(self) -> tuple[list[str], int]:
         """Return the new folders of `sys.path`, and the number of updates of packages. Each needs new workers."""
-        if self.are_copied:
+        if self.is_engine:
             return [], 0
         if self.update_packages is not None and self._updated_at != len(sys.modules):
             self._updates = self.update_packages()

@@ -91,7 +91,7 @@ class Session:
         self.store = backend.open_store(self)
         self.writer = Writer(link, objects, sharing, self.store, reactor.shield)
         parts = RepeatedParts(objects, self.writer, backend.is_native)
-        self.code = Snapshots(parts, are_copied=not backend.is_native)
+        self.code = Snapshots(parts, is_engine=not backend.is_native)
 
         tasks = self.tasks = Tasks(
             link,

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import functools
 import pickle
+import sys
 import threading
 from collections import defaultdict
 from collections.abc import Collection, Sequence
@@ -27,6 +28,7 @@ from rustray._pickling.serialization import Packed, copies, snapshot
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.copies import Copy
 from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.serialization.local.scopes import Path
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._pickling.serialization.snapshot import Taken
 from rustray._runtime.client.functions import LimitedCalls
@@ -39,6 +41,10 @@ STORED_BYTES = 1 << 20
 """The code of a function or class is stored as an object from this size. In a message, it would delay later ones."""
 ADDITIONS_KEPT = 16
 NOTABLE_S = 1.0
+LEFT_BEHIND = (
+    "rustray: Workers do not get the change of {}, which cannot be serialized. If tasks need it, make it in a "
+    "function with @rustray.setup."
+)
 SLOW_VARIABLE = (
     "`{}` can change in place, so each call of .remote() reads all of it. This has taken {:.1f} s so far. "
     "Store it once with rustray.put and pass the ref, or use rustray.map."
@@ -63,14 +69,15 @@ class Expiring(Protocol):
 
 
 class Snapshots:
-    """Takes the snapshots of one session. `are_copied` is described at `ModuleChanges`."""
+    """Takes the snapshots of one session."""
 
-    def __init__(self, parts: RepeatedParts, are_copied: bool) -> None:
-        self.modules = ModuleChanges(are_copied)
+    def __init__(self, parts: RepeatedParts, is_engine: bool) -> None:
+        self.modules = ModuleChanges(is_engine)
         self._parts = parts
         self._owners: WeakSet[Expiring] = WeakSet()
         self._additions: dict[frozenset[object], Watched] = {}
         self._seconds: dict[str, float] = defaultdict(float)
+        self._reported_packages: set[str] = set()
 
     def on_expiry(self, owner: Expiring) -> None:
         """Call `owner.expire_code()` once, at the next `expire`."""
@@ -101,8 +108,8 @@ class Snapshots:
         `name` describes the value in errors, such as "function f". The stored parts stay for later maps and cells,
         unless the snapshot `is_for_calls` of a function or class, which keeps them itself. Raises SerializationError.
         """
-        self.modules.check_new()
-        taken = snapshot.take(value, name, cell, self.modules.are_copied)
+        taken = snapshot.take(value, name, cell, self.modules.is_engine)
+        self._report(taken.left_behind)
         packed = taken.packed
         if packed_size(packed) >= (STORED_BYTES if is_for_calls else INLINE_LIMIT):
             packed = self._parts.store(packed, keep, stays=not is_for_calls)
@@ -110,6 +117,19 @@ class Snapshots:
             OnArrival(serialization.deserialize, packed.pickle, list(map(bytes, packed.buffers))), 5
         )
         return taken._replace(packed=Packed(data, (), packed.refs))
+
+    def _report(self, left_behind: Sequence[Path]) -> None:
+        """Print one line for each package, once. It is not a warning, because many notebooks hide all warnings."""
+        by_package = defaultdict(list)
+        for path in left_behind:
+            by_package[path.module.partition(".")[0]].append(f"`{path}`")
+        for package, (first, *others) in by_package.items():
+            if package not in self._reported_packages:
+                self._reported_packages.add(package)
+                if len(others) > 2:
+                    others[2:] = [f"{len(others) - 2} more"]
+                names = f"{first} (with {', '.join(others)})" if others else first
+                print(LEFT_BEHIND.format(names), file=sys.stderr)
 
     def pack(self, code: object, name: str, max_calls: int | None = None) -> Taken:
         """Take the snapshot of a remote function or an actor class. A worker unpickles it as a `ReceivedCode`."""

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import itertools
 import os
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from typing import Any, NoReturn
 
@@ -20,6 +21,7 @@ from rustray._base.wire.messages.specs import ActorSpec, Position
 from rustray._base.wire.messages.tasks import Failure, InStore, TaskAnswer
 from rustray._pickling import serialization
 from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.records import OwnActor, Running, WorkerHooks
 from rustray._runtime.client.session import Session, set_current
@@ -44,13 +46,17 @@ class EngineWorker:
     def __init__(self, engine: Engine, namespace: str) -> None:
         self.engine = engine
         self._channels: dict[int, EngineChannel] = {}
+        self._turns: dict[int, Turn] = {}
+        """By the threads that run tasks, if there are several."""
         self._leases = itertools.count(1)
         self._last_tick: tuple[set[int], float, float] = set(), 0.0, 0.0
         """The leases of the running tasks at the last `_tick`, the time, and the CPU time of this process."""
         # If several tasks run at once, a line in the log cannot be assigned to one of them.
         log = None if engine.runs_one_task else _NoLog()
         self.output = TaskOutput(lambda: self.interruption.current, self._channels, log)
-        hooks = WorkerHooks(running=running.get, lend=engine.lend, publish=self.output.publish)
+        hooks = WorkerHooks(
+            running=running.get, lend=self._lend if engine.lend else None, publish=self.output.publish
+        )
         info: dict[str, object] = {
             "namespace": namespace,
             "job": 0,
@@ -71,11 +77,40 @@ class EngineWorker:
         # Without this, input() would read the standard input of the worker, which is closed or empty.
         builtins.input = lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
 
+    @contextlib.contextmanager
+    def taking(self, turn: Turn) -> Iterator[None]:
+        """Keep the local modules of a task or an actor apart from those of other threads."""
+        if self.engine.runs_one_task:
+            yield
+            return
+        self._turns[threading.get_ident()] = turn
+        try:
+            with turn.running():
+                yield
+        finally:
+            del self._turns[threading.get_ident()]
+
+    @contextlib.contextmanager
+    def _lend(self) -> Iterator[None]:
+        assert self.engine.lend is not None
+        turn = self._turns.get(threading.get_ident()) or Turn()
+        turn.pause()
+        try:
+            with self.engine.lend():
+                yield
+        finally:
+            turn.resume()
+
+    def _release(self, thread: int, refs: Sequence[Native]) -> None:
+        if (turn := self._turns.get(thread)) is not None:
+            turn.give_way()
+        self.engine.release(thread, refs)
+
     def _on_stuck(self, task: Running, position: Position) -> None:
         """Without a process that could kill this worker, the task fails while its thread continues."""
         if not self.engine.this_node() and isinstance(channel := task.channel, EngineChannel):
             channel.send_now(position)
-            self.engine.release(channel.thread, ())
+            self._release(channel.thread, ())
 
     def _tick(self) -> None:
         self.interruption.tick()
@@ -84,7 +119,7 @@ class EngineWorker:
         for channel in list(self._channels.values()):
             channel.send_events()
             if self.engine.is_abandoned(channel.thread):
-                self.engine.release(channel.thread, ())
+                self._release(channel.thread, ())
         self._release_slots()
 
     def _release_slots(self) -> None:
@@ -100,7 +135,7 @@ class EngineWorker:
         idle = used - used_before < IDLE_SHARE * (now - since)
         if waiting and idle and (refs := self._backend.calls.awaited()):
             for channel in waiting:
-                self.engine.release(channel.thread, refs)
+                self._release(channel.thread, refs)
 
     # -- tasks -----------------------------------------------------------------------------------------
 
@@ -133,7 +168,8 @@ class EngineWorker:
             with self.session.objects.lock:
                 self.session.sharing.entry_of(oid)
                 store.deliver(oid, known)
-        self.run(channel, request, lambda _call: _load(code), self.engine.runs_one_task)
+        with contextlib.closing(Turn()) as turn, self.taking(turn):
+            self.run(channel, request, lambda _call: _load(code), self.engine.runs_one_task)
         if opened_files.checks:
             snapshots.release()
             opened_files.release()
@@ -233,6 +269,7 @@ class HostedActor:
         self.spec = spec
         self.failure: bytes | None = None
         self._started = threading.Event()
+        self._turn = Turn()
         self._host = ActorHost(
             actor,
             spec,
@@ -255,7 +292,8 @@ class HostedActor:
     def _create(self) -> None:
         token = running.set(self._host.background)
         try:
-            self._host.construct()
+            with self._worker.taking(self._turn):
+                self._host.construct()
         except _ConstructorFailed:
             self._started.set()
         finally:
@@ -265,6 +303,8 @@ class HostedActor:
         if isinstance(message, ActorFailed):
             self.failure = message.error
         if isinstance(message, ActorFailed | ActorConstructed):
+            if self.is_concurrent:  # its calls may run for ever
+                self._turn.give_way()
             self._started.set()
 
     def _leave(self, _code: int) -> NoReturn:
@@ -282,7 +322,8 @@ class HostedActor:
             error = error_packing.pack_system_error(ActorDiedError(text, actor_id=self.id), self.failure)
             channel.answer(TaskAnswer(request.call.number, Failure(error)), 0.0)
         elif not host.take(channel, [request.call]):
-            worker.run(channel, request, host.find, worker.engine.runs_one_task)
+            with worker.taking(self._turn):
+                worker.run(channel, request, host.find, worker.engine.runs_one_task)
         return channel
 
     def finish(self, channel: EngineChannel, returns: int) -> list[object]:

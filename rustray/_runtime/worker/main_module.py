@@ -42,7 +42,9 @@ class MainModule(ModuleType):
     @property
     def __dict__(self) -> dict[str, Any]:  # type: ignore[override]
         """The global names. `typing.get_type_hints` needs them for annotations that are strings."""
-        names: dict[str, Any] = {cls.__name__: cls for cls in received_classes()}
+        # dill takes any dict that equals this one for the module's variables, so it must not be empty.
+        names: dict[str, Any] = {"__name__": "__main__", "__builtins__": builtins}
+        names |= {cls.__name__: cls for cls in received_classes()}
         for variables in reversed(list(_globals_of_callers())):
             names |= variables
         return names

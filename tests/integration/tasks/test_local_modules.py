@@ -4,49 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import importlib
-import itertools
 import pickle
 import sys
-from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import rustray
 from rustray.errors import RustRayError, SerializationError
-from tests.support import ticks
+from tests.support import local_modules, ticks
+from tests.support.local_modules import Load, everywhere, module_numbers
 from tests.unit.runtime.cache.programs import run
 
-Load = Callable[[str], Any]
-_numbers = itertools.count()
-
-
-@pytest.fixture(scope="module")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """One folder for all tests, because each new entry of `sys.path` needs new workers."""
-    folder = tmp_path_factory.mktemp("modules")
-    sys.path.insert(0, str(folder))
-    yield folder
-    sys.path.remove(str(folder))
-    for name in [name for name in sys.modules.copy() if name.startswith("own_")]:
-        del sys.modules[name]
-
-
-@pytest.fixture
-def load(folder: Path) -> Load:
-    def load(source: str) -> Any:
-        name = f"own_{next(_numbers)}"
-        (folder / f"{name}.py").write_text(source)
-        importlib.invalidate_caches()
-        return importlib.import_module(name)
-
-    return load
-
-
-def everywhere(function: Callable[[int], object]) -> list[object]:
-    """Return `function(0)` from a map and from a task."""
-    return [*rustray.map(function, [0]), rustray.get(rustray.remote(function).remote(0))]
+folder = local_modules.folder
+load = local_modules.load
 
 
 def test_variables_arrive_and_an_edit_arrives_only_with_a_reload(load: Load) -> None:
@@ -133,11 +104,20 @@ def test_a_changed_variable_that_cannot_be_pickled_is_an_error_only_if_it_is_use
             connection.close()
 
 
-def test_a_lock_that_the_import_does_not_create_is_an_error(load: Load) -> None:
-    module = load("import threading\nSTATE = {}\ndef run(x): return len(STATE)")
-    module.STATE["lock"] = module.threading.Lock()
-    with pytest.raises(RustRayError, match="STATE` has a _thread.lock"):
-        rustray.map(module.run, [0])
+def test_a_connection_stays_behind_with_its_flag_and_one_line(
+    load: Load, capsys: pytest.CaptureFixture[str]
+) -> None:
+    module = load(
+        "import threading\n_lock, _is_ready, _rate = None, False, 1\n"
+        "def _connect():\n    global _lock\n    _lock = threading.Lock()\n"
+        "def run(x):\n    global _is_ready\n    if not _is_ready:\n        _connect()\n        _is_ready = True\n"
+        "    with _lock: return _rate"
+    )
+    module.run(0)
+    module._rate = 5
+    assert everywhere(module.run) == [5, 5]
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "._lock`" in line and "._is_ready`" in line and "rustray.setup" in line
 
 
 def test_a_value_sees_the_variables_while_it_is_unpickled(load: Load) -> None:
@@ -171,6 +151,7 @@ def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
         "        vars(self).update(state)\n        tick(self.path)\ntable = Table()\n"
         "def run(): return table.data[-1], os.getpid()"
     )
+    module.table = module.Table()
     vars(module.table).update(data=bytearray(4 << 20), path=tmp_path / "loads")
     task = rustray.remote(module.run)
     results = rustray.get([task.remote() for _ in range(12)])
@@ -268,7 +249,7 @@ def test_an_import_gets_the_sources_of_the_modules_that_it_imports(load: Load) -
     "statement", ["import {}.plugin", "from . import plugin", "from .plugin import RATE"]
 )
 def test_a_module_that_only_tasks_import_uses_the_snapshot_each_time(folder: Path, statement: str) -> None:
-    package = folder / f"own_{next(_numbers)}"
+    package = folder / f"own_{next(module_numbers)}"
     package.mkdir()
     (package / "__init__.py").write_text("from . import config")
     (package / "config.py").write_text("RATE = 1\nregistry = []")

@@ -15,4 +15,5 @@ In the driver:
 In a worker:
 
 - `layers` applies the edits, and resets the modules when other edits arrive. `guard` notices what a task has assigned.
+- `turns` keeps the threads of a Dask worker apart.
 """

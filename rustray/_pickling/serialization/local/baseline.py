@@ -302,7 +302,7 @@ def belongs_to_library(node: Node) -> bool:
         return False
     if node not in _of_libraries:
         # One search answers the question for all nodes.
-        owned = set()
+        owned: set[int] = set()
         for name, module in sys.modules.copy().items():
             if name not in ("builtins", *modules.MAIN):
                 variables = modules.variables_of(module)

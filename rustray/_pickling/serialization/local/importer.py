@@ -130,7 +130,7 @@ def _may_have_edits(names: Collection[str], changed: Iterable[Node]) -> bool:
     return not all(map(baseline.belongs_to_library, suspects))
 
 
-def _working_directory() -> str:
+def working_directory() -> str:
     with contextlib.suppress(FileNotFoundError):
         return os.getcwd()
     return ""
@@ -142,7 +142,7 @@ def _read_source(spec: ModuleSpec) -> Source:
         file=spec.origin or "",
         is_package=spec.submodule_search_locations is not None,
         reloads=modules.count_imports(spec.name),
-        folder=_working_directory(),
+        folder=working_directory(),
     )
 
 
@@ -160,7 +160,7 @@ class _Loader(SourceFileLoader):
             # The module may read files by relative paths.
             if (
                 source.file == self.path
-                and source.folder != _working_directory()
+                and source.folder != working_directory()
                 and os.path.isdir(source.folder)
             ):
                 stack.enter_context(contextlib.chdir(source.folder))

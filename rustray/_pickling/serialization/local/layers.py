@@ -8,7 +8,7 @@ then return to their baseline as a whole, because a package may break if only so
 from __future__ import annotations
 
 import contextlib
-import importlib
+import os
 import pickle
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -22,15 +22,13 @@ from rustray._pickling import serialization
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import classes, modules
-from rustray._pickling.serialization.bindings import Bindings
-from rustray._pickling.serialization.changes import content_hash
 from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.local import baseline, dependencies, importer
 from rustray._pickling.serialization.local.contents import read_contents
-from rustray._pickling.serialization.local.edits import Edit, difference, target_of
+from rustray._pickling.serialization.local.edits import Edit, difference
 from rustray._pickling.serialization.local.guard import Guard
 from rustray._pickling.serialization.local.imports import Imports
-from rustray._pickling.serialization.local.nodes import Node, State, read_state
+from rustray._pickling.serialization.local.nodes import Node, State
 from rustray._pickling.serialization.local.scopes import Scope, scope_of
 
 _COMPILERS = frozenset({"jax", "jaxlib", "numba", "tensorflow", "torch"})
@@ -46,13 +44,15 @@ class PackedModules:
     pieces, buffers
         The pickle of the edits.
     digest
-        The hash of this pickle, the working directory and the environment. A module's caches may depend on each.
+        The hash of this pickle.
     uses_store
         Whether the edits keep objects in the object store.
     task_names
         See `Guard`.
     is_exclusive
         Whether the code changes the modules, so that no other task may use them at the same time.
+    driver
+        On engines, the `process_name` of the driver. A Dask worker may be a thread of this process.
     """
 
     imports: Imports
@@ -63,6 +63,15 @@ class PackedModules:
     uses_store: bool
     task_names: frozenset[str]
     is_exclusive: bool
+    driver: str | None
+
+
+def process_name() -> str:
+    return f"{os.uname().nodename} {os.getpid()} {id(_layers)}"
+
+
+def _process_context() -> object:
+    return importer.working_directory(), dict(os.environb)
 
 
 class ReferenceUnpickler(pickle.Unpickler):
@@ -102,6 +111,8 @@ class Layer:
         The objects in the edits, by their numbers in the pickle. Variables of the notebook may refer to them.
     updates
         The versions of the notebook's classes in the edits.
+    context
+        The working directory and the environment. The caches of a module may depend on them.
     """
 
     digest: bytes
@@ -110,6 +121,7 @@ class Layer:
     shared: Mapping[int, object] = field(default_factory=dict)
     updates: list[classes.Update] = field(default_factory=list)
     guard: Guard | None = None
+    context: object = None
     holds_resources: bool = False
     is_removed: bool = False
 
@@ -122,7 +134,7 @@ class Layer:
         unpickler = ReferenceUnpickler(packed.pieces, packed.buffers, shared={})
         with classes.recording() as self.updates:
             edits: list[Edit] = unpickler.read()
-        self.shared = unpickler.memo.copy()  # type: ignore[assignment]
+        self.shared = unpickler.memo.copy()
         self.holds_resources = packed.uses_store or opened_files.count != files
         return edits
 
@@ -142,6 +154,10 @@ def use(packed: PackedModules, active: Sequence[Layer], *, is_fresh: bool = Fals
 
     With `is_fresh`, the modules have nothing that earlier tasks have loaded. Raises DeserializationError.
     """
+    if packed.driver == process_name():  # the modules have the edits already, and must never be reset
+        layer = Layer(packed.digest, frozenset())
+        layer.load(packed)
+        return layer
     wanted = frozenset(packed.imports.names)
     protected = frozenset().union(*(layer.names for layer in active))
     outdated = [local.name for local in importer.use_sources(packed.sources)]
@@ -156,12 +172,13 @@ def use(packed: PackedModules, active: Sequence[Layer], *, is_fresh: bool = Fals
         if layer in active:
             is_usable = below <= layer.names
         else:
-            is_usable = layer.below == below and not is_fresh and layer.is_intact()
+            is_same = layer.below == below and layer.context == _process_context()
+            is_usable = is_same and not is_fresh and layer.is_intact()
         if is_usable:
             _remove([other for other in overlapping if other is not layer and other not in active], protected)
             if not layer.is_removed:
                 if not wanted <= layer.names | layer.below:
-                    _import(packed.imports)
+                    import_missing(packed.imports)
                     layer.names |= wanted - layer.below
                 return layer
     _remove([layer for layer in overlapping if layer not in active], protected)
@@ -169,7 +186,7 @@ def use(packed: PackedModules, active: Sequence[Layer], *, is_fresh: bool = Fals
 
 
 def _add(packed: PackedModules, layer: Layer) -> Layer:
-    _import(packed.imports)
+    import_missing(packed.imports)
     kept = scope_of(layer.below).parents
     # A task may have used the modules without a layer, for example through `pickle.load`.
     _restore(layer.scope, kept)
@@ -177,23 +194,24 @@ def _add(packed: PackedModules, layer: Layer) -> Layer:
     for edit in edits:
         edit.apply()
     if edits:
-        _clear_caches(layer.scope, kept, only_dispatchers=True)
+        clear_caches(layer.scope, kept, only_dispatchers=True)
     if layer.names:
         layer.guard = Guard(layer.scope, edits, list(filter(is_generator, layer.shared.values())))
+        layer.context = _process_context()
         _layers.append(layer)
     return layer
 
 
-def _import(imports: Imports) -> None:
+def import_missing(imports: Imports) -> None:
     if missing := [name for name in imports.names if name not in sys.modules]:
-        with without_edits(imports.scope):
+        with _without_edits(imports.scope):
             importer.import_all(missing, imports.required)
     baseline.adopt_unseen()
     importer.in_use.update(imports.names)
 
 
 @contextlib.contextmanager
-def without_edits(scope: Scope) -> Iterator[None]:
+def _without_edits(scope: Scope) -> Iterator[None]:
     """Let an import see the other modules as it has seen them in the driver."""
     edits = []
     for node, state in scope.changed_states().items():
@@ -217,7 +235,7 @@ def _restore(scope: Scope, kept: Collection[Node]) -> None:
             _undo(node, state)
 
 
-def _clear_caches(scope: Scope, kept: Collection[Node], *, only_dispatchers: bool = False) -> None:
+def clear_caches(scope: Scope, kept: Collection[Node], *, only_dispatchers: bool = False) -> None:
     for node in scope.wrappers:
         wrapper: Any = node.value
         if node in kept:
@@ -239,7 +257,7 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
         scope = layer.scope
         kept = scope_of(layer.below).parents
         _restore(scope, kept)
-        _clear_caches(scope, kept)
+        clear_caches(scope, kept)
         spoiled = {node.module for node in _beyond_repair(layer) if node not in kept}
         if late := {name for name, local in modules.recorded.copy().items() if local.is_late}:
             spoiled |= late & dependencies.dependents(layer.names)
@@ -271,53 +289,19 @@ def _import_again(names: Collection[str], protected: Collection[str]) -> None:
         importer.forget(affected)
 
 
-def release() -> None:
+def release(active: Collection[Layer]) -> None:
     """Remove the layers that keep stored objects or open files. An idle worker must not do that."""
-    _remove([layer for layer in _layers if layer.holds_resources])
+    _remove([layer for layer in _layers if layer.holds_resources and layer not in active])
 
 
-class LastingEdits:
-    """The edits in a workspace. Its own changes stay, until the driver changes the same entry."""
+def read_states(layers: Iterable[Layer]) -> dict[Node, State]:
+    return {node: state for layer in layers for node, state in layer.scope.changed_states().items()}
 
-    def __init__(self) -> None:
-        self._layer = Layer(b"", frozenset())
-        self._applied: dict[object, tuple[Edit, bytes]] = {}
 
-    def use(self, packed: PackedModules) -> Layer:
-        outdated = importer.use_sources(packed.sources)
-        with importer.repeating_driver():
-            for local in outdated:
-                importlib.reload(local.module)
-        _import(packed.imports)
-        names = frozenset(packed.imports.names)
-        if outdated or (packed.digest, names) != (self._layer.digest, self._layer.names):
-            layer = Layer(packed.digest, names)
-            self._update(layer, layer.load(packed), reloaded={id(local.module) for local in outdated})
-            self._layer = layer
-        return self._layer
-
-    def _update(self, layer: Layer, edits: Sequence[Edit], reloaded: Collection[int]) -> None:
-        scope = layer.scope
-        wanted = {target_of(edit): (edit, _hash_of(edit)) for edit in edits}
-        has_changed = False
-        for target, (edit, _digest) in list(self._applied.items()):
-            node = baseline.nodes.get(id(edit.owner))
-            if node is None or id(edit.owner) in reloaded:
-                del self._applied[target]
-            elif target not in wanted and node in scope.parents:  # the driver has reverted it
-                del self._applied[target]
-                has_changed = True
-                for undo in difference(node.value, read_state(node.value, node.kind), node.state):
-                    if target_of(undo) == target or None in (undo.key, edit.key):
-                        undo.apply()
-        for target, (edit, digest) in wanted.items():
-            if target not in self._applied or self._applied[target][1] != digest:
-                self._applied[target] = edit, digest
-                has_changed = True
+def write_states(layers: Iterable[Layer], states: Mapping[Node, State]) -> None:
+    """Return to the result of `read_states`."""
+    for scope in [layer.scope for layer in layers]:
+        present = scope.changed_states()
+        for node in (present.keys() | states.keys()) & scope.parents.keys():
+            for edit in difference(node.value, present.get(node, node.state), states.get(node, node.state)):
                 edit.apply()
-        if has_changed:
-            _clear_caches(scope, kept=())
-
-
-def _hash_of(edit: Edit) -> bytes:
-    return content_hash([type(edit).__name__, edit.value], Bindings(enters_modules=False))

@@ -301,11 +301,9 @@ def _read_object(value: Any) -> State:
 def _read_namespace(variables: dict[str, Any]) -> dict[str, Any]:
     """Leave out the records of Python and of libraries, but keep methods such as `__call__`."""
     for name, value in list(variables.items()):
-        if (
-            type(name) is not str
-            or name.startswith(("__annotat", "__loader__"))
-            or (is_internal(name) and not (callable(value) or type(value) in _WRAPPED_PARTS))
-        ):
+        is_code = callable(value) or type(value) in _WRAPPED_PARTS
+        is_record = type(name) is not str or name.startswith(("__annotat", "__loader__"))
+        if is_record or (is_internal(name) and not is_code):
             del variables[name]
     return variables
 

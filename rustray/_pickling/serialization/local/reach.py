@@ -54,6 +54,11 @@ class Reach:
     def may_read(self, value: object) -> bool:
         return self._result is None or id(value) in self._result[1]
 
+    def reached(self, classes: frozenset[type]) -> frozenset[type]:
+        if self._result is None:
+            return classes
+        return frozenset(cls for cls in classes if id(cls) in self._result[0].code)
+
     def reads_variable(self, edit: Edit) -> bool:
         if self._result is None:
             # A large package may add names for itself. A setting is a variable that its import has created.

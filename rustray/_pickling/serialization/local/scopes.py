@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
+from itertools import pairwise
 from typing import NamedTuple
 
 from rustray._base.errors import DeserializationError
@@ -140,7 +141,7 @@ class Scope:
         if node not in self._paths:
             lineage = self._lineage(node)
             steps = []
-            for parent, child in zip(lineage, lineage[1:], strict=False):
+            for parent, child in pairwise(lineage):
                 named = _parts(parent, are_named=True, _version=baseline.version).steps.get(child)
                 steps.append(named or _parts(parent, are_named=False, _version=baseline.version).steps[child])
             self._paths[node] = Path(lineage[0].module, tuple(steps), label_of(node))

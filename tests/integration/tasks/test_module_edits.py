@@ -1,0 +1,207 @@
+"""A worker imports a local module itself, and repeats only the driver's edits. Plain Python is the oracle."""
+
+from __future__ import annotations
+
+import importlib
+import os
+from pathlib import Path
+
+import pytest
+
+import rustray
+from rustray.errors import RustRayError
+from tests.support import local_modules, run_program
+from tests.support.local_modules import Load, everywhere
+from tests.unit.runtime.cache.programs import run
+
+folder = local_modules.folder
+load = local_modules.load
+
+LAB = """
+import collections, dataclasses, functools, re, threading, types
+import numpy as np
+
+class Vector(tuple):  # pickle cannot restore it
+    def __new__(cls, x, y): return super().__new__(cls, (x, y))
+
+class Town:
+    def __init__(self, name): self.name, self.roads = name, set()
+    def __hash__(self): return hash(self.name)
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Frozen:
+    rate: int = 1
+
+def counter():
+    count = 0
+    def add(step):
+        nonlocal count
+        count += step
+        return count
+    return add
+
+GRAVITY, NORTH, SOUTH, FROZEN, add = Vector(0, -10), Town("north"), Town("south"), Frozen(), counter()
+NORTH.roads.add(SOUTH), SOUTH.roads.add(NORTH)
+TOWNS = [Town(name) for name in set("abcdefgh")]  # a worker has another order
+CONFIG = {"activation": abs, "drop": 1, "lock": threading.Lock()}
+VIEW = types.MappingProxyType(CONFIG)
+WORDS, RECENT, QUEUE = {"a"}, collections.OrderedDict(a=1, b=2), collections.deque([1], 2)
+WEIGHTS = np.zeros(2)
+PAIR, total = (WEIGHTS, 1), functools.partial(np.sum, WEIGHTS)
+ROWS = [{"n": n} for n in range(10_000)]
+BY_CLASS = {int: [1], Town: [2]}
+_rate, _pattern, _home, _vectors = 1, None, None, {}
+
+def configure(rate):
+    global _rate, _pattern, _home
+    _rate, _pattern, _home = rate, re.compile("a+"), NORTH
+
+def vector(x, *, y=1): return _vectors.setdefault((x, y), Vector(x, y))
+
+@functools.singledispatch
+def show(value): return "object"
+"""
+EDITS = [
+    ("pass", "lab.GRAVITY[1], len(lab.NORTH.roads), lab.show(1)"),
+    ("lab.configure(10)", "lab._rate, lab._pattern.pattern, lab._home is lab.NORTH"),
+    (
+        "lab.CONFIG['activation'] = math.tanh; del lab.CONFIG['drop']",
+        "lab.VIEW['activation'](1), list(lab.VIEW)",
+    ),
+    ("lab.CONFIG['activation'] = lab.CONFIG.pop('activation')", "list(lab.CONFIG)"),
+    ("lab.WORDS.add('b'); lab.QUEUE.extend([2, 3])", "lab.WORDS, lab.QUEUE"),
+    ("lab.RECENT.move_to_end('a')", "list(lab.RECENT)"),
+    ("lab.WEIGHTS += 1", "lab.total(), lab.PAIR[0] is lab.WEIGHTS"),
+    ("lab.ROWS[77]['n'] = 0", "lab.ROWS[77]"),
+    ("lab.BY_CLASS[lab.Town].append(3)", "lab.BY_CLASS[lab.Town]"),
+    ("for town in lab.TOWNS: town.size = ord(town.name)", "{town.name: town.size for town in lab.TOWNS}"),
+    ("object.__setattr__(lab.FROZEN, 'rate', 2)", "lab.FROZEN.rate"),
+    ("lab.add(5)", "lab.add(0)"),
+    ("lab.vector.__kwdefaults__['y'] = 7; lab.vector(1)", "tuple(lab.vector(1))"),
+    ("lab.show.register(int, lambda value: 'int')", "lab.show(1)"),
+    ("lab.Town.__len__ = lambda self: 4; del lab.WORDS", "len(lab.NORTH), hasattr(lab, 'WORDS')"),
+    ("rows = lab.NEW = [1]", "rows is lab.NEW, rows"),
+    ("rows.append(2)", "lab.NEW"),
+    ("north, recent = lab.NORTH, [lab.RECENT]", "north is lab.NORTH, recent[0] is lab.RECENT"),
+    ("lab._rate = 1; del lab.NEW; lab.WEIGHTS -= 1", "lab._rate, hasattr(lab, 'NEW'), lab.total()"),
+]
+
+
+def test_each_kind_of_edit_arrives(load: Load) -> None:
+    names = run(f"import math, {load(LAB).__name__} as lab")
+    for edit, expression in EDITS:
+        exec(f"def f(x): return {expression}", names)
+        task = rustray.remote(names["f"])
+        rustray.wait([task.remote(0)])
+        exec(edit, names)
+        values = [rustray.get(task.remote(0)), *rustray.map(names["f"], [0])]
+        assert values == [names["f"](0)] * 2, edit
+
+
+def test_the_object_of_a_library_is_never_replaced(load: Load) -> None:
+    module = load(
+        "from mimetypes import encodings_map as TABLE\nimport mimetypes, os\nPID = os.getpid()\n"
+        "def run(x): return TABLE is mimetypes.encodings_map, '.own' in TABLE, PID == os.getpid()"
+    )
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(module.TABLE, ".own", "own")
+        assert everywhere(module.run) == [(True, False, True)] * 2
+
+
+def test_markers_and_classes_without_names_keep_their_identity_in_arguments_and_results(load: Load) -> None:
+    module = load(
+        "class Marker:\n    INNER = object()\nUNSET = Marker()\nKINDS = [type('Kind', (), {})]\n"
+        "def run(row): return row[0] is UNSET, row[1] is Marker.INNER, type(row[2]) is KINDS[0], UNSET"
+    )
+    row = module.UNSET, module.Marker.INNER, module.KINDS[0]()
+    assert rustray.map(module.run, [row]) == [(True, True, True, module.UNSET)]
+
+
+def test_data_that_each_import_creates_anew_is_copied_for_a_variable_of_the_notebook(load: Load) -> None:
+    module = load("import os\nSTATE = {'pid': os.getpid()}\ndef run(): pass")
+    function = run(f"from {module.__name__} import *\ndef f(x): return run() or STATE['pid']")["f"]
+    assert everywhere(function) == [os.getpid()] * 2
+
+
+def test_an_edit_of_an_object_that_the_worker_does_not_have_is_an_error(load: Load) -> None:
+    module = load("import os\nBY_PROCESS = {os.getpid(): []}\ndef run(x): return BY_PROCESS")
+    module.BY_PROCESS[os.getpid()].append(1)
+    with pytest.raises(RustRayError, match=r"BY_PROCESS\[\d+\]` .* but not in this one"):
+        rustray.map(module.run, [0])
+
+
+def test_a_module_keeps_what_it_loads_until_the_driver_edits_it(load: Load, tmp_path: Path) -> None:
+    module = load(
+        "import os\nRATE, PATH, MODEL = 1, None, None\ndef run(x):\n    global MODEL\n    if MODEL is None:\n"
+        "        MODEL = RATE\n        with open(PATH, 'a') as file: file.write('.')\n    return MODEL, os.getpid()"
+    )
+    for module.RATE in (2, 3):
+        module.PATH = tmp_path / str(module.RATE)
+        rows = [row for _ in range(5) for row in everywhere(module.run)]
+        assert {model for model, _pid in rows} == {module.RATE}
+        assert len(module.PATH.read_text()) == len(set(rows))
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        *("config.RATE = 9", "setattr(config, 'SEED', 9)", "config.PARAMS['a'] = 9", "config.WEIGHTS[0] = 9"),
+        *("config.configure(9)", "params.clear()", "config.ROWS.append(9)"),
+    ],
+)
+def test_a_setting_that_a_task_changes_does_not_reach_the_next_task(load: Load, damage: str) -> None:
+    module = load(
+        "import numpy\nRATE, SEED, PARAMS, WEIGHTS, _mode = 1, None, {'a': 1}, numpy.ones(1), 1\n"
+        "def configure(mode):\n    global _mode\n    _mode = mode\n"
+        "def read(x): return repr((RATE, SEED, PARAMS, WEIGHTS, ROWS, _mode))"
+    )
+    module.configure(2)
+    module.ROWS = []
+    source = f"import {module.__name__} as config\nparams = config.PARAMS\n"
+    function = run(f"{source}def f(x):\n    before = config.read(x)\n    {damage}\n    return before")["f"]
+    task = rustray.remote(function)
+    values = [
+        *rustray.get([task.remote(0) for _ in range(6)]),
+        *everywhere(function),
+        *everywhere(module.read),
+    ]
+    assert set(values) == {module.read(0)}
+
+
+def test_what_one_import_changes_in_another_module_arrives(load: Load) -> None:
+    core = load("PLUGINS = []\ndef run(x): return [name for name, _lock in PLUGINS]")
+    assert everywhere(core.run) == [[], []]
+    load(f"import threading, {core.__name__} as core\ncore.PLUGINS.append(('late', threading.Lock()))")
+    assert everywhere(core.run) == [["late"]] * 2
+
+
+def test_an_import_keeps_the_value_that_it_has_read(load: Load) -> None:
+    config = load("RATE = 1")
+    source = f"from {config.__name__} import RATE\ndef run(x, rate=RATE): return RATE, rate"
+    before = load(source)
+    config.RATE = 2
+    after = load(source)
+    config.RATE = 3
+    assert everywhere(lambda _x: config.RATE) == [3, 3]
+    assert everywhere(before.run) + everywhere(after.run) == [(1, 1), (1, 1), (2, 2), (2, 2)]
+
+
+def test_a_module_keeps_the_old_function_of_a_reloaded_module(load: Load) -> None:
+    inner = load("def value(): return 'old'")
+    name = inner.__name__
+    outer = load(f"import {name}\nfrom {name} import value\ndef run(x): return value(), {name}.value()")
+    assert everywhere(outer.run) == [("old", "old")] * 2
+    Path(inner.__file__).write_text("def value(): return 'newer'")
+    importlib.reload(inner)
+    assert everywhere(outer.run) == [("old", "newer")] * 2
+
+
+def test_edits_before_the_import_of_rustray_arrive(tmp_path: Path) -> None:
+    (tmp_path / "lab.py").write_text(LAB)
+    edits = "\n".join(edit for edit, _expression in EDITS[:-1])
+    expressions = ", ".join(f"({text})" for _edit, text in EDITS if "lab.WORDS" not in text)
+    run_program(
+        f"import lab, math\n{edits}\nimport rustray\nrustray.init('local', num_cpus=1)\n"
+        f"def f(x): return {expressions}\n(value,) = rustray.map(f, [0])\nassert value == f(0), (value, f(0))",
+        folder=tmp_path,
+    )
