@@ -1,6 +1,6 @@
 """Runs the batches of a map in a worker. Each batch is a task with two results: its `Outcome`, and None or an error.
 
-The task of a cell without `--map` has the cell's value in place of None, and then the variables of `-o`.
+The task of a cell without `--map` has other results: see `kinds`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS, Running
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.groups import HAS_DRAWN, rows_of, wrong_result
-from rustray._runtime.maps.random_numbers import Seeded
+from rustray._runtime.maps.kinds import MapKind
+from rustray._runtime.maps.random_numbers import SeededSnapshot
 from rustray._runtime.maps.records import (
     COPIED_BYTES,
     Elements,
@@ -72,8 +73,15 @@ class FunctionCaller:
     def __call__(self, given: Any) -> object:
         if not self._spreads:
             return self.function(**given) if type(given) is Point else self.function(given)
-        args = [decode(one) if type(one) is ObjectRef else one for one in given if type(one) is not Point]
-        kwargs = {name: value for one in given if type(one) is Point for name, value in one.items()}
+        args = []
+        kwargs: dict[str, object] = {}
+        for argument in given:
+            if type(argument) is Point:
+                kwargs |= argument
+            elif type(argument) is ObjectRef:
+                args.append(decode(argument))
+            else:
+                args.append(argument)
         return self.function(*args, **kwargs)
 
     @property
@@ -99,19 +107,19 @@ class BatchRunner:
     ----------
     id: "", or a string that makes the pickle different. Maps with equal pickles have one scheduling class, so a map can
         use the leases of the map before. Maps that run at once must not share it, or workers would load them in turns.
-    seed, with_torch: the option `seed`, and whether the program has imported PyTorch.
-    is_plain_cell: see `Layout`. is_cached: the option `cache`. is_copy: see `cache.paths.Paths`.
+    seed, with_torch: the option `seed`, and whether the driver has imported PyTorch.
+    kind: see `Layout`. is_cached: the option `cache`. is_copy: see `cache.paths.Paths`.
     """
 
     id: str
     name: str
-    shared: Seeded
+    shared: SeededSnapshot
     build: Build
     cell: CodeType | None
     settings: dict[str, Settings]
     seed: int | None
     with_torch: bool
-    is_plain_cell: bool
+    kind: MapKind
     is_cached: bool
     is_copy: bool
     _copies: dict[int, _Loaded] = field(default_factory=dict)  # by thread, because Dask has several
@@ -138,7 +146,7 @@ class BatchRunner:
         run.is_seeded = self.seed is not None
         if len(items) > 1:
             task.find_element = run.element
-        elif not self.is_plain_cell:
+        elif self.kind.shows_elements:
             task.only_element = elements.indices[0]
         copy.drawn = run.outcome.drawn
         with use_settings(settings):
@@ -152,20 +160,18 @@ class BatchRunner:
         run.outcome.changed = copy.change()
         task.elements = len(run.outcome.values)
         # An idle worker must not keep files open.
-        if opened_files.count == files and not self.is_plain_cell:
+        if opened_files.count == files and self.kind.has_several_tasks:
             self._copies[threading.get_ident()] = loaded
-        results: dict[int, object] = {0: run.outcome}
-        if self.is_plain_cell:
-            results |= vars(copy.call).pop("results")
-        elif error is None:
-            results[1] = None
+        if error is not None and self.kind.has_several_tasks:
+            run.outcome.has_failed_to_load = _has_failed_to_load(error)
+        results = {0: run.outcome, **self.kind.further_results(copy.call, has_failed=error is not None)}
         if error is not None:
             raise PartialFailure(error, results)
         return tuple(results.values())
 
     def _load(self, map: str) -> _Loaded:  # noqa: A002
         settings = self.settings.copy()  # `use_settings` writes the changes of elements into it
-        if self.is_plain_cell:
+        if not self.kind.is_saved:
             return _Loaded(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))
         observer = Observer(self.is_copy, waits=self.is_cached)
         with observer.loading():
@@ -259,7 +265,6 @@ class _Run:
             if len(values) < len(items):
                 values.append(None)
                 outcome.has_raised = True
-                outcome.has_failed_to_load = _has_failed_to_load(error)
             return error
         finally:
             with self._lock:
@@ -349,10 +354,15 @@ class _Run:
             frames = reversed(list(traceback.walk_stack(frame_of(self._thread))))
             line = line_of(
                 user_stack(
-                    [Frame(one.f_code.co_filename, number or 0, one.f_code.co_name) for one, number in frames]
+                    [
+                        Frame(frame.f_code.co_filename, number or 0, frame.f_code.co_name)
+                        for frame, number in frames
+                    ]
                 )
             )
-            before = None if self._has_reported or not count else self._finished(count)
+            before = None
+            if count and not self._has_reported:
+                before = self._finished(count)
             self._has_reported = True
             if len(self._items) > 1:
                 self._task.input = items_text(self._items[count : count + 1] or self._items)

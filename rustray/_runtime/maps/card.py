@@ -60,7 +60,9 @@ class MapCard:
             self.update()
 
     def _line(self) -> str:
-        return self.state.summary() + ("" if self.state.has_ended else f" (as of {clock(time.time())})")
+        if self.state.has_ended:
+            return self.state.summary()
+        return f"{self.state.summary()} (as of {clock(time.time())})"
 
     def _starting(self) -> list[str]:
         """Return why the nodes that could run this work have not started, such as Slurm's reason for a pending job."""
@@ -192,14 +194,11 @@ class MapBar:
         self._shown = time.monotonic()
         summary = state.summary()
         will_raise = state.has_ended and self._is_blocking and state.has_failed
-        failures = [(row.text, f"{row.inputs}   {row.text}") for row in state.failures.rows(state.name_of)]
-        for key, line in (
-            () if will_raise else (*failures, *zip(state.sentences(), state.sentences(), strict=True))
-        ):
-            if key not in self._printed:
-                self._printed.add(key)
-                with output.terminal.without_bars():
-                    output.write("stderr", f"{state.layout.name}: {line}\n")
+        if not will_raise:  # otherwise the error has these lines
+            for row in state.failures.rows(state.name_of):
+                self._print_once(f"{row.inputs}   {row.text}", key=row.text)
+            for sentence in state.sentences():
+                self._print_once(sentence, key=sentence)
         failed = len(state.errors)
         self._screen.show(
             _MapBar(state.layout.name, state.done, state.total, (summary,), failed, state.stopped)
@@ -210,3 +209,9 @@ class MapBar:
             self._screen.close()
             if self._spinner is not None:
                 self._context.__exit__(None, None, None)
+
+    def _print_once(self, line: str, key: str) -> None:
+        if key not in self._printed:
+            self._printed.add(key)
+            with output.terminal.without_bars():
+                output.write("stderr", f"{self._state.layout.name}: {line}\n")

@@ -92,7 +92,7 @@ def map(  # noqa: A001
     named = {"timeout": timeout, "max_concurrency": max_concurrency, "cache": cache or None}
     try:
         task_options = task_options.updated(
-            {**options, **{key: one for key, one in named.items() if one is not None}}
+            {**options, **{key: value for key, value in named.items() if value is not None}}
         )
     except OptionError as error:
         if unknown := options.keys() - TaskOptions.__dataclass_fields__.keys():
@@ -122,7 +122,11 @@ def map(  # noqa: A001
             )
     signature = signature_of(function)[0]
     parameters = signature.parameters.values() if signature else ()
-    positional = [one.name for one in parameters if one.kind <= inspect.Parameter.POSITIONAL_OR_KEYWORD]
+    positional = [
+        parameter.name
+        for parameter in parameters
+        if parameter.kind <= inspect.Parameter.POSITIONAL_OR_KEYWORD
+    ]
     session = auto_init()
     session.check_open()
     inputs, names, spreads = arguments_of(iterables, positional or ["input"])
@@ -162,7 +166,7 @@ def map(  # noqa: A001
         seed=seed,
         block=block,
         keep=keep,
-        quiet_s=QUIET_S * block if progress else math.inf,
+        quiet_s=_quiet_s(progress, block),
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads, batch_size)
@@ -172,11 +176,21 @@ def map(  # noqa: A001
     return results._as_list().wait() if block else results
 
 
+def _quiet_s(progress: bool, block: bool) -> float:
+    """Return the seconds after which the card or the bar appears."""
+    if not progress:
+        return math.inf
+    if block:
+        return QUIET_S
+    return 0.0
+
+
 def _repeat(
     function: Callable[..., object], options: TaskOptions, spreads: bool, batch_size: int | None, given: Any
 ) -> object:
     once = RemoteFunction(function, options.updated({"cache": False}))
-    return map(once, *([part] for part in (given if spreads else [given])), batch_size=batch_size)
+    arguments = given if spreads else [given]
+    return map(once, *([argument] for argument in arguments), batch_size=batch_size)
 
 
 def _name_of(function: object) -> str:

@@ -23,7 +23,10 @@ def group_caller(spreads: bool, function: Callable[..., object]) -> Callable[[An
     def call(group: Sequence[Any]) -> object:
         columns = zip(*group, strict=True) if spreads else [group]
         return function(
-            *([decode(one) if type(one) is ObjectRef else one for one in column] for column in columns)
+            *(
+                [decode(value) if type(value) is ObjectRef else value for value in column]
+                for column in columns
+            )
         )
 
     return call

@@ -62,7 +62,11 @@ def grid(**values: Iterable[object]) -> list[Point]:
 
 def combinations(iterables: Iterable[Iterable[object]]) -> list[tuple[object, ...]]:
     """Return what `itertools.product` gives, with each item as it was when it was read."""
-    return list(itertools.product(*(one if _is_stored(one) else map(_copy, one) for one in iterables)))
+    return list(
+        itertools.product(
+            *(iterable if _is_stored(iterable) else map(_copy, iterable) for iterable in iterables)
+        )
+    )
 
 
 def _copy(value: object) -> object:
@@ -120,7 +124,7 @@ def _length(iterable: Any) -> int | None:
         return None
 
 
-class Read(NamedTuple):
+class InputChunk(NamedTuple):
     """Consecutive inputs.
 
     Attributes
@@ -167,8 +171,12 @@ class Inputs:
         self._are_groups = type(iterable) is _Groups
         if _is_stored(iterable):
             rows: Sequence[Any] = iterable if isinstance(iterable, range) else list(iterable)
-            self.shown = [key for key, _value in rows] if has_keys else rows
-            self._values = [value for _key, value in rows] if has_keys else rows
+            if has_keys:
+                self.shown = [key for key, _value in rows]
+                self._values = [value for _key, value in rows]
+            else:
+                self.shown = rows
+                self._values = rows
         else:
             self._iterator = iter(iterable)
         self.total = len(self._values) if self._iterator is None else None
@@ -180,7 +188,7 @@ class Inputs:
         self.describe: Callable[[object], Key] | None = None
         self.is_exhausted = self.total == 0
 
-    def read(self, session: Session, count: int, name: str, keep: Keep | None) -> Read:
+    def read(self, session: Session, count: int, name: str, keep: Keep | None) -> InputChunk:
         """Read at most `count` inputs, or one group. Raises SerializationError, and the errors of the iterator."""
         first = self.count
         count = whole_groups(min(count, MAX_CHUNK), self.group)
@@ -190,7 +198,7 @@ class Inputs:
             if (joined := self._join(values)) is not None:
                 read = self._store(joined, keep or session.writer.put_pickled, name)
             elif not self.has_keys and are_plain(values):
-                read = Read(values, values, values, values, keys=None, is_plain=True, size=0)
+                read = InputChunk(values, values, values, values, keys=None, is_plain=True, size=0)
             else:
                 read = self._encode(session, zip(shown, values, strict=True), name)
             self.is_exhausted = first + len(read.values) == self.total
@@ -206,17 +214,18 @@ class Inputs:
         if self._array is not None:
             count = whole_groups(CHUNK_BYTES // values[0].nbytes, self.group)
             return self._array[self.count : self.count + min(count, len(values))]  # type: ignore[index,no-any-return]
-        self._are_groups &= self.group == 1
-        joined = integration("pandas").join_groups(values, CHUNK_BYTES) if self._are_groups else None
+        if not self._are_groups or self.group > 1:
+            return None
+        joined: Sequence[object] | None = integration("pandas").join_groups(values, CHUNK_BYTES)
         self._are_groups = joined is not None  # another attempt would probably fail, too
         return joined
 
-    def _store(self, joined: Sequence[object], keep: Keep, name: str) -> Read:
+    def _store(self, joined: Sequence[object], keep: Keep, name: str) -> InputChunk:
         values = self._values[self.count : self.count + len(joined)]
         shown = self.shown[self.count : self.count + len(joined)]
         what = f"the inputs of {name}"
         source = keep(serialize(joined, what))
-        return Read(
+        return InputChunk(
             values,
             shown,
             items=range(len(joined)),
@@ -233,16 +242,22 @@ class Inputs:
             yield value if self.has_keys else (value, value)
         self.is_exhausted = count > 0
 
-    def _encode(self, session: Session, pairs: Iterable[tuple[object, object]], name: str) -> Read:
-        rows: list[tuple[object, ...]] = []
+    def _encode(self, session: Session, pairs: Iterable[tuple[object, object]], name: str) -> InputChunk:
+        values: list[object] = []
+        shown_values: list[object] = []
+        items: list[object] = []
+        labels: list[object] = []
+        keys: list[Key] = []
         size = 0
         is_plain = True
         deadline = time.monotonic() + READ_S
         for index, (shown, value) in enumerate(pairs, self.count):
             what = f"element {index} of {name}"
             item = value if type(value) is ObjectRef else self.repeats.check(encode, value, what)
-            key = self.describe and self.describe(value)
-            is_plain &= item is value and type(value) is not ObjectRef
+            if self.describe is not None:
+                keys.append(self.describe(value))
+            if item is not value or type(value) is ObjectRef:
+                is_plain = False
             if type(item) is dict and self._iterator is not None and not self.has_keys:
                 shown = decode(item)
             elif type(item) is Item:
@@ -255,14 +270,17 @@ class Inputs:
                     ]  # the gateway may be disconnected later
                 elif item.size >= INLINE_LIMIT:
                     item = session.writer.put_pickled(
-                        Packed(item.pickle, [memoryview(one) for one in item.buffers], item.refs)
+                        Packed(item.pickle, [memoryview(buffer) for buffer in item.buffers], item.refs)
                     )
             is_described = self.has_keys or (type(shown) is str and shown is not value)
-            rows.append((value, shown, item, encode(shown, what) if is_described else item, key))
-            if (size > CHUNK_BYTES or time.monotonic() > deadline) and not len(rows) % self.group:
+            values.append(value)
+            shown_values.append(shown)
+            items.append(item)
+            labels.append(encode(shown, what) if is_described else item)
+            is_full = size > CHUNK_BYTES or time.monotonic() > deadline
+            if is_full and len(values) % self.group == 0:
                 break
-        values, shown_values, items, labels, keys = list(map(list, zip(*rows, strict=True))) or [[]] * 5
-        return Read(
+        return InputChunk(
             values,
             shown=shown_values,
             items=items,
@@ -291,38 +309,46 @@ class Arguments(NamedTuple):
 
 def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Arguments:
     """Combine the iterables of `rustray.map`. `parameters` are the names of the function's first parameters."""
-    for one in iterables:
-        if isinstance(one, str | bytes) or not (isinstance(one, Iterable) or hasattr(one, "__getitem__")):
+    for iterable in iterables:
+        if isinstance(iterable, str | bytes) or not (
+            isinstance(iterable, Iterable) or hasattr(iterable, "__getitem__")
+        ):
             raise OptionError(
-                f"map() needs lists or other iterables after the function, not {type_text(one)}."
+                f"map() needs lists or other iterables after the function, not {type_text(iterable)}."
             )
-        if any(kind.__name__ == "DataFrame" for kind in type(one).__mro__):
+        if any(kind.__name__ == "DataFrame" for kind in type(iterable).__mro__):
             raise OptionError(
                 "map() got a DataFrame, and a loop over a DataFrame gives its columns. To map over rows, pass "
                 'frame.itertuples(), frame.to_dict("records") or frame.to_numpy(). You can also pass one column, '
                 "frame.groupby(...) or frame.columns."
             )
-    keyed = [_keyed(one) for one in iterables]
-    names = tuple(parameters[at] if at < len(parameters) else f"input_{at}" for at in range(len(iterables)))
+    keyed = [_keyed(iterable) for iterable in iterables]
+    names = tuple(
+        parameters[position] if position < len(parameters) else f"input_{position}"
+        for position in range(len(iterables))
+    )
     if len(iterables) == 1:
         pairs, key_names = keyed[0] or (iterables[0], names)
         return Arguments(Inputs(pairs, keyed[0] is not None), key_names, spreads=False)
-    finite = [one for one in iterables if not isinstance(one, itertools.repeat | itertools.count)]
-    lengths = {length for one in finite if (length := _length(one)) is not None}
+    finite = [
+        iterable for iterable in iterables if not isinstance(iterable, itertools.repeat | itertools.count)
+    ]
+    lengths = {length for iterable in finite if (length := _length(iterable)) is not None}
     if len(lengths) > 1:
         raise OptionError(
             f"map() got iterables with different lengths: {', '.join(map(str, sorted(lengths)))}. For an argument that "
             "is the same in all calls, use functools.partial or itertools.repeat."
         )
     rows: Iterable[Any] = zip(
-        *(pair[0] if pair else one for pair, one in zip(keyed, iterables, strict=True)), strict=False
+        *(pair[0] if pair else iterable for pair, iterable in zip(keyed, iterables, strict=True)),
+        strict=False,
     )
-    if positions := [at for at, pair in enumerate(keyed) if pair]:
+    if positions := [position for position, pair in enumerate(keyed) if pair]:
         rows = (_split_keys(row, positions) for row in rows)
         names = next(pair[1] for pair in keyed if pair)
     if finite and all(map(_is_stored, finite)):
         rows = list(rows)
-    has_length = all(_length(one) is not None for one in finite)
+    has_length = all(_length(iterable) is not None for iterable in finite)
     expected = min(lengths, default=None) if has_length else None
     inputs = Inputs(rows, bool(positions), expected)
     inputs.index = next((index for index in map(_index_of, iterables) if index is not None), None)
@@ -332,11 +358,11 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
 def _split_keys(row: tuple[Any, ...], positions: list[int]) -> tuple[object, tuple[object, ...]]:
     key = row[positions[0]][0]
     # NaN is not equal to NaN.
-    if any(row[at][0] != key and repr(row[at][0]) != repr(key) for at in positions[1:]):
+    if any(row[position][0] != key and repr(row[position][0]) != repr(key) for position in positions[1:]):
         raise OptionError(
             "map() got dicts or groups with different keys. Give them the same keys in the same order."
         )
-    return key, tuple(part[1] if at in positions else part for at, part in enumerate(row))
+    return key, tuple(part[1] if position in positions else part for position, part in enumerate(row))
 
 
 def _keyed(iterable: Any) -> tuple[Iterable[tuple[object, object]], tuple[str, ...]] | None:

@@ -12,6 +12,7 @@ Each element is waiting, in exactly one batch, or ended. It runs again only if i
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -35,7 +36,7 @@ def whole_groups(count: int, group: int) -> int:
 
 
 def shortest_s(workers: int) -> float:
-    """The program needs about 1 ms for each batch. So shorter batches could not keep all workers busy."""
+    """The driver needs about 1 ms for each batch. So shorter batches could not keep all workers busy."""
     return 0.001 * max(workers, 2)
 
 
@@ -97,8 +98,21 @@ class Plan(Generic[C]):
             self._queue.append(Batch(chunk, 0, count, self._largest))
             self.waiting += count
 
-    @staticmethod
-    def window(workers: int) -> int:
+    @property
+    def is_empty(self) -> bool:
+        return not (self.waiting or self.batches)
+
+    @property
+    def unfinished(self) -> int:
+        return self.waiting + sum(batch.stop - batch.start for batch in self.batches)
+
+    def clear(self) -> None:
+        """Release the inputs."""
+        self._queue.clear()
+        self.batches.clear()
+        self.waiting = 0
+
+    def window(self, workers: int) -> int:
         """Return how many batches may exist. They are more than the workers, so that the cluster can add workers."""
         return 2 * max(workers, 1) + 2
 
@@ -110,7 +124,8 @@ class Plan(Generic[C]):
 
     def _count(self, seconds: float) -> int:
         """Return how many elements fit into this time."""
-        if self.element_s is None or (self.may_give_up and self._first_errors):
+        is_failing = self.may_give_up and self._first_errors
+        if self.element_s is None or is_failing:
             return self._group
         return whole_groups(min(self._largest, int(seconds / self.element_s)), self._group)
 
@@ -119,7 +134,7 @@ class Plan(Generic[C]):
         if not self._queue or len(self.batches) >= self.window(workers):
             return None
         rest = self._queue[0]
-        share = -(-self.waiting // max(2, workers))  # at the end, all workers should still have work
+        share = math.ceil(self.waiting / max(2, workers))  # at the end, all workers should still have work
         longest = self._longest_s(workers)
         count = max(whole_groups(share, self._group), self._count(shortest_s(workers)))
         count = min(count, self._count(longest), rest.largest, rest.stop - rest.start)
@@ -144,6 +159,8 @@ class Plan(Generic[C]):
         """The element after the `finished` ones takes long. `has_results`: the results of those have arrived."""
         start = batch.start
         position = min(batch.first + finished, batch.stop - 1)
+        if position < start:
+            return range(0)  # Dask has lost the worker, and runs the batch again from its beginning
         if batch.stalled is None:
             self.element_s = None  # the next elements may be long, too
         batch.stalled = position
@@ -157,7 +174,7 @@ class Plan(Generic[C]):
         self.batches.remove(batch)
         position = max(batch.start, batch.first + finished)
         self._return(batch, position + failed, batch.largest)
-        self._return(batch, position, -(-failed // 2))
+        self._return(batch, position, largest=math.ceil(failed / 2))
         if finished:
             self.element_s = max(seconds / finished, 1e-9)
         return range(batch.start, batch.stop)
@@ -176,7 +193,10 @@ class Plan(Generic[C]):
             self._return(batch, batch.start, batch.largest)
             return range(overdue, overdue + 1)
         count = batch.stop - batch.start
-        largest = whole_groups(-(-count // PARTS), self._group) if count > self._group else -(-count // 2)
+        if count > self._group:
+            largest = whole_groups(math.ceil(count / PARTS), self._group)
+        else:
+            largest = math.ceil(count / 2)
         self._return(batch, batch.start, largest)
         return range(0)
 
@@ -193,7 +213,8 @@ class Plan(Generic[C]):
             self._workers = workers
             self._grown = now
         # The window has offered more batches for some time, and no further worker has taken one.
-        self._has_all_workers |= bool(self._workers) and now - self._grown > FIRST_S
+        if self._workers and now - self._grown > FIRST_S:
+            self._has_all_workers = True
 
     def on_success(self) -> None:
         """An element has a value."""
@@ -202,9 +223,10 @@ class Plan(Generic[C]):
     def on_errors(self, kinds: Mapping[int, object]) -> None:
         """Elements have failed. `kinds` has the kind of each error, by the index of its element."""
         self._first_errors |= {index: kind for index, kind in kinds.items() if index < FIRST_ELEMENTS}
-        self.may_give_up &= len(set(self._first_errors.values())) <= 1
+        if len(set(self._first_errors.values())) > 1:
+            self.may_give_up = False
 
     @property
     def gives_up(self) -> bool:
         is_hopeless = self.may_give_up and len(self._first_errors) == FIRST_ELEMENTS
-        return is_hopeless and bool(self.waiting or self.batches)
+        return is_hopeless and not self.is_empty

@@ -1,4 +1,4 @@
-"""The program's random generators during a map. Each element gets its own stream, which depends only on its index."""
+"""The driver's random generators during a map. Each element gets its own stream, which depends only on its index."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rustray._pickling.serialization.random_generators import on_generator
 from rustray._pickling.serialization.snapshot import Taken
 
 
-class Seeded(NamedTuple):
+class SeededSnapshot(NamedTuple):
     """A snapshot for a worker. `seeds` has the number and the seed of each of its generators."""
 
     packed: Packed
@@ -34,7 +34,7 @@ class Splitter:
     Parameters
     ----------
     total: the number of elements, or None for an iterator.
-    block: whether the program waits for the end. Otherwise its later numbers would depend on the time of the end.
+    block: whether the driver waits for the end. Otherwise its later numbers would depend on the time of the end.
     """
 
     def __init__(self, total: int | None, block: bool) -> None:
@@ -46,7 +46,7 @@ class Splitter:
         self.seeds: dict[int, Seed] = {}
         """The seed of each generator, by its id."""
 
-    def split(self, taken: Taken) -> Seeded:
+    def split(self, taken: Taken) -> SeededSnapshot:
         count = 0 if self._total is None and self._block else self._total
         for generator in taken.generators:
             if id(generator) not in self._splits:
@@ -56,18 +56,21 @@ class Splitter:
                 self._splits[id(generator)] = _Split(
                     len(self._splits), generator, seed, restore, state_of(generator)
                 )
-        splits = (self._splits[id(one)] for one in taken.generators)
-        return Seeded(taken.packed, [(one.number, one.seed) for one in splits])
+        splits = [self._splits[id(generator)] for generator in taken.generators]
+        return SeededSnapshot(taken.packed, [(split.number, split.seed) for split in splits])
 
     def end(self, count: int) -> None:
         """The map has ended after `count` inputs."""
-        for number, generator, seed, restore, state in self._splits.values() if self._block else ():
-            if number not in self.drawn:
-                if state_of(generator) == state:
-                    restore()
-            elif self._total is None and isinstance(seed, dict):
-                take_seed(generator, count)
+        splits = self._splits
         self._splits = {}
+        if not self._block:
+            return
+        for split in splits.values():
+            if split.number not in self.drawn:
+                if state_of(split.generator) == split.state:
+                    split.restore()
+            elif self._total is None and isinstance(split.seed, dict):
+                take_seed(split.generator, count)
 
 
 class Repeats:
@@ -86,6 +89,5 @@ class Repeats:
             return encode(value, name)
         finally:
             on_generator.reset(token)
-            self.found = self.found or (
-                bool(previous) and not {*map(id, previous)}.isdisjoint(map(id, self._present))
-            )
+            if previous and not set(map(id, previous)).isdisjoint(map(id, self._present)):
+                self.found = True

@@ -1,4 +1,4 @@
-"""What the program, the owner of the tasks and the workers of a map send each other."""
+"""What the driver, the owner of the tasks and the workers of a map send each other."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from rustray._pickling.serialization.hooks import reducers
 from rustray._runtime.client.inputs import outline
 from rustray._runtime.client.objects import ObjectRef, value_of
 from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS
+from rustray._runtime.maps.kinds import MAP, MapKind
 
 if TYPE_CHECKING:
     from rustray._base.model.options import TaskOptions
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from rustray._runtime.client.cancellation import Stopped
     from rustray._runtime.client.process_context import Changes
     from rustray._runtime.client.scheduling_classes import ClassEnvironment
-    from rustray._runtime.maps.random_numbers import Seeded
+    from rustray._runtime.maps.random_numbers import SeededSnapshot
     from rustray._runtime.maps.saved import Recorder
     from rustray._runtime.workspaces.job import Ranks
 
@@ -66,7 +67,7 @@ class Item:
     def __reduce__(self) -> tuple[object, ...]:
         # A reader of the object store does not copy a `PickleBuffer`.
         data = PickleBuffer(self.pickle) if len(self.pickle) >= INLINE_LIMIT else self.pickle
-        buffers = [one if type(one) is bytes else PickleBuffer(one) for one in self.buffers]
+        buffers = [buffer if type(buffer) is bytes else PickleBuffer(buffer) for buffer in self.buffers]
         return Item, (data, buffers, self.refs)
 
 
@@ -97,8 +98,12 @@ class Rows:
 
 def are_plain(values: Sequence[Any]) -> bool:
     """Return whether `encode` would return all these values as they are. This check is much faster."""
-    kinds = {int} if type(values) is range else set(map(type, values))
-    return kinds <= NUMBERS or (kinds == {str} and max(map(len, values)) <= MAX_TEXT)
+    if type(values) is range:
+        return True
+    kinds = set(map(type, values))
+    if kinds == {str}:
+        return max(map(len, values)) <= MAX_TEXT
+    return kinds <= NUMBERS
 
 
 def encode(value: Any, name: str) -> object:
@@ -159,7 +164,9 @@ def items_text(items: Sequence[object]) -> str:
         first = outline(first.pickle)
     elif type(first) is list:
         first = first[1]
-    return short(first) + (f" and {len(items) - 1:,} more" if len(items) > 1 else "")
+    if len(items) == 1:
+        return short(first)
+    return f"{short(first)} and {len(items) - 1:,} more"
 
 
 def refs_in(items: Sequence[Any] | Rows) -> list[ObjectRef]:
@@ -167,10 +174,13 @@ def refs_in(items: Sequence[Any] | Rows) -> list[ObjectRef]:
         items = [items.array]
     if not {Item, ObjectRef} & set(map(type, items)):
         return []
-    groups = (
-        item.refs if type(item) is Item else (item,) for item in items if type(item) in (Item, ObjectRef)
-    )
-    return [ref for group in groups for ref in group]
+    refs: list[ObjectRef] = []
+    for item in items:
+        if type(item) is Item:
+            refs += item.refs
+        elif type(item) is ObjectRef:
+            refs.append(item)
+    return refs
 
 
 class Point(dict[str, Any]):
@@ -188,7 +198,7 @@ class Layout(NamedTuple):
     may_skip: whether the cell contains `continue`.
     keeps_errors: the option errors="keep".
     expected: see `Inputs.expected`.
-    is_plain_cell: whether it is a cell without `--map`. Then the outputs are further results of its only task.
+    kind: whether it is a map or a cell without `--map`.
     batch_size: the option, or None.
     """
 
@@ -199,7 +209,7 @@ class Layout(NamedTuple):
     may_skip: bool = False
     keeps_errors: bool = False
     expected: int | None = None
-    is_plain_cell: bool = False
+    kind: MapKind = MAP
     batch_size: int | None = None
 
 
@@ -274,7 +284,7 @@ class Elements(NamedTuple):
     indices: Sequence[int]
     items: Sequence[Any]
     is_plain: bool
-    added: Seeded | None
+    added: SeededSnapshot | None
     seconds: float
     is_trial: bool
     batch_size: int | None = None
@@ -318,7 +328,7 @@ class Chunk:
     items: Sequence[object]
     is_plain: bool
     source: object = None
-    added: Seeded | None = None
+    added: SeededSnapshot | None = None
     is_last: bool = False
     keys: Sequence[Key] = ()
     addresses: dict[int, bytes] = field(default_factory=dict)
@@ -330,7 +340,8 @@ class Status(Enum):
     """All elements have ended, with a value or an error."""
     STOPPED = "stopped"
     GAVE_UP = "stopped early"
-    NOT_LOADED = "stopped because per_worker could not load its value,"
+    NOT_LOADED = "stopped because a worker could not be set up,"
+    """The factory of `per_worker`, or the environment of the tasks, has failed."""
     TIMED_OUT = "timed out"
     LEFT = "left running"
     """The kernel restarts."""

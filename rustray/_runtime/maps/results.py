@@ -153,11 +153,11 @@ class MapResults(Sequence[T]):
         self._check_unchanged()
         columns = self._table(self._indices, time, error)
         table = pandas.DataFrame(columns)
-        for at, column in enumerate(columns.values()):
+        for position, column in enumerate(columns.values()):
             # Beside a missing value, integers become floats. Those have only 53 bits.
-            if table.dtypes.iloc[at].kind == "f" and table.iloc[:, at].abs().max() >= 2**53:
-                if any(isinstance(one, Integral) for one in column):
-                    table.isetitem(at, pandas.array(column, dtype=object))
+            if table.dtypes.iloc[position].kind == "f" and table.iloc[:, position].abs().max() >= 2**53:
+                if any(isinstance(value, Integral) for value in column):
+                    table.isetitem(position, pandas.array(column, dtype=object))
         if self._state.index is not None:
             table.index = self._state.index.take(self._indices)
         return table
@@ -220,7 +220,9 @@ class MapResults(Sequence[T]):
     def _indices(self) -> Sequence[int]:
         indices = range(len(self._wait().values))
         return (
-            [one for one in indices if not self._is_skipped(one)] if self._state.layout.may_skip else indices
+            [index for index in indices if not self._is_skipped(index)]
+            if self._state.layout.may_skip
+            else indices
         )
 
     @cached_property
@@ -309,11 +311,11 @@ class MapResults(Sequence[T]):
         _add_columns(columns, values, (layout.outputs or ["value"])[self._column])
         if time:
             columns["seconds (map)" if "seconds" in columns else "seconds"] = [
-                state.seconds[one] for one in indices
+                state.seconds[index] for index in indices
             ]
         if error:
             columns["error (map)" if "error" in columns else "error"] = [
-                self._problem(one) for one in indices
+                self._problem(index) for index in indices
             ]
         return columns
 
@@ -333,10 +335,12 @@ class MapResults(Sequence[T]):
         shown = sorted({*indices[:half], *failed, *indices[-half:]})
         columns = self._table(shown, time=False, error=any(map(self._problem, shown)))
         rows = [[_cell(part) for part in row] for row in zip(*columns.values(), strict=True)]
-        for at in reversed(range(1, len(shown))):
-            if bisect_left(indices, shown[at]) - bisect_left(indices, shown[at - 1]) > 1:
-                rows.insert(at, ["…"] * len(columns))
-        numbers = [at for at, column in enumerate(columns.values()) if isinstance(column[0], int | float)]
+        for position in reversed(range(1, len(shown))):
+            if bisect_left(indices, shown[position]) - bisect_left(indices, shown[position - 1]) > 1:
+                rows.insert(position, ["…"] * len(columns))
+        numbers = [
+            position for position, column in enumerate(columns.values()) if isinstance(column[0], int | float)
+        ]
         counts = f"{len(indices):,} elements" + (
             f", {len(self._state.errors):,} failed" if self._state.errors else ""
         )
@@ -419,7 +423,7 @@ def _restored(
     state = MapState(layout, 0.0)
     state.add_inputs(inputs)
     state.index = index
-    state.values = [values.get(at, MISSING) for at in range(len(inputs))]
+    state.values = [values.get(position, MISSING) for position in range(len(inputs))]
     state.errors = errors
     state.order = [[*values, *errors]]
     state.counts[Origin.COMPUTED] = len(values)

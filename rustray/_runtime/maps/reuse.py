@@ -35,7 +35,7 @@ from rustray._runtime.cache.fingerprints import KEY_BYTES, Fingerprint, Key, Sub
 from rustray._runtime.cache.paths import Paths
 from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.client.session import Session
-from rustray._runtime.maps.inputs import MAX_CHUNK, Read
+from rustray._runtime.maps.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.maps.records import Chunk, Item, Origin, Outcome, Piece, decode, encode
 from rustray._runtime.maps.saved import Record, Recorder, Records, with_identities
@@ -223,7 +223,7 @@ class Reuse:
                 name = marshal.dumps(self._fingerprint.key(earlier.inputs[index]).name, 2)
                 self._given[name].append((earlier.value(index), earlier.seconds[index]))
 
-    def chunk(self, indices: range, read: Read) -> Chunk:
+    def chunk(self, indices: range, read: InputChunk) -> Chunk:
         """Return the chunk for the next inputs, with the values that are known."""
         seeds = list(self._splitter.seeds.values())
         has_streams = seeds or self._subject.values.get("the seed") is not None

@@ -1,4 +1,4 @@
-"""Runs a map for the program: sends the inputs that have no value yet, and collects the results."""
+"""Runs a map for the driver: sends the inputs that have no value yet, and collects the results."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from types import CodeType
 from typing import Protocol
@@ -37,9 +37,9 @@ from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.batch import BatchRunner
 from rustray._runtime.maps.card import MapBar, MapCard
-from rustray._runtime.maps.inputs import MAX_CHUNK, Inputs, Read
+from rustray._runtime.maps.inputs import MAX_CHUNK, InputChunk, Inputs
 from rustray._runtime.maps.job import MapJob
-from rustray._runtime.maps.random_numbers import Seeded, Splitter
+from rustray._runtime.maps.random_numbers import SeededSnapshot, Splitter
 from rustray._runtime.maps.records import (
     Chunk,
     Layout,
@@ -162,10 +162,7 @@ class MapReader:
             self.receive(0.0)
         except RustRayError as error:
             return f"{self.state.layout.name} could not be stopped: {error}"
-        name = self.state.layout.name
-        if self.state.layout.is_plain_cell:
-            return f"{name}: {stopped}"
-        return f"The map {name} was stopped. Unfinished elements: {', '.join(stopped.counts()) or 'none'}."
+        return self.state.layout.kind.stop_text(self.state.layout.name, stopped)
 
     def _end(self) -> None:
         state = self.state
@@ -225,12 +222,12 @@ class MapRun(MapReader):
         self._splitter = Splitter(inputs.total, block)
         self._keep = keep
         self._definitions: set[object] = set(taken.classes)
-        self._added: Seeded | None = None
+        self._added: SeededSnapshot | None = None
         id = card.id if card else uuid.uuid4().hex
         shared = self._splitter.split(taken)
         is_copy = works_in_copy(session, options)
         self._reuse: Reuse | None = None
-        if not layout.is_plain_cell:
+        if layout.kind.is_saved:
             # Otherwise the code of an iterator, or the main thread, runs during the map.
             is_lazy = block and inputs.total is not None and _is_main_thread()
             self._reuse = Reuse(
@@ -246,7 +243,7 @@ class MapRun(MapReader):
             settings=dict(work.subject.settings),
             seed=seed,
             with_torch="torch" in sys.modules,
-            is_plain_cell=layout.is_plain_cell,
+            kind=layout.kind,
             is_cached=options.cache,
             is_copy=is_copy,
         )
@@ -273,12 +270,12 @@ class MapRun(MapReader):
         super().__init__(state, start_owner(session, request, state), card or MapBar(state, session, block))
 
     def run(self) -> None:
-        """Run the map, or only start it. Errors of the program, such as an interrupt, get the attribute `results`."""
+        """Run the map, or only start it. Errors of the driver, such as an interrupt, get the attribute `results`."""
         state = self.state
         try:
             self._show()
             if not self._block:
-                # The program may change its inputs later.
+                # The driver may change its inputs later.
                 while state.layout.expected is not None and self._feed():
                     pass
                 return self.follow_in_thread()
@@ -295,7 +292,7 @@ class MapRun(MapReader):
                     error.add_note(self._stop())
             finally:
                 self._end()
-                if not state.layout.is_plain_cell:
+                if state.layout.kind.shows_elements:
                     if lines := [*state.error_details(), *filter(None, [state.resume_hint])]:
                         error.add_note("\n".join(lines))
                     error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
@@ -315,7 +312,7 @@ class MapRun(MapReader):
 
     @contextlib.contextmanager
     def _saving_at_sigterm(self) -> Iterator[None]:
-        """Let SIGTERM end the program only after `_take` has saved the run. Slurm ends a job in this way."""
+        """Let SIGTERM end the driver only after `_take` has saved the run. Slurm ends a job in this way."""
 
         def on_signal(_number: int, _frame: object) -> None:
             # The handler may have interrupted a save, so it cannot save itself.
@@ -336,23 +333,31 @@ class MapRun(MapReader):
             self._reuse.save()
             signal.raise_signal(signal.SIGTERM)
 
+    def _next_count(self, inputs: Inputs) -> int:
+        """Return how many inputs to read now."""
+        largest = self._reuse.chunk_size if self._reuse else MAX_CHUNK
+        is_read_lazily = inputs.expected is None or (inputs.total is None and self._block)
+        if not is_read_lazily:
+            return largest
+        state = self.state
+        ahead = state.report.room
+        if inputs.expected is not None:
+            # Inputs with a length are sent early, so that the map survives a restart of the kernel.
+            ahead = max(ahead, inputs.expected + 1)
+        ahead = min(ahead, int(AHEAD_BYTES / (self._input_bytes + 1)))
+        # However large the inputs are, each worker needs some.
+        ahead = max(ahead, (state.report.window + 1) * inputs.group)
+        unfinished = inputs.count - state.done - len(state.errors)
+        return min(largest, ahead - unfinished)
+
     def _feed(self) -> bool:
         inputs = self._inputs
         state = self.state
         if inputs is None:
             return False
-        count = self._reuse.chunk_size if self._reuse else MAX_CHUNK
-        if inputs.expected is None or (inputs.total is None and self._block):
-            report = state.report
-            unfinished = inputs.count - state.done - len(state.errors)
-            # Inputs with a length are sent early, so that the map survives a restart of the kernel.
-            space = report.space if inputs.expected is None else max(report.space, inputs.expected + 1)
-            most = max(
-                (report.window + 1) * inputs.group, min(space, int(AHEAD_BYTES / (self._input_bytes + 1)))
-            )
-            count = min(count, most - unfinished)
-            if count <= 0:
-                return False
+        count = self._next_count(inputs)
+        if count <= 0:
+            return False
         first = inputs.count
         with noted_code as definitions:
             read = inputs.read(self._session, count, state.layout.name, self._keep)
@@ -385,10 +390,11 @@ class MapRun(MapReader):
         self._owner.add(chunk)
         return not chunk.is_last
 
-    def _addition(self, definitions: set[object], read: Read) -> Seeded | None:
+    def _addition(self, definitions: set[object], read: InputChunk) -> SeededSnapshot | None:
         """Return the snapshot for the code of local modules in the inputs so far."""
-        for ref in () if read.is_plain else refs_in(read.items):
-            definitions.update(definitions_of(ref))
+        if not read.is_plain:
+            for ref in refs_in(read.items):
+                definitions.update(definitions_of(ref))
         if not definitions <= self._definitions:
             self._definitions |= definitions
             taken = self._session.code.take(
@@ -405,12 +411,18 @@ class MapRun(MapReader):
         for piece, outcome in pieces:
             state.add_piece(piece, outcome)
             self._splitter.drawn.update(*outcome.drawn.values())
-            for index in piece.indices if self._large else ():
-                item = self._large.pop(index, None)
-                if item is not None and index in state.errors and isinstance(state.inputs, list):
-                    with contextlib.suppress(RustRayError):  # the element has failed with this error
-                        state.inputs[index] = decode(item)
+            if self._large:
+                self._release_inputs(piece.indices)
         self._end_if_terminated()
+
+    def _release_inputs(self, indices: Sequence[int]) -> None:
+        """Drop the large inputs of ended elements. The results keep the input of a failed element."""
+        state = self.state
+        for index in indices:
+            item = self._large.pop(index, None)
+            if item is not None and index in state.errors and isinstance(state.inputs, list):
+                with contextlib.suppress(RustRayError):  # the element has failed with this error
+                    state.inputs[index] = decode(item)
 
     def _end(self) -> None:
         state = self.state

@@ -11,7 +11,7 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, state_of
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.snapshot import Copy
-from rustray._runtime.maps.random_numbers import Seeded
+from rustray._runtime.maps.random_numbers import SeededSnapshot
 
 Build = Callable[[Any], Callable[[Any], object]]
 """Creates the function that runs an element, from the value of the snapshot."""
@@ -30,7 +30,7 @@ class SharedCopy:
     drawn: see `Outcome.drawn`. Each batch replaces it.
     """
 
-    def __init__(self, shared: Seeded, build: Build, cell: CodeType | None, is_watched: bool) -> None:
+    def __init__(self, shared: SeededSnapshot, build: Build, cell: CodeType | None, is_watched: bool) -> None:
         self.copy = Copy(shared.packed.pickle)
         self.call = build(self.copy.value)
         self.streams = self._own_streams = _streams(self.copy, shared)
@@ -47,7 +47,7 @@ class SharedCopy:
     def values(self) -> list[object]:
         return [copy.value for copy in self._additions.values()]
 
-    def add(self, added: Seeded | None) -> None:
+    def add(self, added: SeededSnapshot | None) -> None:
         """Use the variables for the code in the inputs of the next batch."""
         self.streams = self._own_streams
         if added is not None:
@@ -104,7 +104,7 @@ class Loads:
         """The results in a `functools.lru_cache` are not in any pickle."""
         values = [
             self._copy.copy.value,
-            *(one.value for watch in self._watches for one in watch.bindings.variables),
+            *(variable.value for watch in self._watches for variable in watch.bindings.variables),
         ]
         return sum(
             value.cache_info().misses
@@ -121,7 +121,7 @@ class Loads:
         changed = (
             not is_complete
             or self._misses != self._count_misses()
-            or any(one.change() for one in self._watches)
+            or any(watch.change() for watch in self._watches)
         )
         if changed:
             self._start()
@@ -130,6 +130,6 @@ class Loads:
         return changed
 
 
-def _streams(copy: Copy, seeded: Seeded) -> list[tuple[int, object, Seed]]:
+def _streams(copy: Copy, seeded: SeededSnapshot) -> list[tuple[int, object, Seed]]:
     pairs = zip(copy.generators, seeded.seeds, strict=True)
     return [(number, generator, seed) for generator, (number, seed) in pairs]

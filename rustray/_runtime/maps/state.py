@@ -1,4 +1,4 @@
-"""What a program knows about one map: its inputs, its values and its progress. One thread writes it."""
+"""What a driver knows about one map: its inputs, its values and its progress. One thread writes it."""
 
 from __future__ import annotations
 
@@ -107,21 +107,10 @@ class MapState:
         part = slice(piece.offset, piece.offset + len(indices))
         values = outcome.values[part]
         seconds = outcome.seconds[part]
-        ref = piece.outcome if self.keeps_stored and isinstance(piece.outcome, ObjectRef) else None
-        if not (errors or outcome.size or outcome.is_plain):
+        if errors or outcome.size:
+            self._unpack(piece, values, errors)
+        elif not outcome.is_plain:
             values = list(map(decode, values))
-        for at, item in enumerate(values) if errors or outcome.size else ():
-            try:
-                if errors and indices[at] in errors:
-                    values[at] = MISSING
-                elif ref is not None and type(item) is Item and item.size >= INLINE_LIMIT:
-                    values[at] = StoredValue(ref, piece.offset + at)
-                    self.has_stored = True
-                else:
-                    values[at] = decode(item)
-            except RustRayError as error:
-                values[at] = MISSING
-                errors[indices[at]] = pack_system_error(error)
         if type(indices) is range:
             self.values[indices.start : indices.stop] = values
             self.seconds[indices.start : indices.stop] = seconds
@@ -141,6 +130,22 @@ class MapState:
         elif not errors:
             self._recent += seconds[-50:]
 
+    def _unpack(self, piece: Piece, values: list[object], errors: dict[int, bytes]) -> None:
+        """Decode the values of a piece in place. If a value cannot be unpickled, add its error to `errors`."""
+        for position, (index, item) in enumerate(zip(piece.indices, values, strict=True)):
+            is_large = type(item) is Item and item.size >= INLINE_LIMIT
+            if index in errors:
+                values[position] = MISSING
+            elif self.keeps_stored and is_large and isinstance(piece.outcome, ObjectRef):
+                values[position] = StoredValue(piece.outcome, piece.offset + position)
+                self.has_stored = True
+            else:
+                try:
+                    values[position] = decode(item)
+                except RustRayError as error:
+                    values[position] = MISSING
+                    errors[index] = pack_system_error(error)
+
     def add_output(self, printed: Printed) -> str:
         """Keep the output of an element, because it may fail. Return the name of its source, such as "fit i=5"."""
         index = printed.element
@@ -149,8 +154,10 @@ class MapState:
         outputs = self.outputs
         outputs[index] = (outputs.get(index, "") + plain_text(printed.kind, printed.text))[-OUTPUT_CHARS:]
         if len(outputs) > 3 * MAX_OUTPUTS:
-            failed = sorted(one for one in outputs if one in self.errors)
-            self.outputs = {one: outputs[one] for one in failed[:MAX_OUTPUTS] + list(outputs)[-MAX_OUTPUTS:]}
+            failed = sorted(element for element in outputs if element in self.errors)
+            self.outputs = {
+                element: outputs[element] for element in failed[:MAX_OUTPUTS] + list(outputs)[-MAX_OUTPUTS:]
+            }
         # The name of an input runs code of its class, which must not end the thread that receives all messages.
         with contextlib.suppress(Exception):
             return f"{self.layout.name} {self.name_of(index)}"
@@ -208,7 +215,9 @@ class MapState:
         seconds = self.elapsed_s
         parts = task_counts(self.total, self.done, len(self.errors), self.stopped, report.batches)
         reused = [
-            f"{self.counts[one]:,} {one.value}" for one in (Origin.CACHE, Origin.EARLIER) if self.counts[one]
+            f"{self.counts[origin]:,} {origin.value}"
+            for origin in (Origin.CACHE, Origin.EARLIER)
+            if self.counts[origin]
         ]
         if self.total is None:
             parts[0] += " done"
@@ -217,16 +226,22 @@ class MapState:
         if self.has_ended and reused:
             saved = [f"saved {short_duration(self._saved_s)}"] if self._saved_s >= 0.1 else []
             return ", ".join([*reused, f"{computed:,} computed", *parts[1:], *saved])
-        parts += reused + ([rate_text(computed / seconds)] if computed else [])
+        parts += reused
+        if computed:
+            parts.append(rate_text(computed / seconds))
         if not self.has_ended:
             return ", ".join(
                 filter(None, [*parts, f"for {short_duration(seconds)}", self._time_left(seconds)])
             )
-        ending = {Status.DONE: "" if self.errors else "done ", Status.STOPPED: ""}.get(report.status)
-        parts.append(
-            f"{f'{report.status.value} ' if ending is None else ending}after {short_duration(seconds)}"
-        )
-        return ", ".join(parts + ["%rustray attach shows it"] * (report.status is Status.LEFT))
+        ending = f"after {short_duration(seconds)}"
+        # In these cases, the counts already show how the map has ended.
+        is_counted = report.status is Status.STOPPED or (report.status is Status.DONE and self.errors)
+        if not is_counted:
+            ending = f"{report.status.value} {ending}"
+        parts.append(ending)
+        if report.status is Status.LEFT:
+            parts.append("%rustray attach shows it")
+        return ", ".join(parts)
 
     def _time_left(self, seconds: float) -> str:
         ended = self.counts[Origin.COMPUTED] + len(self.errors)
@@ -236,7 +251,7 @@ class MapState:
         estimate = pace_left(left, ended / seconds, time.monotonic() - self._last_piece)
         # The pace says nothing about an element that already takes much longer than the others.
         limit = max(estimate or 0.0, self._slow_s())
-        return "" if any(one.seconds > limit for one in self.report.running) else time_left(estimate)
+        return "" if any(element.seconds > limit for element in self.report.running) else time_left(estimate)
 
     def _slow_s(self) -> float:
         return SLOW_FACTOR * statistics.median(self._recent) if self._recent else float("inf")
@@ -244,11 +259,11 @@ class MapState:
     def rows(self) -> list[Row]:
         """Return the failed inputs and the slow inputs, each with a description."""
         rows = self.failures.rows(self.name_of)
-        running = sorted(self.report.running, key=lambda one: -one.seconds)
+        running = sorted(self.report.running, key=lambda element: -element.seconds)
         if self.report.status is Status.STOPPED:
             text = "was stopped after {}"
         elif self.report.status is Status.RUNNING and self._recent:
-            running = [one for one in running if one.seconds > max(SLOW_S, self._slow_s())]
+            running = [element for element in running if element.seconds > max(SLOW_S, self._slow_s())]
             text = f"has run for {{}} (median {duration(statistics.median(self._recent))})"
         else:
             return rows
@@ -263,9 +278,15 @@ class MapState:
         names = self.layout.inputs
         given = self.inputs[index]
         is_split = len(names) > 1 and isinstance(given, tuple | list) and len(given) == len(names)
+        if not is_split:
+            names = (", ".join(names),)
+            given = [given]
         row: dict[str, object] = {}
-        for name, part in zip(names, given, strict=True) if is_split else [(", ".join(names), given)]:
-            row.update(part.items() if type(part) is Point else [(name, part)])
+        for name, part in zip(names, given, strict=True):
+            if type(part) is Point:
+                row |= part
+            else:
+                row[name] = part
         return row
 
     def name_of(self, index: int) -> str:

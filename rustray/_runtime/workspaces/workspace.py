@@ -41,6 +41,7 @@ from rustray._runtime.client.session import Session, auto_init, current
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.card import MapCard
 from rustray._runtime.maps.inputs import Inputs
+from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Layout, MapRequest
 from rustray._runtime.maps.run import MapRun, Work
 from rustray._runtime.maps.state import MapState
@@ -132,7 +133,7 @@ class Workspace:
             raise OptionError(f"The workspace {self.name!r} was closed. Create a new one with Workspace().")
         ranks = prepare(self.name, {}).ranks
         name = getattr(function, "__name__", self.name)
-        layout = Layout(name, 1, (), ("value",), expected=1, is_plain_cell=True)
+        layout = Layout(name, 1, (), ("value",), expected=1, kind=PLAIN_CELL)
         refs: list[ObjectRef] = []
 
         class Job(RanksJob):

@@ -99,7 +99,7 @@ class Record:
             started=self._started,
             ended=self._ended_at,
             wanted=layout.outputs[1:],
-            mapped=not layout.is_plain_cell,
+            mapped=layout.kind.shows_elements,
             has_results=self.has_results,
         )
 

@@ -29,6 +29,7 @@ from rustray._runtime.console.bars import laid_out
 from rustray._runtime.console.cells import CellOutput
 from rustray._runtime.maps.card import MapCard
 from rustray._runtime.maps.inputs import Inputs
+from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Report, Status, decode
 from rustray._runtime.maps.run import MapRun
 from rustray._runtime.maps.state import MapState
@@ -66,7 +67,7 @@ def run_cell(
     block = not options.pop("background", False)
     timeout = options.pop("timeout", None)
     task_options = TaskOptions.build({**options, "name": name})
-    state = MapState(Layout(name, 1, (), ("value", *wanted), expected=1, is_plain_cell=True), time.time())
+    state = MapState(Layout(name, 1, (), ("value", *wanted), expected=1, kind=PLAIN_CELL), time.time())
     card = CellCard(state, uuid.uuid4().hex)
     if block and sum(map(_size, cell.variables.values())) < LARGE_BYTES:
         card.quiet_since = time.monotonic()

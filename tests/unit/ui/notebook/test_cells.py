@@ -13,6 +13,7 @@ from rustray._base.text import clock
 from rustray._base.text.command_line import parse_line
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.losses import grouped_failures
+from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Layout, Report, RunningElement, Status
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook import worker_cell
@@ -195,7 +196,7 @@ def test_text_of_stopped_tasks(stopped: Stopped, expected: str) -> None:
 
 
 def card(status: Status = Status.RUNNING, error: str = "", label: str = "", **report: Any) -> CellCard:
-    state = MapState(Layout("<fit>", 1, (), ("value", "model"), is_plain_cell=True), 100.0, 112.0)
+    state = MapState(Layout("<fit>", 1, (), ("value", "model"), kind=PLAIN_CELL), 100.0, 112.0)
     state.report = Report(status, **report)
     if error:
         state.errors[0] = pack_error(ValueError(error), "fit", pid=1)

@@ -1,0 +1,146 @@
+"""The events that `core.MapCore` takes, and the actions that it returns."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from rustray._runtime.client.objects import ObjectRef
+    from rustray._runtime.maps.plan import Batch
+    from rustray._runtime.maps.records import Chunk, Outcome, Piece, Status
+
+# -- events ------------------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class InputsAdded:
+    chunk: Chunk
+
+
+@dataclass(slots=True)
+class InputsAbandoned:
+    """The driver has ended, so no further input arrives."""
+
+
+@dataclass(slots=True)
+class Tick:
+    """All earlier events are handled, and this many workers have a batch. Only a tick starts batches."""
+
+    workers: int
+
+
+@dataclass(slots=True)
+class BatchStalled:
+    """The element after the first `finished` ones takes long. `before` has their results, if they could be sent."""
+
+    batch: Batch[Chunk]
+    finished: int
+    before: Outcome | None
+
+
+@dataclass(slots=True)
+class BatchAnswered:
+    """The worker has returned an outcome.
+
+    Attributes
+    ----------
+    error
+        The packed error of the task: see `Outcome.has_raised`.
+    is_cancelled
+        Whether this error is an interrupt.
+    ref
+        The ref of an outcome that should stay in the object store.
+    """
+
+    batch: Batch[Chunk]
+    outcome: Outcome
+    error: bytes | None = None
+    is_cancelled: bool = False
+    ref: ObjectRef[Outcome] | None = None
+
+
+@dataclass(slots=True)
+class BatchLost:
+    """The task has failed without an outcome. `overdue` is the index of an element that has ignored its time limit."""
+
+    batch: Batch[Chunk]
+    error: bytes
+    overdue: int | None = None
+
+
+@dataclass(slots=True)
+class SetupFailed:
+    """The worker could not prepare for the batch. All other batches would fail in the same way."""
+
+    batch: Batch[Chunk]
+    error: bytes
+
+
+@dataclass(slots=True)
+class StopRequested:
+    """The map must end with this status. A cancelled task also causes this event, for example after `cancel_all`."""
+
+    status: Status
+
+
+@dataclass(slots=True)
+class TasksStopped:
+    """`StopTasks` is done. The answers that have arrived meanwhile come before this event."""
+
+
+Event = (
+    InputsAdded
+    | InputsAbandoned
+    | Tick
+    | BatchStalled
+    | BatchAnswered
+    | BatchLost
+    | SetupFailed
+    | StopRequested
+    | TasksStopped
+)
+
+# -- actions -----------------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class Submit:
+    """Start the task of a batch. `is_trial` is described at `Elements`."""
+
+    batch: Batch[Chunk]
+    is_trial: bool
+
+
+@dataclass(slots=True)
+class Deliver:
+    """Elements have ended. The piece is computed from these `positions` of the chunk."""
+
+    piece: Piece
+    outcome: Outcome
+    chunk: Chunk
+    positions: slice
+
+
+@dataclass(slots=True)
+class DeliverKnown:
+    """Elements have ended without a task, because they have a saved value."""
+
+    piece: Piece
+
+
+@dataclass(slots=True)
+class Note:
+    """Show a sentence to the user, once."""
+
+    text: str
+
+
+@dataclass(slots=True)
+class StopTasks:
+    """Stop all tasks, and then send `TasksStopped`. This many elements have not ended."""
+
+    unfinished: int
+
+
+Action = Submit | Deliver | DeliverKnown | Note | StopTasks

@@ -1,0 +1,181 @@
+"""Where the results of a `job.MapJob` go: to the driver, to the dashboard, and to the cache."""
+
+from __future__ import annotations
+
+import dataclasses
+import threading
+import time
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from rustray._base.errors import RustRayError
+from rustray._base.metrics.functions import Owned
+from rustray._base.model.rows import MapRow
+from rustray._runtime.api.progress import Count, seconds_left
+from rustray._runtime.maps.events import Deliver
+from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
+
+if TYPE_CHECKING:
+    from rustray._runtime.maps.saved import Recorder
+
+AWAY_S = 2.0
+"""The driver saves results in the cache. If a kernel asks for none for this long, the cell server does it."""
+
+
+class Outbox:
+    """Passes reports from the job's thread to the driver. With `keeps`, another kernel can read all pieces again.
+
+    Attributes
+    ----------
+    state
+        The last report, without pieces.
+    notes
+        The sentences for the next report.
+    received, read_at
+        The number of pieces that the driver has received and saved, and the monotonic time of its last request.
+    """
+
+    def __init__(self, keeps: bool) -> None:
+        self._keeps = keeps
+        self._changed = threading.Condition()
+        self._pieces: list[Piece] = []
+        self._unpublished: list[Piece] = []
+        self._dropped = 0
+        self.state = Report()
+        self.notes: dict[str, None] = {}
+        self.received = 0
+        self.read_at = time.monotonic()
+
+    def add(self, piece: Piece) -> int:
+        """Add a piece to the next report, and return its number."""
+        with self._changed:
+            self._unpublished.append(piece)
+            return self._dropped + len(self._pieces) + len(self._unpublished) - 1
+
+    def unpublished_elements(self) -> set[int]:
+        return {index for piece in self._unpublished for index in piece.indices}
+
+    def publish(self, state: Report) -> None:
+        with self._changed:
+            self._pieces += self._unpublished
+            self._unpublished = []
+            self.state = dataclasses.replace(state, notes=list(self.notes))
+            self._changed.notify_all()
+
+    def read(self, received: int, timeout: float) -> Report:
+        """See `MapJob.report`."""
+        self.read_at = time.monotonic()
+        with self._changed:
+            self.received = received
+            if not self._keeps:
+                del self._pieces[: received - self._dropped]
+                self._dropped = received
+            first = received - self._dropped
+            self._changed.wait_for(lambda: len(self._pieces) > first or self.has_ended, timeout)
+            return dataclasses.replace(self.state, pieces=self._pieces[first:])
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state.status is not Status.RUNNING
+
+    def wait_for_end(self) -> Report:
+        with self._changed:
+            self._changed.wait_for(lambda: self.has_ended)
+            return self.state
+
+    def drop_pieces(self) -> None:
+        self._pieces = []
+
+
+class ElementCounter:
+    """Counts the elements for the dashboard and the metrics, as `state.MapState` does for the card."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._name = layout.name
+        self._total = layout.expected or None
+        self._inputs = 0
+        self._reused = 0
+        self._done = 0
+        self._failed = 0
+        self._reported = Count(0, 0, 0, 0)
+        self._started = time.monotonic()
+        self._last_piece = self._started
+
+    def add_inputs(self, chunk: Chunk) -> None:
+        self._inputs += len(chunk.labels)
+        self._reused += len(chunk.labels) - len(chunk.indices)
+        # An iterable may claim a wrong length.
+        if chunk.is_last:
+            self._total = self._inputs
+
+    def add_piece(self, piece: Piece) -> None:
+        self._done += len(piece.indices) - len(piece.errors)
+        self._failed += len(piece.errors)
+        self._last_piece = time.monotonic()
+
+    def take_row(self, running: Counter[Any], has_ended: bool) -> Owned:
+        """Return the present state, and the changes since the last call. `running` has the batches by node."""
+        now = time.monotonic()
+        total = max(self._inputs, self._total or 0)
+        count = Count(total, self._done, self._failed, running.total())
+        seconds = now - self._started + 1e-6
+        progress = MapRow(
+            done=count.done,
+            failed=count.failed,
+            cancelled=0,
+            running=count.running,
+            waiting=max(0, count.left - count.running),
+            total=total,
+            rate=(count.done - self._reused) / seconds,
+            remaining_s=seconds_left(count, seconds, self._reused, now - self._last_piece),
+        )
+        if has_ended:
+            progress["cancelled"] = count.left
+            progress["waiting"] = 0
+        elif self._total is None:
+            progress["total"] = None
+            progress["remaining_s"] = None
+        before = self._reported
+        self._reported = count
+        return Owned(
+            self._name,
+            waiting=progress["waiting"],
+            running=dict(running),
+            failed=count.failed - before.failed,
+            cancelled=progress["cancelled"],
+            finished=count.done - before.done,
+            map=progress,
+        )
+
+
+class CacheWriter:
+    """Fills the cache in a cell server, with the results that no kernel takes from the outbox."""
+
+    def __init__(self, cache: Recorder, outbox: Outbox) -> None:
+        self._cache = cache
+        self._outbox = outbox
+        self._unsaved: dict[int, Deliver] = {}
+
+    def add(self, number: int, delivery: Deliver) -> None:
+        """`number` is the number of the piece in the outbox."""
+        if delivery.outcome.reads is not None:
+            self._unsaved[number] = delivery
+
+    def save(self, has_ended: bool) -> None:
+        outbox = self._outbox
+        self._unsaved = {
+            number: delivery for number, delivery in self._unsaved.items() if number >= outbox.received
+        }
+        # At the end, the job cannot wait to see whether a kernel takes the results.
+        if not has_ended and time.monotonic() <= outbox.read_at + AWAY_S:
+            return
+        try:
+            for delivery in self._unsaved.values():
+                keys = delivery.chunk.keys[delivery.positions]
+                records, _reasons = self._cache.records(delivery.piece, delivery.outcome, keys)
+                self._cache.save([records], delivery.chunk.addresses)
+            if has_ended:
+                self._cache.flush()
+        except RustRayError as error:
+            outbox.notes[f"Not saved in the cache: {str(error).rstrip('.')}."] = None
+        self._unsaved = {}

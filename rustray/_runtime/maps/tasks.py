@@ -1,0 +1,261 @@
+"""The tasks of one map: submits batches, and turns the notices and results of their tasks into events."""
+
+from __future__ import annotations
+
+import dataclasses
+import pickle
+import time
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from rustray._base.errors import RuntimeEnvSetupError, RustRayError, TaskTimeoutError
+from rustray._base.errors.error_packing import pack_system_error, read_summary, unpack_error
+from rustray._base.model.ids import task_id
+from rustray._base.wire.messages.tasks import Notice, Stall
+from rustray._runtime.client.cancellation import Stop, Stopped, finish_stop
+from rustray._runtime.client.objects import ObjectRef, error_of, is_inline, task_of, value_of, when_ready
+from rustray._runtime.client.records import INLINE_LIMIT, Sink, Task
+from rustray._runtime.client.scheduling_classes import scheduling_class
+from rustray._runtime.client.session import Session
+from rustray._runtime.client.tasks import TaskTemplate
+from rustray._runtime.maps import events
+from rustray._runtime.maps.plan import Batch
+from rustray._runtime.maps.records import (
+    Chunk,
+    Elements,
+    MapRequest,
+    Outcome,
+    RunningElement,
+    Status,
+    items_text,
+)
+
+LINE_OVERDUE_S = 2.5
+"""If a worker does not report the line of a long element for this many seconds, its node is asked."""
+OLDEST = 3
+"""The number of tasks that `rustray.explain` describes."""
+
+PendingEvent = Callable[[], events.Event]
+"""Creates an event in the job's thread. The thread that receives messages must not wait for a stored outcome."""
+
+
+@dataclass(eq=False)
+class _SentBatch:
+    """The task of a batch. `task` is None if it has ended at once.
+
+    `line` is the line of its long element, as the worker has reported it at the monotonic time `line_at`.
+    """
+
+    task: Task | None
+    refs: list[ObjectRef]
+    line: str = ""
+    line_at: float = field(default_factory=time.monotonic)
+
+
+@dataclass
+class Activity:
+    """The `elements` that are known to run, the running `batches` by node, and the `workers` that have a batch."""
+
+    elements: list[RunningElement] = field(default_factory=list)
+    batches: Counter[Any] = field(default_factory=Counter)
+    workers: int = 0
+
+
+class BatchTasks:
+    """Only the job's thread calls the methods. `post` queues an event. `MapJob` describes `output` and `keeps`."""
+
+    def __init__(
+        self,
+        session: Session,
+        request: MapRequest,
+        output: Sink,
+        post: Callable[[PendingEvent], None],
+        keeps: bool,
+    ) -> None:
+        self._session = session
+        self._request = request
+        self._output = output
+        self._post = post
+        self._keeps = keeps
+        self._sent: dict[Batch[Chunk], _SentBatch] = {}
+        self._limit = session.tasks.limit_of(request.id, request.options.max_concurrency)
+        self._target = scheduling_class(
+            session,
+            request.code,
+            request.layout.name,
+            request.options,
+            content=request.content,
+            environment=request.environment,
+            changes=request.process_context,
+            is_batch=True,
+            recipes=request.recipes,
+        )
+
+    def submit(self, action: events.Submit) -> list[ObjectRef]:
+        """Start the task of a batch, and return its results."""
+        request = self._request
+        layout = request.layout
+        batch = action.batch
+        template = TaskTemplate(
+            returns=layout.kind.result_count(layout.outputs),
+            # The plan divides a larger batch instead, to find the element that crashes.
+            retries=request.options.max_retries if batch.is_alone else 0,
+            retry_exceptions=request.options.retry_exceptions,
+            timeout=request.options.timeout,
+            output=partial(self._on_notice, batch),
+            limit=self._limit,
+            observer=request.observer,
+        )
+        arguments = self._elements(action), batch.chunk.source
+        refs: list[ObjectRef] = self._session.tasks.submit(self._target, template, arguments, {})
+        task = task_of(refs[1])
+        self._sent[batch] = _SentBatch(task, refs)
+        if task is not None:
+            task.input = self._input_text(batch.chunk, batch.start, batch.stop)
+        when_ready(refs[1], lambda: self._post(partial(self._ended, batch)))
+        return refs
+
+    def _elements(self, action: events.Submit) -> Elements | bytes:
+        batch = action.batch
+        chunk = batch.chunk
+        elements = Elements(
+            map=self._request.id,
+            indices=chunk.indices[batch.start : batch.stop],
+            items=chunk.items[batch.start : batch.stop],
+            is_plain=chunk.is_plain,
+            added=chunk.added,
+            seconds=batch.seconds,
+            is_trial=action.is_trial,
+            batch_size=self._request.layout.batch_size,
+        )
+        if chunk.is_plain and chunk.added is None:
+            # Without refs and code, the standard pickler is enough. It takes a tenth of the time.
+            return pickle.dumps(elements, 5)
+        return elements
+
+    def _input_text(self, chunk: Chunk, start: int, stop: int) -> str:
+        """Describe some inputs of a chunk, for `Task.input`."""
+        if not self._request.layout.kind.shows_elements:
+            return ""
+        if chunk.source is None:
+            return items_text(chunk.items[start:stop])
+        return f"element {items_text(chunk.indices[start:stop])}"
+
+    def stop(self, unfinished: int) -> Stopped:
+        """Stop all tasks within two seconds. Return what has happened to the `unfinished` elements."""
+        tasks = [sent.task for sent in self._sent.values() if sent.task is not None]
+        stopped = finish_stop(Stop(self._session, tasks), time.monotonic())
+        # Only one element of each batch was running.
+        started = stopped.interrupted + stopped.killed + stopped.left
+        return dataclasses.replace(stopped, dropped=max(0, unfinished - started))
+
+    def close(self) -> None:
+        """Release the inputs and the shared variables. Failed tasks and the cell server keep this object."""
+        self._sent.clear()
+        del self._target, self._request
+
+    # -- running tasks ---------------------------------------------------------------------------------
+
+    def activity(self) -> Activity:
+        activity = Activity()
+        runners = set()
+        with self._session.objects.lock:
+            for batch, sent in self._sent.items():
+                task = sent.task
+                if task is None or task.sent_to is None:
+                    continue
+                runners.add(id(task.sent_to))
+                seconds = task.sent_to.run_s(task)
+                if seconds is None:
+                    continue
+                activity.batches[getattr(task.sent_to, "node", 0)] += 1  # an engine does not name the node
+                if (element := _running_element(batch)) is not None:
+                    if min(seconds, time.monotonic() - sent.line_at) > LINE_OVERDUE_S:
+                        sent.line = self._session.describer.line_of(task) or sent.line
+                    activity.elements.append(RunningElement(element, seconds, sent.line))
+        # On an engine, all tasks have the same runner.
+        activity.workers = max(activity.batches.total(), len(runners))
+        return activity
+
+    def oldest(self) -> list[tuple[str, int | None]]:
+        """Return `Report.tasks`."""
+        return [
+            (task_id(self._session.client, sent.task.number), _running_element(batch))
+            for batch, sent in islice(self._sent.items(), OLDEST)
+            if sent.task is not None
+        ]
+
+    # -- events ----------------------------------------------------------------------------------------
+
+    def _on_notice(self, batch: Batch[Chunk], notice: Notice, name: str, task: Task | None) -> None:
+        """Called in the thread that receives messages."""
+        if isinstance(notice, Stall):
+            self._post(partial(self._stalled, batch, notice))
+        else:
+            self._output(notice, name, task)
+
+    def _stalled(self, batch: Batch[Chunk], stall: Stall) -> events.Event:
+        if (sent := self._sent.get(batch)) is not None:
+            sent.line = stall.line
+            sent.line_at = time.monotonic()
+        before = None
+        if stall.before is not None:
+            before = pickle.loads(stall.before)
+        return events.BatchStalled(batch, stall.position, before)
+
+    def _ended(self, batch: Batch[Chunk]) -> events.Event:
+        sent = self._sent.pop(batch)
+        ref = sent.refs[0]
+        error = error_of(sent.refs[1])
+        is_cancelled = error is not None and read_summary(error).cancelled
+        outcome = _read_outcome(ref)
+        if isinstance(outcome, bytes):
+            if is_cancelled:
+                return events.StopRequested(Status.STOPPED)
+            if self._request.layout.kind.has_several_tasks and _is_setup_error(outcome):
+                return events.SetupFailed(batch, outcome)
+            return events.BatchLost(batch, outcome, _overdue_element(outcome))
+        if sent.task is not None:
+            self._report_errors(sent.task, batch, outcome)
+        answer = events.BatchAnswered(batch, outcome, error, is_cancelled)
+        if not is_inline(ref) and (self._keeps or outcome.size >= INLINE_LIMIT):
+            answer.ref = ref
+        return answer
+
+    def _report_errors(self, task: Task, batch: Batch[Chunk], outcome: Outcome) -> None:
+        """The task has succeeded, but the dashboard must show the errors of its elements."""
+        for offset, error in outcome.errors.items():
+            position = batch.first + offset
+            text = self._input_text(batch.chunk, position, position + 1)
+            self._session.tasks.failures.append((task, error, text))
+
+
+def _read_outcome(ref: ObjectRef[Outcome]) -> Outcome | bytes:
+    """Return the outcome of a task that has ended, or a packed error."""
+    try:
+        return error_of(ref) or value_of(ref)
+    except RustRayError as lost:
+        return pack_system_error(lost)
+
+
+def _running_element(batch: Batch[Chunk]) -> int | None:
+    """Return the index of the element that runs, if it is known."""
+    if batch.is_alone or batch.stalled is not None:
+        return batch.chunk.indices[batch.stop - 1]
+    return None
+
+
+def _is_setup_error(packed: bytes) -> bool:
+    return read_summary(packed).type_name.endswith(RuntimeEnvSetupError.__name__)
+
+
+def _overdue_element(packed: bytes) -> int | None:
+    # The owner does not unpickle an exception of the user's code.
+    if read_summary(packed).function_name:
+        return None
+    error = unpack_error(packed)
+    return error.element if isinstance(error, TaskTimeoutError) else None

@@ -1,0 +1,135 @@
+"""Simulated workers and a simulated clock for the state machine of a map."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import random
+from array import array
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from rustray._base.errors import RustRayError, TaskCancelledError, WorkerCrashedError
+from rustray._base.errors.error_packing import pack_system_error
+from rustray._runtime.maps import events
+from rustray._runtime.maps.core import MapCore, Phase
+from rustray._runtime.maps.plan import Batch, Plan
+from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece
+
+COUNT = 240
+CHUNK = 80
+CRASH = pack_system_error(WorkerCrashedError("crashed"))
+ERROR = pack_system_error(RustRayError("raised"))
+INTERRUPT = pack_system_error(TaskCancelledError.of("f"))
+
+
+def outcome_of(indices: Sequence[int]) -> Outcome:
+    return Outcome([-index for index in indices], array("d", [0.001]) * len(indices))
+
+
+class World:
+    """Maps `-index` over `COUNT` inputs. The first `known` inputs of each chunk have a saved value.
+
+    Attributes
+    ----------
+    results
+        The value or the error of each delivered element.
+    answered
+        The elements whose value has reached the core before its end.
+    """
+
+    def __init__(self, seed: int, *, group: int = 0, known: int = 2, has_last_chunk: bool = True) -> None:
+        self.chance = random.Random(seed)
+        self.group = group or self.chance.choice([1, 1, 4, 16])
+        self.core = MapCore(Plan(may_batch=seed % 5 > 0, may_give_up=True, group=self.group))
+        self.now = 0.0
+        self.results: dict[int, object] = {}
+        self.answered: set[int] = set()
+        self._agenda: list[tuple[float, int, Callable[[], events.Event]]] = []
+        self._order = itertools.count()
+        bad = self.chance.sample([index for index in range(COUNT) if index % CHUNK >= known], 6)
+        self.crashing = set(bad[:2])
+        self.raising = set(bad[2:])
+        for first in range(0, COUNT, CHUNK):
+            indices = range(first, first + CHUNK)
+            chunk = Chunk(indices, [], indices[known:], indices[known:], is_plain=True)
+            chunk.is_last = has_last_chunk and indices.stop == COUNT
+            if known:
+                chunk.known.append(Piece(indices[:known], outcome_of(indices[:known]), 0, {}, Origin.CACHE))
+            self.after(first / COUNT, partial(events.InputsAdded, chunk))
+
+    def expected(self, index: int) -> object:
+        if index in self.crashing:
+            return CRASH
+        return ERROR if index in self.raising else -index
+
+    def after(self, seconds: float, make_event: Callable[[], events.Event]) -> None:
+        heapq.heappush(self._agenda, (self.now + seconds, next(self._order), make_event))
+
+    def run(self) -> None:
+        while self._agenda:
+            self.now, _order, make_event = heapq.heappop(self._agenda)
+            self._step(make_event())
+            # The real job also handles several events between two ticks.
+            if not self._agenda or self.chance.random() < 0.7:
+                self._step(events.Tick(workers=self.chance.randrange(5)))
+        assert self.core.phase is Phase.ENDED
+
+    def _step(self, event: events.Event) -> None:
+        phase = self.core.phase
+        for action in self.core.step(event, self.now):
+            assert phase is not Phase.ENDED
+            match action:
+                case events.Submit():
+                    assert phase is Phase.RUNNING
+                    batch = action.batch
+                    indices = batch.chunk.indices[batch.start : batch.stop]
+                    assert self.results.keys().isdisjoint(indices)
+                    self._start(batch, indices)
+                case events.Deliver() | events.DeliverKnown():
+                    self._receive(action.piece)
+                case events.StopTasks():
+                    # Some tasks answer only after this.
+                    self.after(self.chance.uniform(0, 0.1), events.TasksStopped)
+
+    def _receive(self, piece: Piece) -> None:
+        assert isinstance(piece.outcome, Outcome)
+        for position, index in enumerate(piece.indices, piece.offset):
+            assert index not in self.results
+            self.results[index] = piece.errors.get(index, piece.outcome.values[position])
+
+    def _start(self, batch: Batch[Chunk], indices: Sequence[int], delay: float = 0.0) -> None:
+        """Run some calls of the batch. Only the last of them may stall or fail."""
+        chance = self.chance
+        bad = self.crashing | self.raising
+        first_bad = next((position for position, index in enumerate(indices) if index in bad), len(indices))
+        finished = min(first_bad, chance.randrange(len(indices))) // self.group * self.group
+        seconds = delay + chance.uniform(0.01, 0.1)
+        if chance.random() < 0.3:
+            before = chance.choice([None, outcome_of(indices[:finished])])
+            # The notice may arrive after the answer.
+            self.after(seconds * chance.uniform(0, 1.3), lambda: events.BatchStalled(batch, finished, before))
+            # Dask runs the task of a lost worker again, without a word.
+            if chance.random() < 0.3:
+                self._start(batch, indices, delay=seconds)
+                return
+        self.after(seconds, lambda: self._answer(batch, indices[:finished], indices[finished:][: self.group]))
+
+    def _answer(self, batch: Batch[Chunk], finished: Sequence[int], last: Sequence[int]) -> events.Event:
+        is_unlucky = not batch.is_alone and self.chance.random() < 0.05
+        if is_unlucky or self.crashing.intersection(last):
+            return events.BatchLost(batch, CRASH)
+        is_cancelled = self.core.phase is not Phase.RUNNING and self.chance.random() < 0.5
+        if is_cancelled or self.raising.intersection(last):
+            outcome = outcome_of([*finished, 0])
+            outcome.has_raised = True
+            if len(last) > 1:
+                outcome.failed_group = len(last)
+            answer = events.BatchAnswered(batch, outcome, INTERRUPT if is_cancelled else ERROR, is_cancelled)
+        else:
+            finished = [*finished, *last]
+            answer = events.BatchAnswered(batch, outcome_of(finished))
+        if self.core.phase is not Phase.ENDED:
+            # After a stall, later elements belong to other batches.
+            self.answered.update(finished[: batch.stop - batch.first])
+        return answer
