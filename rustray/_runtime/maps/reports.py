@@ -18,7 +18,7 @@ from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
 if TYPE_CHECKING:
     from rustray._runtime.maps.saved import Recorder
 
-AWAY_S = 2.0
+DISCONNECTED_S = 2.0
 """The driver saves results in the cache. If a kernel asks for none for this long, the cell server does it."""
 
 
@@ -167,7 +167,7 @@ class CacheWriter:
             number: delivery for number, delivery in self._unsaved.items() if number >= outbox.received
         }
         # At the end, the job cannot wait to see whether a kernel takes the results.
-        if not has_ended and time.monotonic() <= outbox.read_at + AWAY_S:
+        if not has_ended and time.monotonic() <= outbox.read_at + DISCONNECTED_S:
             return
         try:
             for delivery in self._unsaved.values():
