@@ -7,6 +7,11 @@ on:
 permissions: {}
 
 jobs:
+  test:
+    uses: ./.github/workflows/test-all.yml
+    permissions:
+      contents: read
+
   build:
     runs-on: ubuntu-latest
     timeout-minutes: 15
@@ -38,7 +43,7 @@ jobs:
 
   # Only this job may publish. It runs no code of the repository or of its build tools.
   publish:
-    needs: build
+    needs: [test, build]
     runs-on: ubuntu-latest
     timeout-minutes: 15
     environment: release

@@ -7,8 +7,12 @@ import re
 from tests.support import ROOT
 
 
+def example(start: str) -> str:
+    """Return the first block of code that begins with `start`."""
+    blocks = re.findall(r"^```\w*\n(.*?)\n```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)
+    return next(block for block in blocks if block.startswith(start))
+
+
 def first_example() -> list[str]:
     """Return the first two cells: the one that starts a cluster, and the one that runs on it."""
-    blocks = re.findall(r"^```\w*\n(.*?)\n```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)
-    assert "%rustray init" in blocks[0] and blocks[1].startswith("%%remote")
-    return blocks[:2]
+    return [example("%load_ext rustray"), example("%%remote")]

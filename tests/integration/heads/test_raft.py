@@ -17,8 +17,6 @@ from tests.support.raft_cluster import RETRIED, Head, HeadUnavailable, RaftClust
 from tests.support.raft_head import FAST
 from tests.support.raft_network import RaftNetwork
 
-pytestmark = pytest.mark.slow
-
 
 def wait_for_commands(cluster: RaftCluster, count: int = 30) -> None:
     """Wait until `count` more commands are acknowledged. The time limit applies to each command."""
@@ -27,6 +25,7 @@ def wait_for_commands(cluster: RaftCluster, count: int = 30) -> None:
         eventually(lambda total=total: len(cluster.history) >= total)
 
 
+@pytest.mark.slow
 def test_a_new_leader_continues_after_the_leader_was_killed(tmp_path: Path) -> None:
     with RaftCluster(tmp_path) as cluster:
         with cluster.load():
@@ -40,6 +39,7 @@ def test_a_new_leader_continues_after_the_leader_was_killed(tmp_path: Path) -> N
         assert len(cluster.check()) > 100
 
 
+@pytest.mark.slow
 def test_all_heads_can_be_killed_and_restarted(tmp_path: Path) -> None:
     with RaftCluster(tmp_path) as cluster:
         with cluster.load():
@@ -52,6 +52,7 @@ def test_all_heads_can_be_killed_and_restarted(tmp_path: Path) -> None:
         cluster.check()
 
 
+@pytest.mark.slow
 def test_a_paused_leader_is_a_follower_when_it_continues(tmp_path: Path) -> None:
     with RaftCluster(tmp_path) as cluster:
         with cluster.load():
@@ -89,6 +90,7 @@ def test_a_disconnected_leader_acknowledges_no_commands(tmp_path: Path) -> None:
         eventually(lambda: old.status()["leader"] == cluster.leader().address)
 
 
+@pytest.mark.slow
 def test_a_disconnected_leader_receives_a_snapshot_and_drops_its_own_entries(tmp_path: Path) -> None:
     """The old leader has entries that no other head has. It receives a snapshot in many pieces, and must not treat one
     of these pieces as a confirmation of its own entries. In this test, it steps down late, so its commands wait."""
@@ -116,6 +118,7 @@ def test_a_disconnected_leader_receives_a_snapshot_and_drops_its_own_entries(tmp
         assert "snapshot" in files(cluster, old.address)
 
 
+@pytest.mark.slow
 def test_a_restarted_head_receives_a_snapshot_and_the_later_commands(tmp_path: Path) -> None:
     with RaftCluster(tmp_path, compact_entries=100) as cluster:
         cluster.append()
@@ -136,6 +139,7 @@ def test_a_restarted_head_receives_a_snapshot_and_the_later_commands(tmp_path: P
 @pytest.mark.parametrize(
     "point", ["half a snapshot", "snapshot not renamed", "log not shortened", "one segment removed"]
 )
+@pytest.mark.slow
 def test_no_command_is_lost_by_a_crash_during_compaction(tmp_path: Path, point: str) -> None:
     with RaftCluster(tmp_path, count=1, compact_entries=100_000, segment_bytes=1 << 16) as cluster:
         for _ in range(8):
@@ -156,6 +160,7 @@ def test_no_command_is_lost_by_a_crash_during_compaction(tmp_path: Path, point: 
         cluster.check()
 
 
+@pytest.mark.slow
 def test_no_command_is_lost_by_a_crash_during_an_append(tmp_path: Path) -> None:
     with RaftCluster(tmp_path, count=1) as cluster:
         (address,) = cluster.heads
@@ -171,6 +176,7 @@ def test_no_command_is_lost_by_a_crash_during_an_append(tmp_path: Path) -> None:
         cluster.check()
 
 
+@pytest.mark.slow
 def test_a_repeated_operation_is_applied_once(tmp_path: Path) -> None:
     with RaftCluster(tmp_path) as cluster:
         cluster.append("first")
@@ -187,6 +193,7 @@ def test_a_repeated_operation_is_applied_once(tmp_path: Path) -> None:
         assert cluster.check().count("again") == 1
 
 
+@pytest.mark.slow
 def test_a_head_that_lost_its_folder_votes_only_after_it_has_received_all_commands(tmp_path: Path) -> None:
     with RaftCluster(tmp_path) as cluster:
         for _ in range(20):
@@ -211,6 +218,7 @@ def test_a_head_that_lost_its_folder_votes_only_after_it_has_received_all_comman
         cluster.check()
 
 
+@pytest.mark.slow
 def test_big_commands_are_sent_in_pieces(tmp_path: Path) -> None:
     with RaftCluster(tmp_path, compact_entries=500) as cluster:
         with cluster.load(2):
@@ -222,6 +230,7 @@ def test_big_commands_are_sent_in_pieces(tmp_path: Path) -> None:
         cluster.check()
 
 
+@pytest.mark.slow
 def test_a_command_that_raises_an_exception_stops_no_head(tmp_path: Path) -> None:
     with RaftCluster(tmp_path) as cluster:
         cluster.append()
@@ -234,6 +243,7 @@ def test_a_command_that_raises_an_exception_stops_no_head(tmp_path: Path) -> Non
         cluster.check()
 
 
+@pytest.mark.slow
 def test_the_cluster_state_is_restored_after_a_restart(tmp_path: Path) -> None:
     with RaftCluster(tmp_path, count=1, state="ClusterState") as cluster:
         head = cluster.leader()
@@ -250,6 +260,7 @@ def test_the_cluster_state_is_restored_after_a_restart(tmp_path: Path) -> None:
         assert again.status()["state"] == before
 
 
+@pytest.mark.slow
 def test_a_head_with_damaged_files_does_not_start(tmp_path: Path) -> None:
     with RaftCluster(tmp_path, count=1, segment_bytes=1 << 16) as cluster:
         head = cluster.leader()
@@ -279,6 +290,7 @@ def test_a_head_with_damaged_files_does_not_start(tmp_path: Path) -> None:
         cluster.check()
 
 
+@pytest.mark.slow
 def test_a_head_with_wrong_settings_does_not_start(tmp_path: Path) -> None:
     _one, two, three, four = free_addresses(4)
     with RaftCluster(tmp_path, count=1) as cluster:
@@ -298,6 +310,7 @@ def test_a_head_with_wrong_settings_does_not_start(tmp_path: Path) -> None:
         changed.join()
 
 
+@pytest.mark.slow
 def test_an_idle_single_head_uses_little_processor_time(tmp_path: Path) -> None:
     with RaftCluster(tmp_path, count=1) as cluster:
         used = cluster.leader().status()["cpu"]

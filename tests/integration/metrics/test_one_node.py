@@ -26,18 +26,29 @@ def kept() -> Iterator[list[Any]]:
     rustray.shutdown()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def first_metrics(kept: list[Any]) -> Any:
+    """The metrics of `work.run_all`, before any test has added its own tasks."""
+    return work.measured()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def first_events(kept: list[Any]) -> Any:
+    return work.events()
+
+
 def events_of(ref: rustray.ObjectRef[Any], kind: str, cursor: int = 0) -> list[Any]:
     """Return the events of one task. Reports about earlier tasks may arrive at any time."""
     return [event for event in query(queries.ListTaskEvents(cursor))[kind] if event.task == ref.task_id()]
 
 
-def test_metrics_of_functions(kept: list[Any]) -> None:
-    work.check_functions(work.measured())
+def test_metrics_of_functions(first_metrics: Any) -> None:
+    work.check_functions(first_metrics)
 
 
-def test_task_events_have_the_time_node_and_outcome(kept: list[Any]) -> None:
+def test_task_events_have_the_time_node_and_outcome(first_events: Any) -> None:
     (node,) = query(queries.ListNodes())
-    for start, seconds, name, pid, function, outcome, task, _input in work.events():
+    for start, seconds, name, pid, function, outcome, task, _input in first_events:
         assert abs(time.time() - start) < 120 and 0 <= seconds < 60
         assert name == node["name"] and pid > 0 and function and len(task) == 28
         assert outcome == ("failed" if function in ("bad", "again") else "ok")
@@ -185,7 +196,6 @@ def test_prometheus_and_timeline(kept: list[Any], tmp_path: Path) -> None:
     assert (
         'rustray_task_finished_total{function="quick"}' in text and 'rustray_store_used_bytes{node="' in text
     )
-    work.events()
     path = tmp_path / "trace.json"
     assert rustray.timeline(str(path)) is None
     names = {event["name"] for event in json.loads(path.read_text())["traceEvents"]}

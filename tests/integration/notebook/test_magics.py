@@ -43,6 +43,7 @@ def test_output_variables(notebook: Notebook) -> None:
 
 
 def test_magics_in_a_remote_cell(notebook: Notebook) -> None:
+    notebook.run("here = 7")
     shown = notebook.run(
         "%%remote -o place\n%matplotlib inline\n%cd /\n!echo files of {here}\nplace = !pwd\n%timeit -n1 -r1 here\n"
         "%time here + 1"
@@ -145,12 +146,16 @@ def test_status_and_dashboard(notebook: Notebook) -> None:
     assert "dashboard" in (notebook.run("%rustray dashboard").value or "")
 
 
+def show_panels(notebook: Notebook) -> None:
+    notebook.run("shown = rustray.dashboard('resources', 'tasks', 'nodes')\nshown")
+    notebook.run("def newest(): return shown.widget.tables['resources']['samples']['time'][-1:]")
+
+
 @pytest.mark.slow
 def test_panels_are_updated_while_a_cell_runs(notebook: Notebook) -> None:
-    notebook.run("shown = rustray.dashboard('resources', 'tasks', 'nodes')\nshown")
+    show_panels(notebook)
     # While the cell waits, the widget receives new samples and the bar of the task.
     shown = notebook.run(
-        "def newest(): return shown.widget.tables['resources']['samples']['time'][-1:]\n"
         "def bars(): return shown.widget.tables['tasks']['bars']['function']\n"
         "@rustray.remote\ndef brief(): time.sleep(0.2)\n"
         "before = newest()\n"
@@ -163,6 +168,7 @@ def test_panels_are_updated_while_a_cell_runs(notebook: Notebook) -> None:
 
 @pytest.mark.slow
 def test_hidden_panels_are_not_updated(notebook: Notebook) -> None:
+    show_panels(notebook)
     notebook.run(
         "from rustray._ui.dashboard import widget as watch, widget\nfrom tests.support import eventually\n"
         "kept, watch.VISIBLE_S = watch.VISIBLE_S, 0.0"

@@ -1,0 +1,131 @@
+"""The promises of README.md, in a real kernel that is connected to a cluster with three heads.
+
+None of these tests may be marked as slow, so that each change is checked against them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from rustray.testing import Cluster
+from tests.support import run_program, ticks
+from tests.support.notebook import Notebook, Shown
+from tests.support.patient_head import PatientCluster
+from tests.support.readme import example, first_example
+
+CPUS = 2
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with PatientCluster(heads=3, nodes=1, num_cpus=CPUS) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def notebook(cluster: Cluster) -> Iterator[Notebook]:
+    with closing(Notebook()) as notebook:
+        connect(notebook, cluster)
+        yield notebook
+
+
+def connect(notebook: Notebook, cluster: Cluster) -> None:
+    succeed(notebook, f"%load_ext rustray\n%rustray init {cluster.address}")
+    succeed(notebook, "from pathlib import Path\nfrom tests.support import eventually, tick")
+
+
+def succeed(notebook: Notebook, source: str) -> Shown:
+    shown = notebook.run(source)
+    assert not shown.error
+    return shown
+
+
+def test_the_first_cell(notebook: Notebook) -> None:
+    succeed(notebook, first_example()[1])
+    assert succeed(notebook, "round(_)").value == "500"
+
+
+def test_the_script(tmp_path: Path) -> None:
+    script = example("import rustray")
+    output = run_program(script, folder=tmp_path).splitlines()
+    promised = [line.partition("  # ")[2] for line in script.splitlines() if line.startswith("print(")]
+    assert len(promised) == 2
+    assert set(promised) <= set(output)
+
+
+def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    files = [str(tmp_path / f"data/run_{number}.csv") for number in range(3)]
+    for file, content in zip(files, ["y\n1\n", "Y\n2\n", "y\n3\n"], strict=True):
+        Path(file).write_text(content)
+    succeed(notebook, f"import pandas as pd\nfiles = {files!r}")
+    magic, body = example("%%remote --map").split("\n", 1)
+    fixed = "print('computing')\n" + body.replace("data.y", "data.iloc[:, 0]")
+
+    def computed(option: str) -> int:
+        return succeed(notebook, f"{magic} {option}\n{fixed}").text["stdout"].count("computing")
+
+    failed = notebook.run(f"{magic}\n{body}")
+    assert "2 of 3 done, 1 failed" in failed.card
+    assert "run_1.csv" in failed.card + failed.error
+    assert computed("--resume") == 1
+    assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[1.0, 2.0, 3.0]"
+
+    computed("--cache")
+    Path(files[0]).write_text("y\n10\n")
+    assert computed("--cache") == 1
+    assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[10.0, 2.0, 3.0]"
+
+
+def test_a_quick_cell_does_not_wait_behind_long_tasks(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    succeed(notebook, "long = rustray.remote(lambda: gate.wait())\nrefs = [long.remote() for _ in range(8)]")
+    gate.wait_for_waiters(CPUS)
+    assert succeed(notebook, "%%remote\n6 * 7").value == "42"
+    gate.open()
+    succeed(notebook, "rustray.get(refs)")
+
+
+def test_a_map_continues_when_the_leader_is_killed(
+    notebook: Notebook, cluster: Cluster, tmp_path: Path
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    cell = notebook.start("%%remote --map 'n in range(6)' -o squares\ngate.wait()\nn * n")
+    gate.wait_for_waiters()
+    cluster.kill_head(cluster.leader)
+    gate.open()
+    assert not notebook.finish(cell).error
+    assert succeed(notebook, "%%remote\nsum(squares)").value == "55"
+    assert gate.waiters == 6
+
+
+def test_a_cell_survives_a_restart_of_the_kernel(
+    notebook: Notebook, cluster: Cluster, tmp_path: Path
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    runs = tmp_path / "runs"
+    succeed(notebook, f"%%remote -b -o model\ntick(Path({str(runs)!r}))\ngate.wait()\nmodel = 'trained'")
+    gate.wait_for_waiters()
+    notebook.restart()
+    connect(notebook, cluster)
+    succeed(notebook, "%rustray attach")
+    gate.open()
+    notebook.wait_until(lambda: notebook.run("model").value == "'trained'")
+    assert ticks(runs) == 1
+
+
+def test_the_dashboard_shows_a_task_while_the_kernel_is_busy(notebook: Notebook) -> None:
+    # No page is open that would report the widget as visible.
+    succeed(notebook, "from rustray._ui.dashboard import widget\nwidget.VISIBLE_S = 3600.0")
+    shown = succeed(notebook, "panels = rustray.dashboard('tasks')\ndisplay(panels)")
+    assert "application/vnd.jupyter.widget-view+json" in shown.displays[0]
+    succeed(
+        notebook,
+        "import time\n@rustray.remote\ndef watched(): time.sleep(0.2)\n"
+        "rustray.get(watched.remote())\n"
+        "eventually(lambda: 'watched' in panels.widget.tables['tasks']['bars']['function'])",
+    )
