@@ -159,7 +159,7 @@ def test_panels_are_updated_while_a_cell_runs(notebook: Notebook) -> None:
         "def bars(): return shown.widget.tables['tasks']['bars']['function']\n"
         "@rustray.remote\ndef brief(): time.sleep(0.2)\n"
         "before = newest()\n"
-        "for _ in range(20):\n    rustray.get([brief.remote(), rustray.remote(time.sleep).remote(2.5)])\n"
+        "for _n in range(20):\n    rustray.get([brief.remote(), rustray.remote(time.sleep).remote(2.5)])\n"
         "    if newest() > before and 'brief' in bars(): break\n"
         "newest() > before, 'brief' in bars(), list(shown.widget.tables)"
     )
