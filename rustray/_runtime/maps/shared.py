@@ -10,8 +10,8 @@ from typing import Any
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, state_of
 from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.copies import Copy
-from rustray._runtime.maps.random_numbers import Seeded
+from rustray._pickling.serialization.snapshot import Copy
+from rustray._runtime.maps.random_numbers import SeededSnapshot
 
 Build = Callable[[Any], Callable[[Any], object]]
 """Creates the function that runs an element, from the value of the snapshot."""
@@ -33,7 +33,7 @@ class SharedCopy:
         See `Outcome.drawn`. Each batch replaces it.
     """
 
-    def __init__(self, shared: Seeded, build: Build, cell: CodeType | None, is_watched: bool) -> None:
+    def __init__(self, shared: SeededSnapshot, build: Build, cell: CodeType | None, is_watched: bool) -> None:
         self.copy = Copy(shared.packed.pickle)
         self.call = build(self.copy.value)
         self.streams = self._own_streams = _streams(self.copy, shared)
@@ -50,7 +50,7 @@ class SharedCopy:
     def values(self) -> list[object]:
         return [copy.value for copy in self._additions.values()]
 
-    def add(self, added: Seeded | None) -> None:
+    def add(self, added: SeededSnapshot | None) -> None:
         """Use the variables for the code in the inputs of the next batch."""
         self.streams = self._own_streams
         if added is not None:
@@ -107,7 +107,7 @@ class Loads:
         """The results in a `functools.lru_cache` are not in any pickle."""
         values = [
             self._copy.copy.value,
-            *(one.value for watch in self._watches for one in watch.bindings.variables),
+            *(variable.value for watch in self._watches for variable in watch.bindings.variables),
         ]
         return sum(
             value.cache_info().misses
@@ -124,7 +124,7 @@ class Loads:
         changed = (
             not is_complete
             or self._misses != self._count_misses()
-            or any(one.change() for one in self._watches)
+            or any(watch.change() for watch in self._watches)
         )
         if changed:
             self._start()
@@ -133,6 +133,6 @@ class Loads:
         return changed
 
 
-def _streams(copy: Copy, seeded: Seeded) -> list[tuple[int, object, Seed]]:
+def _streams(copy: Copy, seeded: SeededSnapshot) -> list[tuple[int, object, Seed]]:
     pairs = zip(copy.generators, seeded.seeds, strict=True)
     return [(number, generator, seed) for generator, (number, seed) in pairs]
