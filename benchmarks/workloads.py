@@ -7,14 +7,13 @@ The rows must belong to one group. SIZE is a factor for the amount of work. Each
 
 from __future__ import annotations
 
-import importlib.util
-import tempfile
-
 import gc
 import importlib
+import importlib.util
 import os
 import statistics
 import sys
+import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -28,7 +28,7 @@ from rustray._pickling.serialization.global_names import (
     global_names,
     imported_modules,
 )
-from rustray._pickling.serialization.local import baseline, dependencies
+from rustray._pickling.serialization.local import dependencies, homes
 from rustray._pickling.serialization.local.nodes import ATOMS, FUNCTION_SLOTS, is_internal, wrapped_by
 from rustray._pickling.serialization.modules import LocalModule
 
@@ -106,10 +106,10 @@ def is_code(value: object) -> bool:
     """Return whether `Bindings.add` covers a value, so that a pickler need not look into it."""
     kind = type(value)
     if kind is FunctionType:
-        return value.__code__ is not modules.DISPATCHER or id(value) in baseline.nodes  # type: ignore[attr-defined]
+        return value.__code__ is not modules.DISPATCHER or id(value) in homes.nodes  # type: ignore[attr-defined]
     if kind in (classmethod, staticmethod, property) or class_name(kind) in _WRAPPERS:
         return True
-    return issubclass(kind, type | ModuleType) or baseline.home_of(value) is not None
+    return issubclass(kind, type | ModuleType) or homes.home_of(value) is not None
 
 
 class Bindings:
@@ -160,10 +160,10 @@ class Bindings:
 
     def _add_subclasses(self) -> None:
         for code in self.code.values():
-            if isinstance(code, type) and baseline.home_of(code):
+            if isinstance(code, type) and homes.home_of(code):
                 subclasses: list[type] = type.__subclasses__(code)
                 self._waiting += [
-                    cls for cls in subclasses if id(cls) not in self.code and baseline.home_of(cls)
+                    cls for cls in subclasses if id(cls) not in self.code and homes.home_of(cls)
                 ]
 
     def add_values(self, values: list[object]) -> None:
@@ -193,7 +193,7 @@ class Bindings:
         return self._enters_modules
 
     def _visit(self, value: Any) -> None:
-        home = baseline.home_of(value)
+        home = homes.home_of(value)
         is_module = issubclass(type(value), ModuleType)
         if home is not None and not self._enters(home):
             if is_module:
@@ -233,7 +233,7 @@ class Bindings:
             self._follow(function, key)
         names = global_names(function)
         used = *names.used, *names.mentioned
-        self._visit_code(function.__code__, function.__globals__, used, baseline.shared_by(function))
+        self._visit_code(function.__code__, function.__globals__, used, homes.shared_by(function))
 
     def _visit_code(
         self, code: CodeType, variables: dict[str, Any], used: Iterable[str], shared: LocalModule | None
@@ -310,11 +310,11 @@ class Bindings:
 
     def _visit_module(self, module: Any, code: CodeType, name: str) -> None:
         """Add what the code uses of the module in its global variable `name`."""
-        if baseline.home_of(module) is None and "__path__" in vars(module):
+        if homes.home_of(module) is None and "__path__" in vars(module):
             self._find_submodules(module.__name__, code_names(code))
         if not is_pickled_by_name(module):
             self._waiting.append(module)
-        elif baseline.home_of(module) is not None or _is_folder(module):
+        elif homes.home_of(module) is not None or _is_folder(module):
             for chain in attribute_chains(code).get(name, [()]):
                 self._waiting.append(self._follow_chain(module, chain))
 
@@ -323,7 +323,7 @@ class Bindings:
         for name in chain:
             if not issubclass(type(value), ModuleType) or name == "__dict__":
                 break
-            home = baseline.home_of(value)
+            home = homes.home_of(value)
             is_variable = home is not None and self._enters(home) and not is_internal(name)
             if is_variable and self._variable(value, name).value is ABSENT:
                 self._follow(value, "__getattr__")

@@ -23,7 +23,7 @@ from rustray._pickling.serialization.classes import is_pickled_by_value
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.identities import Identities
-from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local import baseline, homes
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.nodes import ATOMS, UNCHANGING, Kind, is_internal
 from rustray._pickling.serialization.local.scopes import Scope
@@ -109,7 +109,7 @@ class _Hasher(DigestPickler):
 
     def _is_imported(self, value: object) -> bool:
         """Return whether the scope of a local module covers this value."""
-        local = baseline.owner_of(value)
+        local = homes.owner_of(value)
         if local is None:
             return False
         if self._bindings is not None:
@@ -125,7 +125,7 @@ class _DeepHasher(_Hasher):
         return id(code) if self._bindings is not None and not self._bindings.has_variables_of(code) else 0
 
     def _is_imported(self, value: object) -> bool:
-        return id(value) in baseline.nodes and baseline.nodes[id(value)].kind is Kind.HANDLE
+        return id(value) in homes.nodes and homes.nodes[id(value)].kind is Kind.HANDLE
 
 
 def _is_plain(kind: type) -> bool:
@@ -265,6 +265,14 @@ class Watch:
             digest = hasher.digest(value)
             self._on_hashed(name, perf_counter() - began)
             yield digest
+
+    def caches(self) -> list[Any]:
+        """Return the functions with a `functools.lru_cache`. Their results are not in any pickle."""
+        code = list(self.bindings.code.values())
+        code += [value for _name, value in self._mutable]
+        if self.scope is not None:
+            code += [node.value for node in self.scope.wrappers]
+        return [value for value in code if class_name(type(value)) == "functools._lru_cache_wrapper"]
 
     def change(self) -> str | None:
         """Return the name of a variable that has changed, or None."""

@@ -52,7 +52,7 @@ from rustray._pickling.serialization.class_states import (
     take_snapshot,
 )
 from rustray._pickling.serialization.hooks import collecting
-from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local import homes
 
 Versions = dict[str, int]
 """How often the value of each attribute has changed in the process that has defined the class."""
@@ -168,7 +168,7 @@ def received_classes() -> list[type]:
 
 
 def is_pickled_by_value(cls: type) -> bool:
-    if (home := baseline.home_of(cls)) is not None:
+    if (home := homes.home_of(cls)) is not None:
         return home.is_copied
     if modules.find(cls.__module__):
         # The worker's import of this local module gives another class, even if the name is the same.

@@ -28,12 +28,12 @@ from rustray._pickling.serialization.changes import content_hash
 from rustray._pickling.serialization.copies import Snapshot, find_lasting, variables_of
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting, note_ref
-from rustray._pickling.serialization.local import baseline, importer
+from rustray._pickling.serialization.local import baseline, homes, importer
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.layers import PackedModules, process_name
 from rustray._pickling.serialization.local.nodes import ATOMS, CODE_KINDS, Kind, Node
 from rustray._pickling.serialization.local.reach import Reach
-from rustray._pickling.serialization.local.references import Imported, refer_to_data
+from rustray._pickling.serialization.local.references import Imported, reduce_library_marker, refer_to_data
 from rustray._pickling.serialization.local.scopes import Changes, Path, Scope
 from rustray._pickling.serialization.local.selection import select
 from rustray._pickling.serialization.local.writers import written_names
@@ -172,7 +172,7 @@ class _Attempt:
             bindings.add_values([*values.code, *(node.value for node in values.referenced)])
 
         reach = Reach(start)
-        selection.refuse_settings(scope, reach.reads_variable)
+        selection.refuse_settings(scope, reach)
         imported = [generator for generator in scope.generators.values() if reach.may_read(generator.value)]
         in_modules = [*edits.search.found, *(generator.value for generator in imported)]
         self.generators = list({id(part): part for part in (*values.search.found, *in_modules)}.values())
@@ -253,7 +253,7 @@ class _Pickler(ByValuePickler):
             return getattr, (os, "environ")
         if is_code(value) or type(value) is FunctionType:
             return self._reduce_code(value)
-        if (local := baseline.owner_of(value)) is not None:
+        if (local := homes.owner_of(value)) is not None:
             self._bindings.modules[local.name] = None
             self._attempt.check_modules()
         if class_name(type(value)) == PER_WORKER and value.label() not in self._attempt.recipes:
@@ -272,7 +272,7 @@ class _Pickler(ByValuePickler):
             return classes.reduce_class(value, complete=True)
         if type(value) is FunctionType:
             key = id(value.__globals__)
-            if (shared := baseline.shared_by(value)) is not None:
+            if (shared := homes.shared_by(value)) is not None:
                 self.globals_ref[key] = OnArrival(variables_of, shared.name)
             elif value.__globals__ is self._overlay.notebook:
                 self.globals_ref[key] = OnArrival(find_lasting)
@@ -285,7 +285,7 @@ class _Pickler(ByValuePickler):
         return super()._is_importable(function) and modules.find(function.__module__) is None
 
     def _add_globals(self, function: FunctionType, sent: dict[str, object]) -> None:
-        if baseline.shared_by(function) is not None:
+        if homes.shared_by(function) is not None:
             sent.clear()
             return
         super()._add_globals(function, sent)
@@ -313,7 +313,7 @@ class _ReferencePickler(_Pickler):
         ):
             self.referenced.setdefault(generator.node, Imported(self._scope.path_of(generator.node)))
             return Imported(self._scope.path_of(generator.node), generator.number)
-        node = baseline.nodes.get(key)
+        node = homes.nodes.get(key)
         if node is None or node not in self._scope.parents or key in self._replaced:
             return None
         if node not in self.referenced:
@@ -327,6 +327,17 @@ class _ReferencePickler(_Pickler):
 
 
 class _EditPickler(_ReferencePickler):
+    """The caches of a package were never meant to be pickled. So more of their parts keep their identity."""
+
+    def persistent_id(self, value: object) -> object:
+        if type(value) is str:
+            # Code may compare such a constant with `is`, as the lexer of Jinja does.
+            return value.encode() if id(value) in self._scope.strings else None
+        return super().persistent_id(value)
+
+    def reducer_override(self, value: Any) -> object:
+        return reduce_library_marker(value) or super().reducer_override(value)
+
     def _buffer_callback(self) -> Callable[[pickle.PickleBuffer], object]:
         buffers = self.buffers
 
@@ -373,7 +384,7 @@ class _ValuePickler(_ReferencePickler):
 
 def _by_name(value: Any) -> object:
     """Return a local module without showing it to the pickler, which would add all its submodules."""
-    local = baseline.home_of(value) if issubclass(type(value), ModuleType) else None
+    local = homes.home_of(value) if issubclass(type(value), ModuleType) else None
     return value if local is None or local.is_copied else OnArrival(importlib.import_module, local.name)
 
 

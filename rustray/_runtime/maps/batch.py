@@ -176,7 +176,7 @@ class BatchRunner:
             return _Loaded(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))
         observer = Observer(self.is_copy, waits=self.is_cached)
         with observer.loading():
-            copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True)
+            copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True, is_cached=self.is_cached)
         # Large variables are objects of the store.
         is_eager = self.is_cached or not self.shared.packed.refs
         return _Loaded(map, settings, copy, observer, Loads(copy, self.cell, is_eager))

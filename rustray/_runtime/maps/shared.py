@@ -7,10 +7,9 @@ from time import perf_counter, thread_time
 from types import CodeType
 from typing import Any
 
-from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, state_of
 from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.snapshot import Copy
+from rustray._pickling.serialization.copies import Copy
 from rustray._runtime.maps.random_numbers import SeededSnapshot
 
 Build = Callable[[Any], Callable[[Any], object]]
@@ -33,8 +32,17 @@ class SharedCopy:
         See `Outcome.drawn`. Each batch replaces it.
     """
 
-    def __init__(self, shared: SeededSnapshot, build: Build, cell: CodeType | None, is_watched: bool) -> None:
-        self.copy = Copy(shared.packed.pickle)
+    def __init__(
+        self,
+        shared: SeededSnapshot,
+        build: Build,
+        cell: CodeType | None,
+        is_watched: bool,
+        is_cached: bool = False,
+    ) -> None:
+        # The cache must see each file that a local module loads, also if an earlier map has loaded it.
+        self.copy = Copy(shared.packed.pickle, is_fresh=is_cached)
+        self._is_cached = is_cached
         self.call = build(self.copy.value)
         self.streams = self._own_streams = _streams(self.copy, shared)
         self.drawn: dict[int, Sequence[int]] = {}
@@ -56,7 +64,7 @@ class SharedCopy:
         if added is not None:
             code = added.packed.pickle
             if code not in self._additions or not self._additions[code].enter():
-                self._additions[code] = Copy(code, is_addition=True)
+                self._additions[code] = Copy(code, is_addition=True, is_fresh=self._is_cached)
             self.streams = self.streams + _streams(self._additions[code], added)
 
     def run_with_streams(self, index: int, call: Callable[..., object], *args: object) -> object:
@@ -104,16 +112,7 @@ class Loads:
         self._misses = self._count_misses()
 
     def _count_misses(self) -> int:
-        """The results in a `functools.lru_cache` are not in any pickle."""
-        values = [
-            self._copy.copy.value,
-            *(variable.value for watch in self._watches for variable in watch.bindings.variables),
-        ]
-        return sum(
-            value.cache_info().misses
-            for value in values
-            if class_name(type(value)) == "functools._lru_cache_wrapper"
-        )
+        return sum(cache.cache_info().misses for watch in self._watches for cache in watch.caches())
 
     def has_changed(self) -> bool | None:
         """Return whether the copy has changed since the last answer, or None if another search would be too slow."""

@@ -3,7 +3,8 @@
 In each process:
 
 - `importer` sees each import, and lets a worker import the driver's version of the source.
-- `baseline` records the objects that an import has created. `nodes` reads one such object.
+- `baseline` records the objects that an import has created. `nodes` reads one such object, and `homes`
+  answers questions about it.
 - `dependencies` finds the modules that belong together. `scopes` gives their objects paths, and finds the `edits`.
 
 In the driver:

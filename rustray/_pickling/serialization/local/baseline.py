@@ -8,17 +8,16 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
-import sys
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from types import FunctionType, ModuleType
 from typing import Any
 
-from rustray._base.system.modules import imported
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.identities import Identities
+from rustray._pickling.serialization.local.contents import is_plain_data, read_contents
 from rustray._pickling.serialization.local.edits import is_identical, merged
+from rustray._pickling.serialization.local.homes import belongs_to_library, nodes
 from rustray._pickling.serialization.local.nodes import (
     ATOMS,
     CODE_KINDS,
@@ -39,12 +38,10 @@ _MUTABLE_KINDS = frozenset({Kind.MODULE, Kind.CLASS, Kind.FUNCTION, Kind.CELL, K
 _SEPARATOR = (object(),)
 
 lock = threading.RLock()
-nodes: dict[int, Node] = {}
-"""By the ids of their objects."""
 batches: list[Batch] = []
 version = 0
 """Increases with each change of the baseline."""
-_of_libraries: dict[Node, bool] = {}
+
 
 os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock._at_fork_reinit)  # type: ignore[attr-defined]
 
@@ -201,11 +198,6 @@ def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> Nod
     if not (kind is Kind.OPAQUE or is_large or (is_library_object and not is_picklable)):
         return Node(value, kind, module, read_state(value, kind))
 
-    from rustray._pickling.serialization.local.contents import (
-        is_plain_data,
-        read_contents,
-    )  # the pickler imports this module
-
     if is_large:
         is_flat = ATOMS.issuperset(map(type, value.values() if cls is dict else value))
         if is_flat or not is_plain_data(value):
@@ -249,66 +241,6 @@ def prune() -> None:
                         found.append(node)
             groups.setdefault(local.spec.parent or local.name, []).extend(found)
         for key in nodes.keys() - reached.keys():
-            _of_libraries.pop(nodes.pop(key), None)
+            del nodes[key]
         for group in groups.values():
             _add_batches(group)
-
-
-# -- questions -----------------------------------------------------------------------------------------------
-
-
-def home_of(value: Any) -> LocalModule | None:
-    """Return the local module whose import gives a worker this code. Return None for other code, and for data."""
-    cls = type(value)
-    named = None
-    if issubclass(cls, type | FunctionType):
-        named = modules.find(value.__module__)
-    elif issubclass(cls, ModuleType):
-        named = modules.with_variables(modules.variables_of(value))
-    if named is not None and not named.has_baseline:
-        adopt_unseen()
-    node = nodes.get(id(value))
-    if node is None or node.kind not in CODE_KINDS:
-        return None
-    return modules.find(node.module)
-
-
-def owner_of(value: object) -> LocalModule | None:
-    """Return the local module that a worker must import for this data, because a copy cannot replace the object."""
-    node = nodes.get(id(value))
-    if node is None:
-        return None
-    is_instance = node.kind is Kind.OBJECT and modules.is_local(type(value).__module__)
-    if not (is_instance or node.kind is Kind.HANDLE) or belongs_to_library(node):
-        return None
-    local = modules.find(node.module)
-    return None if local is None or (is_instance and local.is_copied) else local
-
-
-def shared_by(function: FunctionType) -> LocalModule | None:
-    """Return the module whose variables the function uses in a worker. Return None if it has its own copies.
-
-    Importing a test file would also import pytest. So a worker does this only for the functions of the import.
-    """
-    local = modules.with_variables(function.__globals__)
-    if local is None or local.is_copied:
-        return None
-    return local if local.is_plain or id(function) in nodes else None
-
-
-def belongs_to_library(node: Node) -> bool:
-    """Return whether a local module only has another name for a library's object, such as `rcParams`."""
-    if node.kind in CODE_KINDS or node.kind is Kind.CELL or modules.is_local(type(node.value).__module__):
-        return False
-    if node not in _of_libraries:
-        # One search answers the question for all nodes.
-        owned: set[int] = set()
-        for name, module in sys.modules.copy().items():
-            if name not in ("builtins", *modules.MAIN):
-                variables = modules.variables_of(module)
-                if not modules.is_local_spec(name, variables.get("__spec__")):
-                    owned.update(filter(nodes.__contains__, map(id, list(variables.values()))))
-        if (decimal := imported("decimal")) is not None:
-            owned.add(id(decimal.getcontext()))
-        _of_libraries.update({other: key in owned for key, other in nodes.copy().items()})
-    return _of_libraries.get(node, False)

@@ -30,6 +30,8 @@ class SetAttribute:
             type.__setattr__(self.owner, self.key, self.value)
         elif cls is FunctionType or cls is CellType:
             setattr(self.owner, self.key, self.value)
+        elif self.key == "__class__":
+            vars(object)["__class__"].__set__(self.owner, self.value)
         elif (slot := layout_of(cls).slots.get(self.key)) is not None:
             slot.__set__(self.owner, self.value)
         else:

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from rustray._base.errors import SerializationError
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline, importer
+from rustray._pickling.serialization.local import baseline, homes, importer
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.labels import Step, describe_leaf, label_of, members, named_parts
 from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, Node, State
@@ -58,7 +58,7 @@ def _with_tokens(state: State, token: Callable[[object], Token]) -> State:
 
 
 def _is_leaf(value: object) -> bool:
-    return id(value) not in baseline.nodes or baseline.nodes[id(value)].kind is Kind.MODULE
+    return id(value) not in homes.nodes or homes.nodes[id(value)].kind is Kind.MODULE
 
 
 def _digest(node: Node) -> bytes | None:
@@ -80,7 +80,7 @@ def describe_import(names: Sequence[str], sources: bytes) -> None:
             except Exception as error:
                 errors[name] = str(error)
         baseline.adopt_unseen()
-        nodes = baseline.nodes.copy()
+        nodes = homes.nodes.copy()
         descriptions = {
             key: _Description(
                 label=label_of(node),
@@ -101,7 +101,7 @@ def describe_import(names: Sequence[str], sources: bytes) -> None:
 
 def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes) -> None:
     """Compare the `doubted` modules with a new import of all `names`. Raises SerializationError."""
-    if any(baseline.nodes[id(local.module)].state.attributes for local in doubted):
+    if any(homes.nodes[id(local.module)].state.attributes for local in doubted):
         roots, descriptions = _ask_new_process(doubted, names, sources)
         doubted_names = {local.name for local in doubted}
         with baseline.lock:
@@ -144,7 +144,7 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[
     pairs = {}
     for name, key in roots.items():
         if (local := modules.find(name)) is not None:
-            pairs[baseline.nodes[id(local.module)]] = key
+            pairs[homes.nodes[id(local.module)]] = key
     taken = set(pairs.values())
     waiting = deque(pairs)
     containers: deque[Node] = deque()
@@ -152,10 +152,10 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[
         if waiting:
             parent = waiting.popleft()
             containers.append(parent)
-            ours, theirs = named_parts(parent, baseline.nodes), descriptions[pairs[parent]].named
+            ours, theirs = named_parts(parent, homes.nodes), descriptions[pairs[parent]].named
         else:
             parent = containers.popleft()
-            ours, theirs = members(parent, baseline.nodes), descriptions[pairs[parent]].members
+            ours, theirs = members(parent, homes.nodes), descriptions[pairs[parent]].members
         for step, key in theirs.items():
             node = ours.get(step)
             if node is None or node in pairs or key in taken:
@@ -169,7 +169,7 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[
 
 def _correct_node(node: Node, fresh: _Description, pairs: dict[Node, int]) -> None:
     def token(value: object) -> Token:
-        return describe_leaf(value) if _is_leaf(value) else pairs.get(baseline.nodes[id(value)])
+        return describe_leaf(value) if _is_leaf(value) else pairs.get(homes.nodes[id(value)])
 
     def checked(value: object, expected: Token) -> object:
         return value if token(value) == expected else UNKNOWN

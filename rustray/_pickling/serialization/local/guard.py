@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from types import FunctionType, ModuleType
 
 from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local import homes
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import (
     AttributeEdit,
@@ -38,7 +38,7 @@ class Guard:
         self.task_names: set[str] = set()
         self._revisions: list[Mapping[Node, State]] = scope.revisions()
         self._expected = scope.changed_states()
-        applied = [edit for edit in applied if baseline.nodes.get(id(edit.owner)) in scope.parents]
+        applied = [edit for edit in applied if homes.nodes.get(id(edit.owner)) in scope.parents]
         self._targets = set(map(target_of, applied))
         public = [edit.value for edit in applied if scope.place_of(edit).is_public]
         self._values = Watch(public, generators, in_worker=True) if public else None

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.changes import content_hash
-from rustray._pickling.serialization.local import baseline, importer
+from rustray._pickling.serialization.local import homes, importer
 from rustray._pickling.serialization.local.edits import Edit, difference, target_of
 from rustray._pickling.serialization.local.layers import Layer, PackedModules, clear_caches, import_missing
 from rustray._pickling.serialization.local.nodes import read_state
@@ -38,7 +38,7 @@ class LastingEdits:
         wanted = {target_of(edit): (edit, _hash_of(edit)) for edit in edits}
         has_changed = False
         for target, (edit, _digest) in list(self._applied.items()):
-            node = baseline.nodes.get(id(edit.owner))
+            node = homes.nodes.get(id(edit.owner))
             if node is None or id(edit.owner) in reloaded:
                 del self._applied[target]
             elif target not in wanted and node in scope.parents:  # the driver has reverted it

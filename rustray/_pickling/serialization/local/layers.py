@@ -23,7 +23,7 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import classes, modules
 from rustray._pickling.serialization.hooks import opened_files
-from rustray._pickling.serialization.local import baseline, dependencies, importer
+from rustray._pickling.serialization.local import baseline, dependencies, homes, importer
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import Edit, difference
 from rustray._pickling.serialization.local.guard import Guard
@@ -75,7 +75,10 @@ def _process_context() -> object:
 
 
 class ReferenceUnpickler(pickle.Unpickler):
-    """Reads a pickle with `references`. A number refers to an object in `shared`, the memo of the edits."""
+    """Reads a pickle with `references`. A number refers to an object in `shared`, the memo of the edits.
+
+    Bytes refer to an interned string.
+    """
 
     def __init__(self, pieces: Sequence[Any], buffers: Iterable[Any], shared: Mapping[int, object]) -> None:
         super().__init__(BytesIO(b"".join(pieces)), buffers=list(map(serialization.writable, buffers)))
@@ -85,6 +88,8 @@ class ReferenceUnpickler(pickle.Unpickler):
     def persistent_load(self, reference: Any) -> object:
         if type(reference) is int:
             return self._shared[reference]
+        if type(reference) is bytes:
+            return sys.intern(reference.decode())
         if id(reference) not in self._loaded:
             self._loaded[id(reference)] = reference.load()
         return self._loaded[id(reference)]
@@ -190,7 +195,7 @@ def _add(packed: PackedModules, layer: Layer) -> Layer:
     kept = scope_of(layer.below).parents
     # A task may have used the modules without a layer, for example through `pickle.load`.
     _restore(layer.scope, kept)
-    edits = [edit for edit in layer.load(packed) if baseline.nodes.get(id(edit.owner)) not in kept]
+    edits = [edit for edit in layer.load(packed) if homes.nodes.get(id(edit.owner)) not in kept]
     for edit in edits:
         edit.apply()
     if edits:

@@ -123,6 +123,7 @@ class Node:
     digest: bytes | None = None
     generators: Sequence[object] = ()
     is_unique: bool = False
+    is_of_library: bool | None = None  # see `homes.belongs_to_library`
 
     @property
     def is_immutable(self) -> bool:
@@ -145,6 +146,7 @@ class Layout(NamedTuple):
     dict_descriptor: Any
     is_readable: bool
     has_own_pickle: bool
+    is_local: bool
 
 
 _layouts: dict[int, tuple[type, Layout]] = {}
@@ -176,6 +178,7 @@ def _read_layout(cls: type) -> Layout:
             None,
         ),
         is_readable=not is_compiled,
+        is_local=modules.is_local(cls.__module__),
         has_own_pickle=any(name in vars(base) for base in bases for name in _PICKLE_METHODS),
     )
 
@@ -289,6 +292,8 @@ def _read_object(value: Any) -> State:
         for name, part in list(attributes.items()):
             if name[:1] == "_" and "hash" in name and (part is None or type(part) is int):
                 del attributes[name]
+    if layout.is_local:  # a lazy object may change its class when it is first used
+        attributes["__class__"] = type(value)
     if layout.container is None:
         return State(attributes)
     if layout.container is OrderedDict:

@@ -8,10 +8,11 @@ from collections.abc import Callable
 from types import FunctionType, ModuleType
 
 from rustray._pickling.serialization.bindings import Bindings, is_code
-from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local import homes
 from rustray._pickling.serialization.local.edits import Edit
 from rustray._pickling.serialization.local.nodes import ATOMS, Kind
-from rustray._pickling.serialization.local.writers import written_names
+from rustray._pickling.serialization.local.scopes import Scope
+from rustray._pickling.serialization.local.writers import functions_around, writers_of, written_names
 
 MAX_FUNCTIONS = 300
 """If code can reach more functions and classes, it counts as reading all variables of its modules."""
@@ -40,7 +41,7 @@ class Reach:
                 if type(value) in ATOMS or id(value) in seen:
                     continue
                 seen.add(id(value))
-                node = baseline.nodes.get(id(value))
+                node = homes.nodes.get(id(value))
                 if is_code(value):
                     bindings.add(value)
                 elif node is not None and node.kind is not Kind.OBJECT:
@@ -59,11 +60,13 @@ class Reach:
             return classes
         return frozenset(cls for cls in classes if id(cls) in self._result[0].code)
 
-    def reads_variable(self, edit: Edit) -> bool:
-        if self._result is None:
-            # A large package may add names for itself. A setting is a variable that its import has created.
-            return edit.key in baseline.nodes[id(edit.owner)].state.attributes
-        return self._result[0].has_variable(edit.owner, str(edit.key))
+    def needs_variable(self, edit: Edit, scope: Scope) -> bool:
+        """Return whether the code reads a variable, and does not create its value itself when that is missing."""
+        name = str(edit.key)
+        if self._result is not None:
+            return self._result[0].has_variable(edit.owner, name) and name not in self.written_names()
+        is_declared = name in homes.nodes[id(edit.owner)].state.attributes
+        return is_declared and not writers_of(name, functions_around(edit, scope))
 
     def written_names(self) -> set[str]:
         """Return what the code assigns, or nothing for a large package."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import pickle
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -15,7 +16,7 @@ from rustray._pickling.integrations.cloudpickle import is_importable
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.hashing import portable_hash
 from rustray._pickling.serialization.hooks import noted_code
-from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local import homes
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import SetAttribute
 from rustray._pickling.serialization.local.imports import imports_for
@@ -26,6 +27,7 @@ from rustray._pickling.serialization.local.nodes import (
     UNKNOWN,
     Kind,
     Node,
+    dict_of,
     layout_of,
     read_state,
 )
@@ -66,6 +68,22 @@ class ImportedData:
         return serialization.deserialize(self.copy, self.buffers)
 
 
+def reduce_library_marker(value: object) -> Reduced | None:
+    """Reduce an instance without any state to its name in its module, or in a class of this module."""
+    layout = layout_of(type(value))
+    if not layout.is_readable or layout.container or layout.slots or layout.is_local or dict_of(value):
+        return None
+    if type(value).__module__ in modules.MAIN:
+        return None
+    module = sys.modules.get(type(value).__module__)
+    classes = [part for part in modules.variables_of(module).copy().values() if issubclass(type(part), type)]
+    for owner in (module, *classes):
+        for name, part in getattr(owner, "__dict__", {}).copy().items():
+            if part is value:
+                return getattr, (owner, name)
+    return None
+
+
 def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
     path = scope.path_of(node)
     if node.kind in (Kind.OBJECT, Kind.OPAQUE) and not scope.belongs_to_library(node):
@@ -97,7 +115,7 @@ def _signature(root: Node) -> bytes | None:
         is_set = issubclass(type(node.value), set | frozenset)
         leaves = []
         for part in node.state._replace(attributes=public).parts():
-            inner = baseline.nodes.get(id(part))
+            inner = homes.nodes.get(id(part))
             if part is UNKNOWN:
                 return None
             if inner is None:
@@ -122,7 +140,7 @@ def reduce_imported(node: Node) -> Reduced | None:
     elif (attributes := _attributes_of_marker(node)) is None:
         return None
     local = modules.find(node.module)
-    if local is None or local.is_copied or baseline.belongs_to_library(node):
+    if local is None or local.is_copied or homes.belongs_to_library(node):
         return None
     scope = imports_for([local.name]).scope
     if node not in scope.parents:
@@ -142,6 +160,7 @@ def _attributes_of_marker(node: Node) -> dict[str, object] | None:
     if node.kind is not Kind.OBJECT or cls.__eq__ is not object.__eq__ or layout_of(cls).has_own_pickle:
         return None
     attributes = read_state(node.value, node.kind).attributes
+    attributes.pop("__class__", None)
     return attributes if ATOMS.issuperset(map(type, attributes.values())) else None
 
 
@@ -158,3 +177,6 @@ def _load_marker(path: Path, cls: type, attributes: dict[str, object]) -> object
     for name, value in attributes.items():
         SetAttribute(copy, name, value).apply()
     return copy
+
+
+homes.reduce_imported = reduce_imported

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from rustray._base.errors import DeserializationError
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline, importer
+from rustray._pickling.serialization.local import baseline, homes, importer
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import AttributeEdit, Edit, difference
 from rustray._pickling.serialization.local.labels import Step, Via, label_of, members, named_parts
@@ -46,8 +46,10 @@ class Path(NamedTuple):
         """Find the object in this process. Raises DeserializationError."""
         importer.import_all([self.module], required=[self.module])
         node = None
-        if (local := modules.find(self.module)) is not None and baseline.home_of(local.module):
-            node = baseline.nodes[id(local.module)]
+        if (local := modules.find(self.module)) is not None:
+            if not local.has_baseline:
+                baseline.adopt_unseen()
+            node = homes.nodes[id(local.module)]
         for step in self.steps:
             if node is not None:
                 node = _parts(node, step.via in (Via.ATTRIBUTE, Via.KEY), baseline.version).by_step.get(step)
@@ -67,7 +69,7 @@ class _Parts(NamedTuple):
 
 @functools.lru_cache(maxsize=1024)
 def _parts(node: Node, are_named: bool, _version: int) -> _Parts:
-    by_step = named_parts(node, baseline.nodes) if are_named else members(node, baseline.nodes)
+    by_step = named_parts(node, homes.nodes) if are_named else members(node, homes.nodes)
     return _Parts(by_step, {part: step for step, part in reversed(by_step.items())})
 
 
@@ -108,7 +110,7 @@ class Scope:
 
     def _search(self) -> None:
         """Find the shortest paths. A path of names is preferred to a path through a list."""
-        nodes = baseline.nodes
+        nodes = homes.nodes
         waiting = deque(filter(None, (nodes.get(id(local.module)) for local in self.modules)))
         self.parents.update(dict.fromkeys(waiting))
         containers: deque[Node] = deque()
@@ -149,19 +151,19 @@ class Scope:
 
     def place_of(self, edit: Edit) -> Path:
         """Return the path of the attribute or of the container that an edit changes."""
-        path = self.path_of(baseline.nodes[id(edit.owner)])
+        path = self.path_of(homes.nodes[id(edit.owner)])
         if isinstance(edit, AttributeEdit):
             return Path(path.module, (*path.steps, Step(Via.ATTRIBUTE, edit.key)))
         return path
 
     def classes_around(self, edit: Edit) -> list[type]:
         """Return the classes of the objects on the path of an edit, with their bases."""
-        lineage = self._lineage(baseline.nodes[id(edit.owner)])
+        lineage = self._lineage(homes.nodes[id(edit.owner)])
         classes = (node.value if node.kind is Kind.CLASS else type(node.value) for node in lineage)
         return [base for cls in classes for base in cls.__mro__]
 
     def belongs_to_library(self, node: Node) -> bool:
-        return any(map(baseline.belongs_to_library, self._lineage(node)))
+        return any(map(homes.belongs_to_library, self._lineage(node)))
 
     def revisions(self) -> list[Mapping[Node, State]]:
         """Return objects that stay the very same while no entry changes."""
@@ -215,6 +217,15 @@ class Scope:
         return {name for name, value in entries if name[:1] != "_" and not callable(value)}
 
     @functools.cached_property
+    def strings(self) -> set[int]:
+        """The ids of the words that modules and classes have as constants."""
+        namespaces = (
+            node.state.attributes for node in self.parents if node.kind in (Kind.MODULE, Kind.CLASS)
+        )
+        values = (value for namespace in namespaces for value in namespace.values())
+        return {id(value) for value in values if type(value) is str and value.isidentifier()}
+
+    @functools.cached_property
     def classes(self) -> frozenset[type]:
         return frozenset(node.value for node in self.parents if node.kind is Kind.CLASS)
 
@@ -235,7 +246,7 @@ class Scope:
     def _holders(self) -> dict[Node, list[Node]]:
         holders: dict[Node, list[Node]] = {}
         for holder in self.parents:
-            for node in filter(None, map(baseline.nodes.get, map(id, holder.state.parts()))):
+            for node in filter(None, map(homes.nodes.get, map(id, holder.state.parts()))):
                 holders.setdefault(node, []).append(holder)
         return holders
 

@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 
 from rustray._pickling.integrations import NotSendable, class_name
 from rustray._pickling.serialization.hooks import collecting
-from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local import homes
 from rustray._pickling.serialization.local.edits import Edit, SetAttribute
+from rustray._pickling.serialization.local.reach import Reach
 from rustray._pickling.serialization.local.scopes import Changes, Path, Scope
 from rustray._pickling.serialization.local.writers import functions_around, written_with
 from rustray._pickling.serialization.pickler import ByValuePickler
@@ -32,9 +33,11 @@ class Selection(NamedTuple):
     left_behind: list[Path]
     lost_settings: list[Edit]
 
-    def refuse_settings(self, scope: Scope, is_read: Callable[[Edit], bool]) -> None:
+    def refuse_settings(self, scope: Scope, reach: Reach) -> None:
         """Raise NotSendable if the code reads a public variable that cannot be pickled."""
-        for edit in filter(is_read, self.lost_settings):
+        for edit in self.lost_settings:
+            if not reach.needs_variable(edit, scope):
+                continue
             kind = class_name(type(find_unpicklable(edit.value)[2]))
             raise NotSendable(
                 f"`{scope.place_of(edit)}` has a {kind}, which cannot be pickled. Your program has set it after the "
@@ -78,13 +81,14 @@ def _companions(failed: Edit, edits: Sequence[Edit], scope: Scope) -> list[Edit]
     """Return the edits that the same functions make, and the other private edits inside the same variable."""
     place = scope.place_of(failed)
     together = written_with(place.names[-1], functions_around(failed, scope))
+    has_new_class = any(edit.owner is failed.owner and edit.key == "__class__" for edit in edits)
     companions = []
     for edit in edits:
         other = scope.place_of(edit)
         if other.module != place.module:
             continue
         is_same_variable = other.names[0] == place.names[0]
-        if other.names[-1] in together or (is_same_variable and not other.is_public):
+        if other.names[-1] in together or (is_same_variable and (has_new_class or not other.is_public)):
             companions.append(edit)
     return companions
 
@@ -106,7 +110,7 @@ def _can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
     class Pickler(ByValuePickler):
         def persistent_id(self, value: object) -> int | None:
             cls = type(value)
-            is_imported = id(value) in baseline.nodes and id(value) not in changes.replaced
+            is_imported = id(value) in homes.nodes and id(value) not in changes.replaced
             # When a copy is deleted, it may close or remove what the original uses.
             if is_imported or issubclass(cls, FunctionType | type | ModuleType) or hasattr(cls, "__del__"):
                 kept.append(value)
