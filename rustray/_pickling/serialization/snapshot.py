@@ -331,7 +331,7 @@ class _EditPickler(_ReferencePickler):
 
     def persistent_id(self, value: object) -> object:
         if type(value) is str:
-            # Code may compare such a constant with `is`, as the lexer of Jinja does.
+            # Code may compare such a constant with `is`.
             return value.encode() if id(value) in self._scope.strings else None
         return super().persistent_id(value)
 

@@ -16,6 +16,8 @@ from rustray._pickling.integrations import NotSendable, class_name
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.local import homes
 from rustray._pickling.serialization.local.edits import Edit, SetAttribute
+from rustray._pickling.serialization.local.labels import describe_leaf
+from rustray._pickling.serialization.local.nodes import ATOMS, layout_of
 from rustray._pickling.serialization.local.reach import Reach
 from rustray._pickling.serialization.local.scopes import Changes, Path, Scope
 from rustray._pickling.serialization.local.writers import functions_around, written_with
@@ -122,12 +124,30 @@ def _can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
             return kept[number]
 
     file = _TrialFile()
+    pickler = Pickler(file, 5)
     try:
         with collecting():
-            Pickler(file, 5).dump(edits)
-        Unpickler(BytesIO(file.getvalue())).load()
+            pickler.dump(edits)
+        unpickler = Unpickler(BytesIO(file.getvalue()))
+        unpickler.load()
+        copies = unpickler.memo.copy()
+        return all(_has_same_items(value, copies[number]) for number, value in pickler.memo.copy().values())
     except _TooLarge:
         return len(edits) == 1  # the caller tries the halves
     except Exception:  # unpickling runs the code of users and libraries
         return False
-    return True
+
+
+def _has_same_items(original: object, copy: object) -> bool:
+    """pickle fills a subclass of a container through its own `__new__` and `__setitem__`, which may do anything."""
+    if type(original).__module__ == "builtins" or type(copy) is not type(original):
+        return True
+    layout = layout_of(type(original))
+    if layout.container is None or layout.has_own_pickle:
+        return True
+
+    def outline(container: object) -> list[str]:
+        items = layout.container.__iter__(container)
+        return sorted(describe_leaf(item) if type(item) in ATOMS else "" for item in items)
+
+    return outline(original) == outline(copy)
