@@ -33,8 +33,10 @@ class Splitter:
 
     Parameters
     ----------
-    total: the number of elements, or None for an iterator.
-    block: whether the driver waits for the end. Otherwise its later numbers would depend on the time of the end.
+    total
+        The number of elements, or None for an iterator.
+    block
+        Whether the driver waits for the end. Otherwise its later numbers would depend on the time of the end.
     """
 
     def __init__(self, total: int | None, block: bool) -> None:

@@ -192,14 +192,22 @@ class Layout(NamedTuple):
 
     Attributes
     ----------
-    total: the number of elements, or None for an iterator.
-    inputs: the names of the columns for an input. With several names, each input has as many parts.
-    outputs: only for a cell, "value" and the variables of `-o`. An element gives a tuple of these, or () to be skipped.
-    may_skip: whether the cell contains `continue`.
-    keeps_errors: the option errors="keep".
-    expected: see `Inputs.expected`.
-    kind: whether it is a map or a cell without `--map`.
-    batch_size: the option, or None.
+    total
+        The number of elements, or None for an iterator.
+    inputs
+        The names of the columns for an input. With several names, each input has as many parts.
+    outputs
+        Only for a cell, "value" and the variables of `-o`. An element gives a tuple of these, or () to be skipped.
+    may_skip
+        Whether the cell contains `continue`.
+    keeps_errors
+        The option errors="keep".
+    expected
+        See `Inputs.expected`.
+    kind
+        Whether it is a map or a cell without `--map`.
+    batch_size
+        The option, or None.
     """
 
     name: str
