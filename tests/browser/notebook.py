@@ -12,9 +12,9 @@ from playwright.sync_api import Locator, Page
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 
 
-def write_notebook(path: Path, *codes: str) -> None:
+def write_notebook(path: Path, *codes: str, kernel_name: str = "python3") -> None:
     """Write a notebook with a heading and the given code cells."""
-    kernel = {"name": "python3", "display_name": "Python 3", "language": "python"}
+    kernel = {"name": kernel_name, "display_name": "Python 3", "language": "python"}
     cells = [new_markdown_cell("# A notebook"), *map(new_code_cell, codes)]
     nbformat.write(new_notebook(cells=cells, metadata={"kernelspec": kernel}), path)
 

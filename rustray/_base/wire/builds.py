@@ -57,6 +57,8 @@ def build_of(*prefixes: str) -> str:
 BUILD = build_of("")
 PYTHON = f"{sys.version_info[0]}.{sys.version_info[1]}"
 """Pickled functions contain bytecode, which works only with the same minor version of Python."""
+INSTALLATION = f"{os.path.realpath(sys.prefix)} {sys.version}"
+"""Equal for the interpreters of one environment, such as its `python` and `python3`."""
 VERSIONS = (BUILD, PYTHON)
 
 

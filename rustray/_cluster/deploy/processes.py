@@ -362,7 +362,12 @@ def _registered_end(folder: str) -> str:
 
 def command(module: str) -> list[str]:
     """Return the command that runs a module of this package as a program."""
-    return [sys.executable, "-P", "-c", _RUN, module, *filter(None, sys.path)]
+    return command_of(sys.executable, module, sys.path)
+
+
+def command_of(python: str, module: str, module_path: Sequence[str]) -> list[str]:
+    """Like `command`, for any interpreter of this machine."""
+    return [python, "-P", "-c", _RUN, module, *filter(None, module_path)]
 
 
 def start_all(settings: Sequence[Settings], started: list[StartedProcess]) -> None:

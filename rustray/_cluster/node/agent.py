@@ -25,6 +25,7 @@ from rustray._cluster.node.client_messages import ClientMessages, HeadOutage, No
 from rustray._cluster.node.clients import Client, Clients, WorkerProcess
 from rustray._cluster.node.durable_values import DurableValues
 from rustray._cluster.node.inspection import Inspector
+from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.jobs import NodeJobs, NodeTaskClasses
 from rustray._cluster.node.leases import GpuSlots, RemoteLeases, WorkerLeases
 from rustray._cluster.node.memory import MemoryGuard
@@ -33,7 +34,6 @@ from rustray._cluster.node.named_objects import NamedObjects
 from rustray._cluster.node.neighbours import Neighbours
 from rustray._cluster.node.object_store import StoreService, default_spill_folder
 from rustray._cluster.node.relays import Relays
-from rustray._cluster.node.spawner import Spawner
 from rustray._cluster.node.time_limits import TimeLimits
 from rustray._cluster.node.worker_pool import WorkerLogs, WorkerPool
 
@@ -70,7 +70,7 @@ class NodeAgent:
         name: str,
         resources: dict[str, float],
         folder: str,
-        spawner: Spawner,
+        spawner: Spawners,
         object_store_memory: int | None,
         neighbours: Neighbours,
         head: Callable[[NodeToHead], None],
@@ -140,7 +140,7 @@ class NodeAgent:
 
     # -- which part handles which message --------------------------------------------------------------
 
-    def _client_handlers(self, spawner: Spawner) -> Dispatcher[[ClientNumber]]:
+    def _client_handlers(self, spawner: Spawners) -> Dispatcher[[ClientNumber]]:
         handlers = Dispatcher[[ClientNumber]]()
         on = handlers.on
         send = self.clients.send

@@ -49,9 +49,9 @@ from rustray._cluster.deploy.daemon import Daemon, Ticks, read_settings
 from rustray._cluster.deploy.processes import NodeSettings, ServerSettings
 from rustray._cluster.node import zygote
 from rustray._cluster.node.agent import NodeAgent
+from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.neighbours import Neighbours
 from rustray._cluster.node.object_store import store_capacity
-from rustray._cluster.node.spawner import Spawner
 
 if TYPE_CHECKING:
     from rustray._base.wire.channels import Channel, Dial
@@ -398,7 +398,7 @@ class NodeHost:
     ) -> None:
         self._loop = loop
         self._settings = settings
-        self._spawner = Spawner(loop, self, zygote_pid, zygote_socket)
+        self._spawner = Spawners(loop, self, zygote_pid, zygote_socket)
         self._listener: socket.socket | None = None
         self._accept_timer: asyncio.TimerHandle | None = None
         self.agent: NodeAgent | None = None
@@ -479,6 +479,10 @@ class NodeHost:
         if self.agent is not None and (process := self.agent.pool.workers.get(worker)) is not None:
             self.agent.pool.kill(process, "signal", ZYGOTE_DIED)
 
+    def on_setup_failed(self, worker: ClientNumber, reason: str) -> None:
+        if self.agent is not None:
+            self.agent.pool.on_setup_failed(worker, reason)
+
     def on_delayed(self, reason: str) -> None:
         if self.agent is not None:
             self.agent.on_delayed(reason)
@@ -491,6 +495,7 @@ class NodeHost:
         agent, self.agent = self.agent, None
         if agent is not None:
             agent.close()
+        self._spawner.end_all_jobs()
 
     def close(self) -> None:
         if self._accept_timer is not None:

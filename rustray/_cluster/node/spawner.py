@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 2.0
 _LIMIT = "this user or container has reached its limit of processes and threads, see ulimit -u"
-_CAUSES = {errno.EAGAIN: _LIMIT, errno.ENOMEM: "there is not enough memory"}
+SHORTAGES = {errno.EAGAIN: _LIMIT, errno.ENOMEM: "there is not enough memory"}
 
 
 class WorkerEvents(Protocol):
@@ -57,6 +57,9 @@ class WorkerEvents(Protocol):
     def on_lost(self, worker: ClientNumber) -> None:
         """The worker was killed because the zygote has ended. `on_exited` follows."""
 
+    def on_setup_failed(self, worker: ClientNumber, reason: str) -> None:
+        """The worker can never get a process. `on_exited` follows."""
+
     def on_delayed(self, reason: str) -> None:
         """Workers cannot start because of `reason`. An empty reason means that they can start again.
 
@@ -74,11 +77,9 @@ class _PendingWorker:
 
 
 class Spawner:
-    """Starts worker processes. `pid` and `sock` belong to the first zygote: see `zygote.start`."""
+    """Starts worker processes through one zygote."""
 
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, events: WorkerEvents, pid: int, sock: socket.socket
-    ) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, events: WorkerEvents) -> None:
         self._loop = loop
         self._events = events
         self._requests: dict[ClientNumber, _PendingWorker] = {}
@@ -87,11 +88,12 @@ class Spawner:
         self._pause = MIN_PAUSE_S
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
-        self._connect(pid, sock)
+        self._zygote: Peer | None = None
 
-    def _connect(self, pid: int, sock: socket.socket) -> None:
+    def connect(self, pid: int, sock: socket.socket) -> None:
+        """Use this zygote: see `zygote.start`."""
         self._zygote_pid = pid
-        self._zygote: Peer | None = Peer(
+        self._zygote = Peer(
             self._loop, Connection(sock, node_zygote.ZygoteToNode), self._on_messages, self._on_zygote_ended
         )
 
@@ -110,6 +112,9 @@ class Spawner:
         """Start a warm zygote with this socket to the node. If that fails, the socket is closed."""
         if self._zygote is not None:
             self._zygote.send(preload, fds=[fd])
+
+    def is_starting(self, worker: ClientNumber) -> bool:
+        return worker in self._requests
 
     def on_started(self, worker: ClientNumber) -> None:
         """The worker reads its socket from now on."""
@@ -131,7 +136,10 @@ class Spawner:
             self._drop(worker)
         if self._zygote is not None:
             self._zygote.close()
-            os.waitpid(self._zygote_pid, 0)  # the zygote kills its children and exits within `children.END_S`
+            self._reap_zygote()
+
+    def _reap_zygote(self) -> None:
+        os.waitpid(self._zygote_pid, 0)  # the zygote kills its children and exits within `children.END_S`
 
     # -- messages from the zygote ----------------------------------------------------------------------
 
@@ -144,7 +152,7 @@ class Spawner:
                     if self._reason and self._timer is None:
                         self._try_next()
                 case node_zygote.NotForked(worker, number):
-                    self._wait(worker, f"{os.strerror(number)} ({_CAUSES.get(number, 'fork failed')})")
+                    self._wait(worker, f"{os.strerror(number)} ({SHORTAGES.get(number, 'fork failed')})")
                 case node_zygote.WorkerExited(worker, pid, exit_code):
                     self._on_exited(worker, pid, exit_code)
 
@@ -198,17 +206,20 @@ class Spawner:
             self._timer.cancel()
             self._timer = None
         if self._zygote is None:
-            if changed := changed_files("node"):  # a new zygote would load another build
-                self._delay(changed.rstrip("."))
-                return
-            try:
-                self._connect(*zygote.start_another())
-            except OSError as error:
-                self._delay(
-                    f"{error.strerror} (the node must start a new zygote, the process that starts workers)"
-                )
-                return
-        self._try_next()
+            self._start_zygote()
+        if self._zygote is not None:
+            self._try_next()
+
+    def _start_zygote(self) -> None:
+        if changed := changed_files("node"):  # a new zygote would load another build
+            self._delay(changed.rstrip("."))
+            return
+        try:
+            self.connect(*zygote.start_another())
+        except OSError as error:
+            self._delay(
+                f"{error.strerror} (the node must start a new zygote, the process that starts workers)"
+            )
 
     def _try_next(self) -> None:
         """Send the first waiting request. Workers without tasks are dropped instead."""
@@ -233,17 +244,15 @@ class Spawner:
         self._zygote = None
         _pid, status = os.waitpid(self._zygote_pid, 0)
         end = exit_text(os.waitstatus_to_exitcode(status))
-        log.error(
-            "the zygote, the process that starts workers, %s. All workers of this node end with it", end
-        )
+        log.error("the zygote, the process that starts workers, %s. All its workers end with it", end)
         pids, self._pids = self._pids, {}
         for worker, pid in pids.items():
             self._events.receive_all(worker)  # the worker may have sent `WorkerStarted`
             if worker not in self._requests:
                 self._events.on_lost(worker)
             signal_group(pid)
-        # This process has adopted all remaining processes. Its own children, which query GPUs, are in its process
-        # group.
+        # This process has adopted all remaining processes. Its own children are in its process group. They are
+        # other zygotes, or they query GPUs.
         group = os.getpgrp()
         end_children(lambda pid: _group_of(pid) != group)
         for worker, request in self._requests.items():
@@ -252,6 +261,9 @@ class Spawner:
         for worker in pids.keys() - self._requests.keys():
             self._events.on_forked(worker, 0)
             self._events.on_exited(worker, -signal.SIGKILL)
+        self._replace_zygote(end)
+
+    def _replace_zygote(self, end: str) -> None:
         self._delay(f"the zygote, the process that starts workers, {end}. The node starts a new one")
 
 

@@ -19,7 +19,7 @@ from rustray._base.wire.messages.client_node import ProgramImports
 from rustray._base.wire.messages.node_zygote import Fork, Imported, Importing, Preload, ZygoteToNode
 from rustray._base.wire.messages.specs import ClassSpec, Environment
 from rustray._cluster.node.clients import Peer, Setting, WorkerProcess
-from rustray._cluster.node.spawner import Spawner
+from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.zygote import needs_interpreter
 
 log = logging.getLogger(__name__)
@@ -31,7 +31,7 @@ ATTEMPTS = 3
 class JobZygote:
     """The warm zygote of a job, and its successor while that imports more modules. Each ends with its socket."""
 
-    def __init__(self, spawner: Spawner, imports: ProgramImports, environment: Environment) -> None:
+    def __init__(self, spawner: Spawners, imports: ProgramImports, environment: Environment) -> None:
         self._spawner = spawner
         self.imports = imports
         self.environment = environment
@@ -119,7 +119,7 @@ class JobZygote:
 class WarmZygotes:
     """The warm zygotes of a node."""
 
-    def __init__(self, spawner: Spawner) -> None:
+    def __init__(self, spawner: Spawners) -> None:
         self._spawner = spawner
         self._by_job: dict[JobNumber, JobZygote] = {}
 

@@ -39,7 +39,7 @@ from rustray._base.wire.messages.node_head import JobInfo
 from rustray._base.wire.messages.node_zygote import Fork
 from rustray._base.wire.messages.specs import Environment
 from rustray._cluster.node.clients import Clients, Setting, WorkerProcess
-from rustray._cluster.node.spawner import Spawner
+from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.warm_workers import JobZygote, WarmZygotes
 from rustray._cluster.node.zygote import JOB_VARIABLE
 
@@ -91,7 +91,7 @@ class WorkerPool:
 
     def __init__(
         self,
-        spawner: Spawner,
+        spawner: Spawners,
         clients: Clients,
         connect: Callable[[WorkerProcess, socket.socket, JobInfo, list[int | str]], None],
         logs: WorkerLogs,
@@ -306,7 +306,7 @@ class WorkerPool:
             self.kill(worker, "cancelled", reason)
 
     def on_setup_failed(self, client: ClientNumber, reason: str) -> None:
-        worker = self._clients.connected[client].worker
+        worker = self.workers.get(client)
         if worker is not None:
             self.kill(worker, "setup", f"could not be set up: {reason}")
 

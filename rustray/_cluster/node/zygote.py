@@ -4,7 +4,8 @@ It has imported everything that a worker needs, has a single thread, and holds n
 milliseconds, and shares the memory of the imported modules. Workers are children of the zygote, so the system reports
 their end to the zygote. The zygote also adopts and kills processes that tasks have left behind.
 
-A job may also have a warm zygote, which has imported its packages: see `node.warm_zygote`.
+A job may also have a warm zygote, which has imported its packages: see `node.warm_zygote`. A job with another
+Python than the node has its own main zygote: see `node.interpreters`.
 
 On macOS a fork is not safe, so each worker replaces itself with a new interpreter.
 """
@@ -76,10 +77,25 @@ def start_another() -> tuple[int, socket.socket]:
     """Start a zygote from a process with threads. This takes longer than `start`, and may raise OSError."""
     from rustray._cluster.deploy import processes
 
+    return _spawn(processes.command(__name__), os.environ)
+
+
+def start_for_job(environment: Environment) -> tuple[int, socket.socket]:
+    """Like `start_another`, but with the interpreter, the variables and the module path of a job's driver."""
+    from rustray._cluster.deploy import processes
+
+    command = processes.command_of(
+        environment["interpreter"]["executable"], __name__, environment["sys_path"]
+    )
+    # `hash("text")` must be the same in the workers of all nodes.
+    return _spawn(command, environment["env"] | {"PYTHONHASHSEED": _HASH_SEED or "random"})
+
+
+def _spawn(command: list[str], variables: Mapping[str, str]) -> tuple[int, socket.socket]:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         stdin = (os.POSIX_SPAWN_DUP2, theirs.fileno(), 0)
-        pid = os.posix_spawn(sys.executable, processes.command(__name__), os.environ, file_actions=[stdin])
+        pid = os.posix_spawn(command[0], command, variables, file_actions=[stdin])
         return pid, ours.dup()
 
 

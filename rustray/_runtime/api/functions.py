@@ -15,6 +15,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._base.runtime_env.variables import for_other_machines
 from rustray._base.system.files import module_path
 from rustray._base.system.processes import file_system_view, variables_at_start
+from rustray._base.wire.builds import INSTALLATION
 from rustray._base.wire.messages.specs import Environment, JobSpec
 from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._pickling.integrations.settings import call_settings
@@ -23,6 +24,7 @@ from rustray._pickling.serialization.snapshot import Taken
 from rustray._runtime.client import process_context
 from rustray._runtime.client import session as this_process
 from rustray._runtime.client.functions import signature_of
+from rustray._runtime.client.notebook_identity import NOTEBOOK_VARIABLE, notebook_id
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Target, num_returns_of, returns_of
 from rustray._runtime.client.scheduling_classes import (
@@ -230,6 +232,10 @@ def driver_environment() -> JobSpec:
         "warnings": runtime_envs.warning_filters(),
         "view": file_system_view(),
     }
+    if sys.executable:  # a program that embeds Python may have none
+        environment["interpreter"] = {"executable": sys.executable, "installation": INSTALLATION}
+    if notebook := notebook_id():
+        variables[NOTEBOOK_VARIABLE] = notebook
     return {"environment": environment, "variables": variables}
 
 

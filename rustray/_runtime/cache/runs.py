@@ -16,6 +16,7 @@ import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
 
+from rustray._runtime.client.notebook_identity import NOTEBOOK_VARIABLE, adoption_hint, notebook_id
 from rustray._storage.durable.results import CacheEntry, ResultTable, size_limit
 from rustray._storage.durable.store import DurableStore
 
@@ -31,7 +32,18 @@ def runs_folder(store: str, identity: str) -> str:
     """Return the folder for a function or cell of this script or notebook. Any other program has its own."""
     main = vars(sys.modules["__main__"])
     script = main.get("__file__") and os.path.abspath(main["__file__"])
-    program = script or main.get("__vsc_ipynb_file__") or os.environ.get("JPY_SESSION_NAME") or _PROCESS
+    program = script or notebook_id() or os.environ.get(NOTEBOOK_VARIABLE) or _PROCESS
+    return _folder_of(program, store, identity)
+
+
+def other_notebooks_hint(store: str, identity: str) -> str:
+    """Return the `adoption_hint` for the runs of a function or cell."""
+    return adoption_hint(
+        "such a run", lambda notebook: unfinished(store, _folder_of(notebook, store, identity))
+    )
+
+
+def _folder_of(program: str, store: str, identity: str) -> str:
     return os.path.join(store, "runs", sha256(ascii((program, identity)).encode()).hexdigest()[:32])
 
 

@@ -15,7 +15,6 @@ from __future__ import annotations
 import bisect
 import ctypes
 import json
-import os
 import select
 import sys
 import threading
@@ -30,6 +29,7 @@ from rustray._base.model.ids import is_internal_code
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._runtime.client.cancellation import Stop, finish_stop, unfinished_tasks
+from rustray._runtime.client.notebook_identity import this_notebook
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.threads import numbers_alive, present
 from rustray._runtime.console import output, tracebacks
@@ -305,18 +305,10 @@ def is_redirected(kind: str) -> bool:
     return not hasattr(sys.stderr if kind == "stderr" else sys.stdout, "pub_thread")
 
 
-def notebook_path() -> str:
-    """Return the path of this kernel's notebook, or "" if there is none or it is unknown."""
-    shell = kernel_shell()
-    if shell is None:
-        return ""
-    return str(shell.user_ns.get("__vsc_ipynb_file__") or os.environ.get("JPY_SESSION_NAME") or "")
-
-
 def program_name() -> str:
     """Return a name such as "My Data.ipynb", "train.py", "pytest" or "ipython"."""
     if kernel_shell() is not None:
-        return PurePath(notebook_path()).name or "notebook"
+        return PurePath(this_notebook().path).name or "notebook"
     path = PurePath(sys.argv[0] if sys.argv else "")
     if path.name == "__main__.py":  # python -m PACKAGE
         return path.parent.name

@@ -195,7 +195,7 @@ class Reuse:
         self.chunk_size = CACHED_CHUNK
 
     def _open_runs(self) -> None:
-        note = NO_RUN
+        note = NO_RUN + runs.other_notebooks_hint(self._store, self._subject.name)
         for run in reversed(runs.unfinished(self._store, self._folder)):
             if changes := differences(run.variables, self._fingerprint.variables):
                 note = f"Not from the earlier run: {', '.join(changes[:3])}."

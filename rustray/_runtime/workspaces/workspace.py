@@ -31,11 +31,12 @@ from rustray._base.model.ids import WORKSPACE_PREFIX
 from rustray._base.model.options import TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy
 from rustray._base.text import amounts
-from rustray._base.wire.messages.queries import FindGroup, ListLaunches, ListNodes
+from rustray._base.wire.messages.queries import FindGroup, ListGroups, ListLaunches, ListNodes
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.cache.fingerprints import Subject
+from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, auto_init, current
 from rustray._runtime.console.output import output_of
@@ -188,6 +189,15 @@ def close(name: str, namespace: str = "") -> None:
         kv.delete(one, namespace=namespace)
 
 
+def names_in(namespace: str) -> list[str]:
+    """Return the names of the open workspaces of a notebook or program."""
+    groups = current().requests.query(ListGroups(None))
+    names = [
+        group["name"] for group in groups if group["namespace"] == namespace and group["state"] != "REMOVED"
+    ]
+    return [name.removeprefix(WORKSPACE_PREFIX) for name in names if name.startswith(WORKSPACE_PREFIX)]
+
+
 def prepare(name: str, given: Options) -> Prepared:
     """Start what is missing of a workspace, and wait until its earlier runs have ended."""
     if not auto_init().backend.is_native:
@@ -215,6 +225,8 @@ def _prepare(name: str, given: Options) -> Prepared:
             _note(
                 f"The workspace {name!r} has ended since its last use. It starts again. Its variables are gone."
             )
+        if hint := adoption_hint("a workspace with this name", lambda other: name in names_in(other)):
+            _note(f"This notebook starts a new workspace {name!r}.{hint}")
         _check_size(name, wanted)
         kv.put(f"{key}/options", json.dumps(wanted).encode())
         group = placement_group([_bundle(wanted)] * (wanted["ranks"] or 1), name=key, lifetime=_lifetime())

@@ -10,6 +10,7 @@ from rustray._base.model.rows import HeadRow, LinkRow, NodeRow, NodeSample, Obje
 from rustray._base.text import byte_size, duration
 from rustray._base.text.colours import BLUE, DASHED, FAILED, GREEN, GREY, ORANGE, PURPLE, SKY, TRACK
 from rustray._cluster.head.commands import NODE_LEFT
+from rustray._storage.durable.notebooks import present_paths
 from rustray._ui.dashboard.columns import (
     BYTES,
     UNKNOWN,
@@ -269,7 +270,9 @@ def summary_table(answers: Answers, now: float) -> PanelTable:
     return {
         "samples": {**samples, "tasks": samples["tasks_per_s"]},
         "cluster": {"cpus": [total.get("CPU", 0.0)], "gpus": [total.get("GPU", 0.0)]},
-        "jobs": {"namespace": [job["namespace"] for job in answers["jobs"] if job["end"] is None]},
+        "jobs": {
+            "namespace": present_paths([job["namespace"] for job in answers["jobs"] if job["end"] is None])
+        },
     }
 
 

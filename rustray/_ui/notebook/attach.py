@@ -10,14 +10,18 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray import clusters
 from rustray._base.errors import RustRayError
+from rustray._base.model.ids import CELL_SERVER_PREFIX
+from rustray._base.wire.messages.queries import ListActorNames
+from rustray._cluster.deploy.discovery import find_remaining_server
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._runtime.api import core
+from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.maps.card import MapCard
 from rustray._runtime.maps.records import Status, decode
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapReader
 from rustray._runtime.maps.state import MapState
-from rustray._ui.notebook import connect
+from rustray._ui.notebook import connect, saved_cells
 from rustray._ui.notebook.cell_client import CellClient, earlier_clients, result_of
 from rustray._ui.notebook.cell_records import CellState
 from rustray._ui.notebook.connect import notebook_session
@@ -39,13 +43,15 @@ class AttachedCell(NamedTuple):
 class Attached(dict[str, Any]):
     """Maps the names of earlier kernels' cells to the refs of their values (for maps: their results).
 
-    A notebook shows a progress card for each cell. `others` are running clusters that may have more cells.
+    A notebook shows a progress card for each cell. `others` are running clusters that may have more cells, and
+    `hint` names such notebooks.
     """
 
-    def __init__(self, found: dict[str, AttachedCell], others: Sequence[str] = ()) -> None:
+    def __init__(self, found: dict[str, AttachedCell], others: Sequence[str] = (), hint: str = "") -> None:
         super().__init__({name: cell.results[0] for name, cell in found.items() if cell.results})
         self._cells = found
         self._others = others
+        self._hint = hint
 
     def __repr__(self) -> str:
         if self._cells:
@@ -54,7 +60,7 @@ class Attached(dict[str, Any]):
         if self._others:
             names = ", ".join(self._others)
             text += f" Other clusters may have some: {names}. Run %rustray shutdown, then %rustray init NAME."
-        return text
+        return text + self._hint
 
     def _ipython_display_(self) -> None:
         if kernel_shell() is None or not self._cells:
@@ -104,7 +110,15 @@ def attach() -> Attached:
                     binding.start()
                     if cell.state.ended is not None:
                         binding.join()  # so that the next notebook cell finds the value
-    return Attached(attached, () if found else _other_clusters())
+    if found or not notebook_session().backend.is_native:
+        return Attached(attached)
+    return Attached({}, _other_clusters(), adoption_hint("cells of earlier kernels", _has_cells))
+
+
+def _has_cells(notebook: str) -> bool:
+    actors = notebook_session().requests.query(ListActorNames(notebook))
+    has_cell_server = any(name.startswith(CELL_SERVER_PREFIX) for _namespace, name in actors)
+    return bool(has_cell_server or saved_cells.names(notebook) or find_remaining_server(notebook))
 
 
 def _bind_value(variables: dict[str, Any], name: str) -> None:

@@ -22,6 +22,7 @@ from rustray._pickling.serialization import Packed
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.session import Session
@@ -220,7 +221,7 @@ def cell_client(session: Session) -> CellClient:
 def _new_client(session: Session) -> CellClient:
     options: ActorKeywords = {
         "name": CELL_SERVER_PREFIX + uuid.uuid4().hex[:12],
-        "namespace": connect.notebook_path() or None,
+        "namespace": notebook_id() or None,
         "lifetime": "detached",
         "num_cpus": 0,
         # Each running cell occupies one of these calls, and the stop button always needs a free one.
@@ -232,7 +233,7 @@ def _new_client(session: Session) -> CellClient:
 
         server = local_actor.start(session, CellServer, math.inf)
     else:
-        server = core.remote(**options)(CellServer).remote(connect.grace_s(), connect.notebook_path())
+        server = core.remote(**options)(CellServer).remote(connect.grace_s(), notebook_id())
     client = CellClient(session, server)
     session.on_leave.append(lambda: _leave(client))
     return client
@@ -263,7 +264,7 @@ def earlier_clients(session: Session) -> list[CellClient]:
     """Attach the earlier kernels of this notebook, and return the clients for their cells."""
     by_server = {client.server: client for client in known_clients(session)}
     clients = []
-    namespace = connect.notebook_path() or session.info["namespace"]
+    namespace = notebook_id() or session.info["namespace"]
     try:
         names = session.requests.query(ListActorNames(namespace))
     except UnsupportedError:  # on Ray and Dask, cells stop with their kernel
@@ -275,7 +276,7 @@ def earlier_clients(session: Session) -> list[CellClient]:
                 client = by_server.get(server) or CellClient(session, server)
                 if client is not _own:
                     clients.append(client)
-    if saved := saved_cells.names(connect.notebook_path()):
+    if saved := saved_cells.names(notebook_id()):
         clients.append(_new_client(session))
         result_of(clients[-1].server.restore.remote(saved))
         for name in saved:

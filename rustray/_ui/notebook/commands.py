@@ -28,6 +28,7 @@ from rustray._runtime.api.named_values import alias, list_names
 from rustray._runtime.api.status import TIMELINE_FILE
 from rustray._runtime.api.status import timeline as write_timeline
 from rustray._runtime.client.cancellation import unfinished_tasks
+from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id, this_notebook
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current, current_or_none
 from rustray._runtime.client.streams import ObjectRefGenerator
@@ -35,9 +36,10 @@ from rustray._runtime.console.output import TaskLog
 from rustray._runtime.console.tracebacks import running_shell
 from rustray._runtime.maps.records import Status
 from rustray._runtime.workspaces import workspace
+from rustray._storage.durable.notebooks import present_paths
 from rustray._ui import dashboard as live_panels
 from rustray._ui.notebook.cell_client import known_clients
-from rustray._ui.notebook.connect import connected_cluster, has_own_cluster, notebook_path, notebook_session
+from rustray._ui.notebook.connect import connected_cluster, has_own_cluster, notebook_session
 from rustray._ui.notebook.named_cells import CELLS
 from rustray.util import state
 
@@ -154,11 +156,11 @@ def store(
             own = [key for key in variables if key[0] != "_" and key not in shell.user_ns_hidden]
             raise unknown_name("variable of this notebook", name, own)
     session = notebook_session()
-    notebook = session.info["notebook"] = notebook_path()
+    notebook = session.info["notebook"] = notebook_id()
     for name in names:
         core.put(variables[name], name=name, durable=not no_durable)
     # Other notebooks use the same names, and their versions must not push this one out.
-    if notebook.endswith(".ipynb"):
+    if this_notebook().path.endswith(".ipynb"):
         for row in list_names():
             if row.name in names and notebook in row.origins:
                 alias(row.name, notebook, row.origins[notebook])
@@ -178,7 +180,7 @@ def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
     If only other notebooks have stored a value for one of `names`, use the newest value and print its origin.
     """
     session = notebook_session(resumes=True)
-    notebook = notebook_path() or session.info["namespace"]
+    notebook = notebook_id() or session.info["namespace"]
     stored = {row.name: row for row in list_names()}
     own = {name: row.origins[notebook] for name, row in stored.items() if notebook in row.origins}
     names = names or [name for name in own if name.isidentifier()]
@@ -191,11 +193,17 @@ def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
             failed.append(f"{name}: {type(error).__name__}: {error}")
         else:
             restored.append(name)
-    if restored or not names:
-        print(f"Restored: {', '.join(restored)}." if names else "This notebook has not stored any variables.")
+    if restored:
+        print(f"Restored: {', '.join(restored)}.")
+    elif not names:
+        hint = adoption_hint(
+            "stored variables", lambda other: any(other in row.origins for row in stored.values())
+        )
+        print(f"This notebook has not stored any variables.{hint}")
     for name in restored:
         if name not in own and name in stored:
-            print(f"This notebook has not stored {name}. The value is from {stored[name].origin}.")
+            (origin,) = present_paths([stored[name].origin])
+            print(f"This notebook has not stored {name}. The value is from {origin}.")
     if failed:
         raise RustRayError("\n".join(["Some variables were not restored.", *failed]))
 

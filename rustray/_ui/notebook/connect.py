@@ -7,7 +7,7 @@ import os
 import re
 import time
 from collections.abc import Sequence
-from pathlib import Path, PurePath
+from pathlib import PurePath
 
 from rustray import clusters
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError, VersionMismatchError
@@ -17,13 +17,13 @@ from rustray._base.wire.builds import changed_files
 from rustray._cluster.deploy import discovery, registry
 from rustray._cluster.deploy.cluster import Cluster, stop_on_server
 from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, MAX_NAME
-from rustray._pickling.integrations.ipykernel import is_restarting, kernel_shell
+from rustray._pickling.integrations.ipykernel import is_restarting
 from rustray._runtime.api import core
 from rustray._runtime.api.connect import init as connect_process
 from rustray._runtime.api.connect import init_again, is_initialized
 from rustray._runtime.api.connect import shutdown as disconnect_process
+from rustray._runtime.client.notebook_identity import notebook_id, this_notebook
 from rustray._runtime.client.session import Session, auto_init, current, current_or_none, forbid_auto_init
-from rustray._runtime.console import cells
 from rustray._ui.notebook import ssh
 
 GRACE_VARIABLE = "RUSTRAY_KERNEL_GRACE_S"
@@ -44,7 +44,7 @@ def init(
     if is_initialized():  # users run the first cell of a notebook many times
         print(already_connected(address or name, has_options))
         return
-    notebook = notebook_path()
+    notebook = notebook_id()
     running = [cluster.name for cluster in clusters.list() if cluster.heads]
     preferred = os.environ.get(ADDRESS_VARIABLE, "")
     if registry.is_name(preferred) and preferred not in registry.clusters():
@@ -62,18 +62,23 @@ def init(
             _connect(chosen or name, notebook or None)
         elif not (has_options or has_previous) and batch_jobs.own_machines() > 1:
             connect_process(namespace=notebook or None)
-        elif notebook:
-            is_previous = init_again(notebook, num_cpus, grace_s(), is_restarting, new)
         else:
-            connect_process("local", num_cpus=num_cpus)
+            is_previous = _connect_own(notebook, num_cpus, new)
     except VersionMismatchError as error:
         if changed_files("program"):  # a new cluster would refuse this kernel too
             raise
-        raise VersionMismatchError(
-            f"{error} Or start a cluster for this notebook: %rustray init --new"
-        ) from None
+        if address or name or chosen not in running:
+            raise VersionMismatchError(
+                f"{error} Or start a cluster for this notebook: %rustray init --new"
+            ) from None
+        difference = str(error).partition(". ")[0]  # the other sentences ask for a restart
+        print(
+            f"The cluster {chosen!r} cannot run this kernel's code, so this notebook gets its own. {difference}."
+        )
+        chosen = ""
+        _connect_own(notebook, num_cpus, new=True)
     if not (chosen or name or is_previous):
-        _name_own_cluster(notebook)
+        _name_own_cluster(this_notebook().path)
     if notebook:
         ssh.remember(notebook, chosen and discovery.ssh_address(chosen))
     _print_connection(time.perf_counter() - started, connected_cluster() if chosen or name else None)
@@ -120,6 +125,14 @@ def running_cluster(
     return preferred or (running[-1] if running else "")
 
 
+def _connect_own(notebook: str, num_cpus: float | None, new: bool) -> bool:
+    """Connect to the notebook's own cluster. Return whether the previous kernel has started it."""
+    if notebook:
+        return init_again(notebook, num_cpus, grace_s(), is_restarting, new)
+    connect_process("local", num_cpus=num_cpus)
+    return False
+
+
 def _connect(address: str, namespace: str | None) -> None:
     try:
         connect_process(address, namespace=namespace)
@@ -153,7 +166,7 @@ def notebook_session(resumes: bool = False) -> Session:
     """
 
     def open_session() -> Session:
-        init(ssh.remembered(notebook_path()) if resumes else "")
+        init(ssh.remembered(notebook_id()) if resumes else "")
         return current()
 
     return auto_init(open_session)
@@ -265,19 +278,6 @@ def name_of(notebook: str) -> str:
     path = PurePath(notebook)
     words = re.sub(r"[^a-z0-9]+", "-", path.stem.lower()) if path.suffix == ".ipynb" else ""
     return words.strip("-")[: MAX_NAME - 4].strip("-") or DEFAULT_NAME
-
-
-def notebook_path() -> str:
-    """Return the path of the notebook, which is also its namespace.
-
-    If the path is unknown, return a name that stays the same when the kernel restarts. Outside a kernel, return "".
-    """
-    shell = kernel_shell()
-    if shell is None:
-        return ""
-    # Do not read the environment: this kernel may have been started in the environment of another notebook.
-    connection_file = shell.config.get("IPKernelApp", {}).get("connection_file") or os.getpid()
-    return cells.notebook_path() or f"kernel {Path(str(connection_file)).stem}"
 
 
 def grace_s() -> float:

@@ -22,6 +22,7 @@ from rustray._runtime.api.status import TIMELINE_FILE, status
 from rustray._runtime.cache import results
 from rustray._runtime.console.tracebacks import format_frames, name_cell, render_called, running_shell
 from rustray._ui.notebook import commands, connect
+from rustray._ui.notebook.adopt import adopt
 from rustray._ui.notebook.attach import attach
 from rustray._ui.notebook.commands import CLUSTERS, LOGS, PANELS, TASKS, VALUES
 from rustray.util import state
@@ -75,6 +76,15 @@ RUSTRAY.add_command(
     "Show the background and unfinished cells of this notebook's earlier kernels, and get their results.",
     python="rustray._ui.notebook.attach.attach()",
 )
+
+adoption = RUSTRAY.add_command(
+    "adopt",
+    adopt,
+    "Take over the stored variables, cells, unfinished maps and workspaces of another notebook.",
+    "After a rename, this is usually not necessary. The notebook connects again, so its refs and actors end.",
+)
+adoption.add_argument("notebook", metavar="NOTEBOOK", help="the path that the other notebook has or had")
+
 RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python="rustray.status()")
 
 close = RUSTRAY.add_command(
@@ -218,7 +228,7 @@ RUSTRAY.add_command(
 )
 RUSTRAY.add_command("help", RUSTRAY.print_help, "List the commands.", python="help(rustray)")
 
-WITHOUT_CLUSTER = ("init", "attach", "stop", "store", "cache", "logs", "shutdown", "help")
+WITHOUT_CLUSTER = ("init", "attach", "adopt", "stop", "store", "cache", "logs", "shutdown", "help")
 """Commands that also work if the notebook is not connected."""
 
 

@@ -53,11 +53,19 @@ class JobTime(NamedTuple):
     left_s: float
 
 
+class Interpreter(TypedDict):
+    """The `sys.executable` and the `builds.INSTALLATION` of a driver."""
+
+    executable: str
+    installation: str
+
+
 class Environment(TypedDict):
     """What the workers of a job get from its driver: see `node.environments`.
 
     env: the environment variables that are sent to other machines.
     view: the `file_system_view` of the driver.
+    interpreter: runs the workers of nodes with the same view.
     variables_file: a file on the driver's machine with all its variables.
     is_elsewhere: a node sets it if it has another view.
     """
@@ -68,6 +76,7 @@ class Environment(TypedDict):
     runtime_env: PreparedEnv | None
     warnings: list[Filter] | None
     view: NotRequired[str]
+    interpreter: NotRequired[Interpreter]
     variables_file: NotRequired[str]
     is_elsewhere: NotRequired[bool]
 

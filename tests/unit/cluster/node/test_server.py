@@ -36,7 +36,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
     )  # type: ignore[assignment]
     yield made
     made._host.close_agent()
-    made._host._spawner._zygote.close()
+    made._host._spawner._main._zygote.close()
     zygote.close()
     made.loop.close()
 

@@ -56,7 +56,8 @@ class Bench:
         self.zygote = Connection(theirs, NodeToZygote, takes_fds=True)
         self.node = Node()
         self.pid = os.posix_spawnp("true", ["true"], {})  # the spawner waits for the end of this child
-        self.spawner = Spawner(self.loop, self.node, self.pid, ours)
+        self.spawner = Spawner(self.loop, self.node)
+        self.spawner.connect(self.pid, ours)
 
     def fork(self, *workers: int) -> None:
         read, write = os.pipe()

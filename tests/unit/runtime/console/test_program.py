@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rustray._runtime.client import notebook_identity
 from rustray._runtime.console import cells
 
 
@@ -25,12 +26,14 @@ def test_a_script_has_the_name_of_its_file(
 ) -> None:
     monkeypatch.setattr(cells, "kernel_shell", lambda: None)
     monkeypatch.setattr(sys, "argv", argv)
-    assert cells.program_name() == name and cells.notebook_path() == ""
+    assert cells.program_name() == name
 
 
 def test_a_kernel_has_the_name_of_its_notebook(monkeypatch: pytest.MonkeyPatch) -> None:
-    shell = SimpleNamespace(user_ns={})
+    shell = SimpleNamespace(user_ns={}, config={})
     monkeypatch.setattr(cells, "kernel_shell", lambda: shell)
+    monkeypatch.setattr(notebook_identity, "kernel_shell", lambda: shell)
+    monkeypatch.setattr(cells, "this_notebook", notebook_identity._identify)  # as in a new kernel each time
     monkeypatch.delenv("JPY_SESSION_NAME", raising=False)
     assert cells.program_name() == "notebook"
     monkeypatch.setenv("JPY_SESSION_NAME", "/books/My Data.ipynb")

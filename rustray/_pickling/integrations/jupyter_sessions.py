@@ -1,0 +1,50 @@
+"""Jupyter Server: asks the server that has started this kernel for the present paths of its open notebooks.
+
+A running kernel is not notified of a rename. Its variable JPY_SESSION_NAME keeps the old path.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+from urllib.parse import urlsplit
+
+TIMEOUT_S = 3.0
+
+
+def open_notebooks(connection_file: Path) -> dict[str, list[str]]:
+    """Return the absolute paths of the notebooks of each kernel. A kernel's key is the stem of its connection file.
+
+    The result is empty if no server answers, for example because it needs a password instead of a token.
+    """
+    server_file = connection_file.with_name(f"jpserver-{os.environ.get('JPY_PARENT_PID')}.json")
+    notebooks: dict[str, list[str]] = {}
+    try:
+        server = json.loads(server_file.read_bytes())
+        for session in json.loads(_get(server["url"] + "api/sessions", server["token"])):
+            path = os.path.join(server["root_dir"], session["path"])
+            if session["type"] == "notebook" and os.path.isfile(path):
+                notebooks.setdefault(f"kernel-{session['kernel']['id']}", []).append(path)
+    except (OSError, ValueError, KeyError, TypeError):
+        return {}
+    return notebooks
+
+
+def _get(url: str, token: str) -> bytes:
+    """Raises OSError. Unlike urllib, this never passes the token to a proxy or to the target of a redirect."""
+    from http import HTTPStatus, client
+
+    parts = urlsplit(url)
+    kind = client.HTTPSConnection if parts.scheme == "https" else client.HTTPConnection
+    connection = kind(parts.netloc, timeout=TIMEOUT_S)
+    try:
+        connection.request("GET", parts.path, headers={"Authorization": f"token {token}"})
+        response = connection.getresponse()
+        if response.status != HTTPStatus.OK:
+            raise OSError(response.reason)
+        return response.read()
+    except client.HTTPException as error:
+        raise OSError(error) from error
+    finally:
+        connection.close()
