@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import os
 import shlex
-import warnings
 from collections.abc import Callable
 from pathlib import Path
 
+from rustray._base.advice import advise
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._pickling.integrations.jupyter_sessions import open_notebooks
 from rustray._storage.durable import notebooks
@@ -77,10 +77,9 @@ def _identify() -> NotebookRecord:
     try:
         return notebooks.identify(path, kernel, {other: paths[0] for other, paths in sessions.items()})
     except (OSError, ValueError) as error:
-        warnings.warn(
+        advise(
             f"Cannot update {notebooks.list_file()}: {error}. Until you repair or delete this file, stored work "
-            "belongs to a notebook's path, and does not follow a rename.",
-            stacklevel=2,
+            "belongs to a notebook's path, and does not follow a rename."
         )
         # On a full disk, the list can still be read.
         by_path = {record.path: record for record in notebooks.known_notebooks().values()}
