@@ -12,8 +12,8 @@ rustray.get([square.remote(i) for i in range(4)])
 """
 
 import gc as _gc
-import importlib
-from typing import TYPE_CHECKING
+import importlib as _importlib
+import typing as _typing
 
 import rustray._base.system as _system  # noqa: F401  first, because it refuses systems on which other imports would fail
 
@@ -133,13 +133,13 @@ __all__ = [
     "watch",
 ]
 
-ONLY_IN_RAY = frozenset(
+_ONLY_IN_RAY = frozenset(
     "air autoscaler cpp_function cross_language dag data internal java_function job_submission llm "
     "rllib serve train tune widgets workflow".split()
 )
 """The parts of `ray` that `rustray` does not have."""
-LOADED_ON_USE = frozenset(
-    "actor cloudpickle clusters dashboard experimental runtime_env testing util".split()
+_LOADED_ON_USE = frozenset(
+    "actor cloudpickle clusters dashboard experimental runtime_env testing types util".split()
 )
 _MODULE_OF = {
     "map": "_runtime.maps.function",
@@ -150,7 +150,7 @@ _MODULE_OF = {
 }
 """These names are also loaded on use. `map` is not in `__all__`, so that `import *` does not hide Python's `map`."""
 
-if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspelt name
+if _typing.TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspelt name
     from rustray import actor as actor
     from rustray import cloudpickle as cloudpickle
     from rustray import clusters as clusters
@@ -158,33 +158,39 @@ if TYPE_CHECKING:  # with `__getattr__`, type checkers would accept every misspe
     from rustray import runtime_context as runtime_context
     from rustray import runtime_env as runtime_env
     from rustray import testing as testing
+    from rustray import types as types
     from rustray import util as util
-    from rustray._runtime.api.signatures import DashboardModule
+    from rustray._runtime.api.signatures import DashboardModule as _DashboardModule
     from rustray._runtime.maps.function import map as map  # noqa: A004
     from rustray._runtime.maps.inputs import grid
     from rustray._runtime.maps.results import MapResults
     from rustray._runtime.worker.loaded_values import per_worker
     from rustray._runtime.workspaces.workspace import Workspace
 
-    dashboard: DashboardModule
+    dashboard: _DashboardModule
 else:
 
     def __getattr__(name: str) -> object:
-        if name in LOADED_ON_USE:
-            return importlib.import_module(f"rustray.{name}")
+        if name in _LOADED_ON_USE:
+            return _importlib.import_module(f"rustray.{name}")
         if name in _MODULE_OF:
-            return getattr(importlib.import_module(f"rustray.{_MODULE_OF[name]}"), name)
+            return getattr(_importlib.import_module(f"rustray.{_MODULE_OF[name]}"), name)
         message = f"module 'rustray' has no attribute {name!r}"
-        if name in ONLY_IN_RAY:
+        if name in _ONLY_IN_RAY:
             message += ". RustRay does not have this part of Ray. See docs/ray.md for the supported parts"
         raise AttributeError(message)
 
 
+def __dir__() -> list[str]:
+    """Let the Tab key also offer the names that are loaded on use."""
+    return sorted({*globals(), *_LOADED_ON_USE, *_MODULE_OF})
+
+
 def load_ipython_extension(ipython):  # type: ignore[no-untyped-def]
     """Called by `%load_ext rustray`."""
-    importlib.import_module("rustray._ui.notebook.extension").load(ipython)
+    _importlib.import_module("rustray._ui.notebook.extension").load(ipython)
 
 
 def unload_ipython_extension(ipython):  # type: ignore[no-untyped-def]
     """Called by `%unload_ext rustray`."""
-    importlib.import_module("rustray._ui.notebook.extension").unload(ipython)
+    _importlib.import_module("rustray._ui.notebook.extension").unload(ipython)

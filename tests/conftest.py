@@ -52,6 +52,7 @@ def pytest_configure(config: pytest.Config) -> None:
     # Tests must not find or stop other clusters of this user.
     os.environ["RUSTRAY_RUNTIME_DIR"] = folder_until_exit("rr-")
     os.environ["RUSTRAY_DATA_DIR"] = os.path.join(os.environ["RUSTRAY_RUNTIME_DIR"], "data")
+    os.environ["XDG_CONFIG_HOME"] = folder_until_exit("rr-config-")
     os.environ["JUPYTER_RUNTIME_DIR"] = folder_until_exit("rr-jupyter-")
     # Kernels of parallel tests must not wait for each other's lock on the history, or read the user's settings.
     os.environ["IPYTHONDIR"] = os.path.join(os.environ["JUPYTER_RUNTIME_DIR"], "ipython")

@@ -23,10 +23,10 @@ from jupyter_core.application import JupyterApp
 from jupyter_core.paths import jupyter_runtime_dir
 
 import rustray.clusters
+from rustray._base import config
 from rustray._base.system.files import write_private
 from rustray._base.text import counted
 from rustray._base.text.command_line import Parser
-from rustray._cluster.deploy.registry import ADDRESS_VARIABLE
 from rustray._ui import cli
 from rustray._ui.cli import clusters, status, top
 from rustray._ui.cli.common import echo
@@ -40,7 +40,7 @@ TOUR = "notebooks/quickstart.ipynb"
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command. Return the exit status."""
-    return cli.run(command_parser(), sys.argv[1:] if arguments is None else arguments)
+    return cli.run(command_parser, sys.argv[1:] if arguments is None else arguments)
 
 
 def command_parser() -> Parser:
@@ -124,7 +124,7 @@ def run_lab(arguments: Sequence[str], browser: bool, cluster: str) -> NoReturn:
         *arguments,
     ]
     sys.stdout.flush()
-    os.execve(sys.executable, command, {**os.environ, ADDRESS_VARIABLE: cluster})
+    os.execve(sys.executable, command, {**os.environ, config.ADDRESS.variable: cluster})
 
 
 def first_page() -> str:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -16,9 +15,10 @@ from threading import Lock
 from typing import Any, TypedDict, TypeVar, cast
 
 import rustray.clusters
+from rustray._base import config
 from rustray._base.wire.messages import queries
 from rustray._cluster.deploy.connection import reach
-from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, default_cluster, is_name, preferred_name
+from rustray._cluster.deploy.registry import default_cluster, is_name, preferred_name
 from rustray.clusters import Contact
 from rustray.errors import RustRayError, SessionError
 
@@ -122,7 +122,7 @@ class ClusterManager:
 
     async def _default(self) -> str:
         """Return the address in $RUSTRAY_ADDRESS, else the cluster that `rustray.init("auto")` would use, or ""."""
-        address = os.environ.get(ADDRESS_VARIABLE, "")
+        address = config.ADDRESS.get()
         if address not in ("", AUTO) and not preferred_name():
             return address
         return await asyncio.to_thread(default_cluster)

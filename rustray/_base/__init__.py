@@ -1,6 +1,7 @@
 """What all other groups use. This is the bottom group.
 
 - `advice`: the one way to warn the user.
+- `config`, `logs`: all settings; RustRay's own log.
 - `system`: all that differs between Linux and macOS.
 - `errors`: exceptions and remote tracebacks.
 - `model`: plain values, such as ids, resources and options.

@@ -29,6 +29,7 @@ MODULES = [
     "rustray.kv",
     "rustray.runtime_context",
     "rustray.testing",
+    "rustray.types",
     "rustray.util",
     *(
         f"rustray.util.{one.name}"

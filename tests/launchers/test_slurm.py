@@ -83,10 +83,13 @@ def test_jobs_end_with_a_cluster_that_stops_at_once(cluster: Cluster, tmp_path: 
     eventually(lambda: not jobs() and not list(tmp_path.glob(".rustray/*/token")))
 
 
-def test_a_job_that_ends_at_once_is_reported(cluster: Cluster, tmp_path: Path) -> None:
-    configuration = tmp_path / ".config/rustray/launchers.toml"
+def test_a_job_that_ends_at_once_is_reported(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    configuration = tmp_path / "rustray/config.toml"
     configuration.parent.mkdir(parents=True)
-    configuration.write_text('[broken]\non = "slurm"\nsetup = "echo no such module; exit 3"\n')
+    configuration.write_text('[launchers.broken]\non = "slurm"\nsetup = "echo no such module; exit 3"\n')
     cluster.scale(1, on="broken")
     eventually(lambda: any(line.startswith("broken: 1 node ended") for line in cluster.launches))
     logs = list((tmp_path / ".rustray").glob("*/slurm-*.log"))

@@ -13,7 +13,7 @@ import rustray
 from rustray._runtime.client import imports
 from tests.support import WAIT_S, eventually
 
-os.environ[imports.SWITCH_VARIABLE] = "+" + ",".join(
+os.environ["RUSTRAY_WARM_WORKERS"] = "+" + ",".join(
     """binary crashes decimals fails first handles hangs last library opens optional plugin prints reads shares strict
     threads mpmath""".split()
 )

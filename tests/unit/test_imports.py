@@ -23,7 +23,7 @@ MODULE_IN_TEXT = re.compile(r'''(?<!getLogger\()(?<!ClassVar\[str\] = )"(?:modul
 Names of loggers and of the programs in `deploy.processes` do not count."""
 COMPUTED_NAME = re.compile(r'f"(?:rustray\.[\w.]*|\{__\w+__\}\.)\{')
 BY_NAME = {
-    "rustray": [f"rustray.{name}" for name in rustray.LOADED_ON_USE],
+    "rustray": [f"rustray.{name}" for name in rustray._LOADED_ON_USE],
     "rustray._pickling.integrations.registry": [
         registry.integration_name(name)
         for name in (
@@ -97,7 +97,9 @@ def test_modules_with_computed_names_are_known() -> None:
 
 
 def test_the_package_has_only_public_modules() -> None:
-    public = "actor cloudpickle clusters dashboard errors exceptions kv runtime_context runtime_env testing"
+    public = (
+        "actor cloudpickle clusters dashboard errors exceptions kv runtime_context runtime_env testing types"
+    )
     assert sorted(path.stem for path in PACKAGE.glob("[a-z]*.py")) == public.split()
 
 

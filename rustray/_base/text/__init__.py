@@ -12,7 +12,7 @@ from rustray._base.model.launches import Launch
 def duration(seconds: float) -> str:
     """Return a measured time with three digits, such as "15 µs", "250 ms", "3.21 s" or "8 min 20 s"."""
     for unit, size in (("µs", 1e-3), ("ms", 1.0)):
-        if seconds < size:
+        if seconds < size * 0.9995:  # a larger value would be rounded to 1000
             return f"{seconds / size * 1000:.3g} {unit}"
     return f"{seconds:.3g} s" if seconds < 59.95 else short_duration(seconds)
 

@@ -11,6 +11,7 @@ import socket
 import stat
 from dataclasses import dataclass, field
 
+from rustray._base import config
 from rustray._base.errors import AuthenticationError, ClusterStartError, OptionError
 
 CA_FILE = "ca.pem"
@@ -81,13 +82,17 @@ class Security:
 
 
 def read_token(token_file: str | None = None) -> str | None:
-    """Return the token from a private file. Without a file, return $RUSTRAY_TOKEN, or None if it is not set.
+    """Return the token from a private file. Without one, use the setting `token_file` or $RUSTRAY_TOKEN, if any.
 
     Raises AuthenticationError if the file cannot be read, other users can read it, or the token is not valid.
     """
     if token_file is None:
         token = os.environ.get(TOKEN_VARIABLE)
-        return check_token(token.strip(), f"${TOKEN_VARIABLE}") if token else None
+        if token and not os.environ.get(config.TOKEN_FILE.variable):  # it wins over a configuration file
+            return check_token(token.strip(), f"${TOKEN_VARIABLE}")
+        token_file = config.TOKEN_FILE.get()
+        if not token_file:
+            return None
     try:
         with open(token_file, encoding="ascii") as file:
             mode = os.fstat(file.fileno()).st_mode

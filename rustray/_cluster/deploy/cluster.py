@@ -154,7 +154,7 @@ class Cluster:
         force
             Allow 0 nodes on this machine.
         on
-            Where the nodes run: "slurm", "ssh:HOST,HOST", or a section of `launchers.toml`. The default is this
+            Where the nodes run: "slurm", "ssh:HOST,HOST", or a launcher in `config.toml`. The default is this
             machine.
         max_nodes
             More nodes are started while tasks wait, up to this number. Idle nodes are released after 5 minutes.

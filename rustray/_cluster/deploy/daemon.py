@@ -20,6 +20,7 @@ from collections.abc import Callable
 from logging.handlers import RotatingFileHandler
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from rustray._base import logs
 from rustray._base.errors import RustRayError
 from rustray._base.system.limits import raise_file_limit
 from rustray._base.system.processes import set_process_title
@@ -150,11 +151,7 @@ class Daemon(Generic[S]):
         self._role = role
         self._keeps_folder = True
         path = os.path.join(self.folder, "logs", f"{role}.log")
-        logging.basicConfig(
-            handlers=[RotatingFileHandler(path, maxBytes=LOG_BYTES, backupCount=1)],
-            level=logging.INFO,
-            format="%(asctime)s %(levelname)s %(name)s: %(message)s",
-        )
+        logs.start_in_daemon(RotatingFileHandler(path, maxBytes=LOG_BYTES, backupCount=1))
         self.loop = asyncio.new_event_loop()
         asyncio.set_event_loop(self.loop)
         self._stop = asyncio.Event()

@@ -6,6 +6,7 @@ import os
 import socket
 from collections.abc import Sequence
 
+from rustray._base import config
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.wire.builds import PYTHON
 from rustray._base.wire.security import (
@@ -19,9 +20,6 @@ from rustray._base.wire.security import (
 from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.registry import Process
 
-TOKEN_FILE_VARIABLE = "RUSTRAY_TOKEN_FILE"
-TLS_VARIABLE = "RUSTRAY_TLS_DIR"
-INSECURE_VARIABLE = "RUSTRAY_INSECURE"
 SSH = "ssh://"
 GATEWAY_TIMEOUT_S = 10.0
 CONNECT_TIMEOUT_S = 1.0
@@ -117,19 +115,23 @@ def start_gateway(address: str) -> processes.StartedProcess:
     heads = list(group[0].heads) if group else _heads_in(address)
     if not group:
         _check_heads(address, heads)
-    token = read_token(_path_in(TOKEN_FILE_VARIABLE)) or (group[0].token if group else None)
+    token = read_token() or (group[0].token if group else None)
     if token is None:
         raise ClusterStartError(
-            f"The token of the cluster at {address} is missing. Set {TOKEN_VARIABLE}, or set {TOKEN_FILE_VARIABLE} to "
+            f"The token of the cluster at {address} is missing. Set {TOKEN_VARIABLE}, or set RUSTRAY_TOKEN_FILE to "
             f"the path of its token file. Clusters on this machine: {_running_clusters()}."
         )
-    tls_folder = _path_in(TLS_VARIABLE) or (group[0].tls_folder if group else "")
-    insecure = os.environ.get(INSECURE_VARIABLE) == "1"
+    tls_folder = config.TLS_DIR.get()
+    if tls_folder:
+        tls_folder = os.path.abspath(tls_folder)
+    elif group:
+        tls_folder = group[0].tls_folder
+    insecure = config.INSECURE.get()
     if not tls_folder and not insecure and not is_loopback(source_host(heads[0])):
         raise ClusterStartError(
             f"The cluster at {address} is on another machine, so its TLS folder is needed. Copy the folder to this "
-            f"machine and set {TLS_VARIABLE} to its path. If the cluster was started with --insecure, set "
-            f"{INSECURE_VARIABLE}=1. Then anyone who can read or change the network traffic can run programs as you."
+            "machine and set RUSTRAY_TLS_DIR to its path. If the cluster was started with --insecure, set "
+            "RUSTRAY_INSECURE=1. Then anyone who can read or change the network traffic can run programs as you."
         )
     settings = processes.NodeSettings(
         heads,
@@ -161,12 +163,6 @@ def _check_heads(address: str, heads: Sequence[str]) -> None:
         except OSError:
             return  # the gateway reports the problem
     raise ClusterStartError(f"{problem} Clusters on this machine: {_running_clusters()}.")
-
-
-def _path_in(variable: str) -> str | None:
-    """Return the absolute path in an environment variable, because the gateway has another working folder."""
-    path = os.environ.get(variable)
-    return os.path.abspath(path) if path else None
 
 
 def connect_to_node(path: str) -> socket.socket:

@@ -1,6 +1,6 @@
 """The cluster that `init` starts in a batch job with several machines: a head here, and a node on each machine.
 
-One command starts all nodes: `srun`, or the command in `COMMAND_VARIABLE`. The head ends with the program, also if the
+One command starts all nodes: `srun`, or the setting `job_command`. The head ends with the program, also if the
 program is killed. It then stops the nodes, and so the command ends.
 """
 
@@ -15,6 +15,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from rustray._base import config
 from rustray._base.advice import advise
 from rustray._base.errors import ClusterStartError
 from rustray._base.model.rows import NodeRow
@@ -24,18 +25,16 @@ from rustray._cluster.deploy import certificates, discovery, processes, registry
 from rustray._cluster.deploy.connection import reach
 from rustray._cluster.deploy.launchers import SRUN, ClusterAccess, LaunchTarget
 
-COMMAND_VARIABLE = "RUSTRAY_JOB_COMMAND"
-"""A command that runs its arguments once on each machine of the job, such as "mpirun --pernode"."""
 JOIN_TIMEOUT_S = 180.0  # many machines may load Python from one shared disk
 POLL_S = 0.5
 
 
 def start(machines: int) -> JobCluster | None:
     """Start the cluster, and print one line. Return None if no command is known. Raises ClusterStartError."""
-    command = os.environ.get(COMMAND_VARIABLE) or ("SLURM_JOB_ID" in os.environ and SRUN)
+    command = config.JOB_COMMAND.get() or ("SLURM_JOB_ID" in os.environ and SRUN)
     if not command:
         advise(
-            f"RustRay uses only one of the {machines} machines of this job. To use all, set {COMMAND_VARIABLE} to a "
+            f"RustRay uses only one of the {machines} machines of this job. To use all, set RUSTRAY_JOB_COMMAND to a "
             "command that runs a program once on each machine, such as 'mpirun --pernode'."
         )
         return None

@@ -30,6 +30,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from rustray._base import logs
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError
 from rustray._base.model.launches import Launch, LaunchedNode
 from rustray._base.model.rows import NodeRow
@@ -281,7 +282,7 @@ def _start_process(name: str, folder: str, group: Sequence[Process]) -> None:
 def main() -> None:
     gc.enable()
     name, folder, group = json.load(sys.stdin)
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    logs.start_in_daemon(logging.StreamHandler())
     set_process_title("rustray-launcher")
     # The lock ends with the process. It also protects the folder from programs that delete old files in /tmp.
     lock = os.open(folder, os.O_RDONLY)

@@ -18,14 +18,14 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-import tomllib
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
+from rustray._base import config
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.launches import LaunchedNode
 from rustray._base.model.option_checks import unknown_name
@@ -42,8 +42,6 @@ from rustray._cluster.deploy.registry import LABEL
 
 T = TypeVar("T")
 
-CONFIGURATION = ("~/.config/rustray/launchers.toml", "/etc/rustray/launchers.toml")
-"""Configuration files. A section of the first file replaces the section with the same name in the second."""
 PYTHON_VARIABLE = "RUSTRAY_PYTHON"
 """Replaces the path of this interpreter. `ssh.bootstrap` sets it to a script that also finds RustRay's files."""
 COMMAND_TIMEOUT_S = 20.0
@@ -111,24 +109,10 @@ class LaunchTarget:
     python: str = ""
 
     @classmethod
-    def read(
-        cls, on: str, arguments: Sequence[str] = (), paths: Sequence[str] = CONFIGURATION
-    ) -> LaunchTarget:
+    def read(cls, on: str, arguments: Sequence[str] = ()) -> LaunchTarget:
         """Return the target with this name. Its settings come from the configuration files. Raises OptionError."""
-        settings: dict[str, Any] = {}
-        for path in paths:
-            try:
-                with open(os.path.expanduser(path), "rb") as file:
-                    settings = {**tomllib.load(file), **settings}
-            except FileNotFoundError:
-                continue
-            except (OSError, ValueError) as error:
-                raise OptionError(f"The file {path} cannot be read: {error}.") from None
+        settings = config.launchers()
         section = settings.get(on, {})
-        names = ("on", "arguments", "setup", "python")
-        for name in section:
-            if name not in names:
-                raise unknown_name(f"setting of the launcher {on!r}", name, names)
         target = cls(**{"on": on, **section, "name": label(on)})
         if target.on != "slurm" and not target.on.startswith("ssh:"):
             raise unknown_name("launcher", on, ("slurm", "ssh:HOST,...", *settings))

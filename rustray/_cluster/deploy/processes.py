@@ -24,7 +24,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
 from typing import ClassVar
 
-from rustray._base import errors
+from rustray._base import config, errors, logs
 from rustray._base.advice import advise
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import amount, byte_count, mapping_or_none, plain
@@ -201,6 +201,7 @@ class StartedProcess:
     """A process of a cluster that this program has started. `begin` and `wait_until_ready` complete the start."""
 
     def __init__(self, settings: Settings) -> None:
+        config.reload()  # the new process could report a wrong setting only as a crash
         self.settings = settings
         self.folder = settings.folder = registry.new_session_folder()
         self.socket = registry.socket_path(self.folder)
@@ -219,7 +220,7 @@ class StartedProcess:
                 stdout=subprocess.PIPE,
                 stderr=output,
                 cwd="/",
-                env={"PYTHONHASHSEED": str(seed), **os.environ},
+                env={"PYTHONHASHSEED": str(seed), **os.environ, **logs.variables()},
                 start_new_session=True,
             )
 

@@ -22,6 +22,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict
 
+from rustray._base import config
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import suggestion
 from rustray._base.system.files import file_lock, write_private
@@ -32,7 +33,6 @@ TOKEN_FILE = "token"
 """The name of a file that contains only the cluster's token. It is stored next to the head's state."""
 LABEL = "launched"
 """The label of a node that a launcher has started. Its value is for example "slurm-12", for the Slurm job 12."""
-ADDRESS_VARIABLE = "RUSTRAY_ADDRESS"
 MAX_SOCKET_PATH = 103  # bytes; the limit of macOS
 NAMING_TIMEOUT_S = 60.0  # maximum time to wait for other programs that are starting a head, in seconds
 CHANGE_TIMEOUT_S = 90.0
@@ -230,7 +230,7 @@ def is_starting(group: Collection[Process]) -> bool:
 
 def preferred_name() -> str:
     """Return the cluster name in RUSTRAY_ADDRESS. "" if it is not set or contains an address."""
-    address = os.environ.get(ADDRESS_VARIABLE, "")
+    address = config.ADDRESS.get()
     return address if is_name(address) else ""
 
 
@@ -367,9 +367,7 @@ def locked(name: str, timeout: float, problem: str) -> Iterator[None]:
 
 def runtime_folder() -> str:
     """Return the folder of all session folders: $RUSTRAY_RUNTIME_DIR, or a folder in the temporary directory."""
-    folder = os.environ.get("RUSTRAY_RUNTIME_DIR") or os.path.join(
-        tempfile.gettempdir(), f"rustray-{os.getuid()}"
-    )
+    folder = config.RUNTIME_DIR.get() or os.path.join(tempfile.gettempdir(), f"rustray-{os.getuid()}")
     with contextlib.suppress(FileExistsError):  # the check below reports it
         os.makedirs(folder, mode=0o700, exist_ok=True)
     status = os.lstat(folder)  # do not follow links, because their owner can change them

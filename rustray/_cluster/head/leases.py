@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from rustray._base import logs
 from rustray._base.model.ids import ClientNumber, JobNumber
 from rustray._base.model.resources import Resources
 from rustray._base.text import shortage_text
@@ -55,6 +56,7 @@ class Leases(Part):
         link = self._nodes.by_name.get(action.node)
         if link is None:
             return  # the node and its leases are being removed
+        logs.debug("lease %x: granted to client %x on %s", action.lease, action.client, action.node)
         if self._starts.start(action, link):
             return
         job = self._classes[action.key].job

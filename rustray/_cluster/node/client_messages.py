@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from rustray._base import logs
 from rustray._base.errors import RustRayError, SessionError
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.model.ids import NO_CLIENT, NO_JOB, ClientNumber, is_node, node_of
@@ -127,6 +128,7 @@ class ClientMessages:
         """Accept a driver or an asker. A driver receives `Welcome` when the head has created its job."""
         client = Client(self._clients.new_number(), peer, spec=hello.spec, is_asker=hello.kind == "asker")
         self._add(client, peer)
+        logs.debug("client %x: connected as %s", client.client, hello.kind)
         if client.is_asker:
             self.welcome(client.client, None)
         else:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
+from rustray._base import logs
 from rustray._base.errors import RustRayError
 from rustray._base.wire.channels import BuildRefused, Channel, ChannelRefused, Dial, TokenRefused, dial
 from rustray._base.wire.messages import Message
@@ -135,6 +136,7 @@ class HeadLink:
                 self._node.on_refused(reason, differs)
 
     async def _dial(self, address: str) -> None:
+        logs.debug("connecting to the head at %s", address)
         # The session creates the first message when the channel is open, because the report must be current.
         try:
             # Open a separate TCP connection. After a network failure, an existing connection may pause for as long as
@@ -145,6 +147,7 @@ class HeadLink:
             self._act(self.session.on_refused(time.monotonic(), str(error), differs))
             return
         except RustRayError as error:
+            logs.debug("cannot reach the head at %s: %s", address, error)
             self._act(self.session.on_unavailable(time.monotonic(), str(error)))
             return
         except Exception as error:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from rustray._base import logs
 from rustray._base.model.ids import NO_NODE, ClientNumber, JobNumber, LeaseNumber, NodeNumber, node_of
 from rustray._base.system import batch_jobs
 from rustray._base.system.processes import has_file_lock
@@ -135,6 +136,7 @@ class WorkerLeases:
             if spec.get("runtime_env") is not None:
                 info = replace(info, environment={**info.environment, "runtime_env": spec["runtime_env"]})
             worker = self._pool.start(setting, info, zygote)
+        logs.debug("lease %x: worker %x serves client %x", number, worker.client, client)
         worker.leases[number] = client
         worker.had_recipes = bool(recipes)
         self._pool.assign(worker, key)
@@ -218,6 +220,7 @@ class WorkerLeases:
 
     def close(self, number: LeaseNumber) -> None:
         worker, client, _key = self.here.pop(number)
+        logs.debug("lease %x: closed", number)
         worker.leases.pop(number, None)
         worker.relays.pop(number, None)
         if number in self.pages:

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
 
+from rustray._base import config
 from rustray._base.model.ids import ClientNumber, LeaseNumber
 from rustray._base.system.limits import memory, oom_kills
 from rustray._base.system.processes import descendants, private_memory, proportional_memory
@@ -32,7 +33,6 @@ from rustray._cluster.scheduler.records import SMALL_BYTES
 
 log = logging.getLogger(__name__)
 
-DEFAULT_THRESHOLD = 0.95
 FASTEST_S = 0.02
 REPORT_S = 0.1
 STEADY_S = 0.5
@@ -96,7 +96,7 @@ def rivals_of(victim: Candidate, candidates: Sequence[Candidate]) -> list[Candid
 
 @dataclass(eq=False)
 class MemoryGuard:
-    """Keeps the used memory below the fraction $RUSTRAY_MEMORY_THRESHOLD. `used` and `limit` are in bytes."""
+    """Keeps the used memory below the setting `memory_threshold`. `used` and `limit` are in bytes."""
 
     _loop: asyncio.AbstractEventLoop
     _clients: Clients
@@ -108,7 +108,7 @@ class MemoryGuard:
 
     def __post_init__(self) -> None:
         self.used = self.limit = 0
-        self._threshold = float(os.environ.get("RUSTRAY_MEMORY_THRESHOLD", DEFAULT_THRESHOLD))
+        self._threshold = config.MEMORY_THRESHOLD.get()
         self._measured_at = self._reported_at = self._kernel_killed_at = self._freed_at = -inf
         self._pause = 0.0
         # The time and the factor of each class's latest kill.

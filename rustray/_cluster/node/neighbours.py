@@ -24,6 +24,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, cast
 
+from rustray._base import logs
 from rustray._base.errors import RustRayError
 from rustray._base.model.ids import NodeNumber
 from rustray._base.wire.messages import Dispatcher, Message
@@ -244,6 +245,7 @@ class Neighbours:
             node.dialing = None
 
     def _on_open(self, node: _Neighbour, channel: Channel) -> None:
+        logs.debug("connected to node %d at %s", node.number, node.address)
         node.channel = channel
         channel.on_messages = lambda messages: self._on_answers(node, channel, messages)
         channel.on_closed = lambda reason: self._on_closed(node, channel, reason)

@@ -13,9 +13,10 @@ import logging
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TextIO
+from typing import Any, NamedTuple
 
 from rustray._base.errors import OptionError
+from rustray._base.logs import StderrHandler
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import Settings, SettingsAccess, host
 from rustray._pickling.integrations.registry import integration
@@ -80,7 +81,7 @@ class LoggingConfig:
             formatter = _JsonFormatter(names)
         root = logging.getLogger()
         if not root.handlers:
-            root.addHandler(_Printer())
+            root.addHandler(StderrHandler())
         for handler in root.handlers:
             handler.setFormatter(formatter)
         root.setLevel(self.log_level)
@@ -97,15 +98,6 @@ class _JsonFormatter(logging.Formatter):
         if record.exc_info:
             line["exc_text"] = self.formatException(record.exc_info)
         return json.dumps(line, default=str)
-
-
-class _Printer(logging.StreamHandler[TextIO]):
-    """Writes to the current `sys.stderr`, which may be replaced at any time."""
-
-    def __init__(self) -> None:
-        logging.Handler.__init__(self)
-
-    stream = property(lambda _self: sys.stderr)
 
 
 class SentRecord(NamedTuple):
@@ -181,13 +173,14 @@ def handle_record(text: str) -> None:
 
 def _loggers() -> dict[str, logging.Logger]:
     loggers = {"": logging.root, **logging.root.manager.loggerDict}
+    loggers.pop("rustray", None)  # each process sets up this logger itself
     return {name: logger for name, logger in loggers.items() if isinstance(logger, logging.Logger)}
 
 
 def _prints(handler: logging.Handler) -> bool:
     """Return whether a worker can print what this handler would print, without any class of the program."""
     return (
-        type(handler) in (logging.StreamHandler, _Printer)
+        type(handler) in (logging.StreamHandler, StderrHandler)
         and getattr(handler, "stream", None) in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
         and type(handler.formatter) in (type(None), logging.Formatter, _JsonFormatter)
         and not handler.filters
@@ -228,11 +221,11 @@ def use_loggers(settings: LoggerSettings) -> None:
         if wanted == present.get(name) or (wanted.has_own_class and name not in existing):
             continue
         logger = logging.getLogger(name)
-        handlers = [each for each in logger.handlers if not isinstance(each, _Printer | _Sender)]
+        handlers = [each for each in logger.handlers if not isinstance(each, StderrHandler | _Sender)]
         if name not in settings and handlers and name.partition(".")[0] in sys.modules:
             continue  # a library that only the worker has imported has set up its logger
         if wanted.printing is not None and not any(map(_prints, handlers)):
-            handlers.append(_Printer())
+            handlers.append(StderrHandler())
             handlers[-1].setLevel(wanted.printing[0])
             handlers[-1].setFormatter(wanted.printing[1])
         if wanted.sending is not None:

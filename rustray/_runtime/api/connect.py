@@ -9,6 +9,7 @@ import os
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
+from rustray._base import config, logs
 from rustray._base import runtime_env as runtime_envs
 from rustray._base.advice import advise
 from rustray._base.errors import OptionError, SessionError, VersionMismatchError
@@ -23,7 +24,7 @@ from rustray._base.wire.messages.client_node import Hello
 from rustray._base.wire.messages.queries import ReadLine, StopReading
 from rustray._base.wire.messages.specs import JobOptions, JobSpec
 from rustray._cluster.deploy import discovery, processes, registry
-from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, socket_path
+from rustray._cluster.deploy.registry import socket_path
 from rustray._pickling import serialization
 from rustray._pickling.integrations.logging import LoggingConfig
 from rustray._runtime.api import debug
@@ -51,7 +52,7 @@ CONNECT_TIMEOUT_S = 30.0
 ENGINES = ("ray", "dask")
 """The first parts of the addresses that `rustray._runtime.engines` handles."""
 IGNORED_INIT = frozenset(
-    """dashboard_host dashboard_port include_dashboard configure_logging logging_level logging_format
+    """dashboard_host dashboard_port include_dashboard configure_logging logging_format
     log_to_driver_level _enable_object_reconstruction _redis_max_memory
     _plasma_directory _node_ip_address _driver_object_store_memory _memory _redis_username _redis_password
     _temp_dir _metrics_export_port _system_config _tracing_startup_hook _node_name allow_multiple
@@ -116,6 +117,7 @@ def init(
     priority: int | None = None,
     min_cpus: float | None = None,
     max_cpus: float | None = None,
+    logging_level: int | str | None = None,
     logging_config: LoggingConfig | None = None,
     **others: object,
 ) -> Context:
@@ -167,6 +169,9 @@ def init(
         CPUs guaranteed to this program. While these CPUs are idle, other programs can use them.
     max_cpus
         Maximum number of CPUs that this program uses.
+    logging_level
+        The level of RustRay's own log in this program, its workers and a new cluster. "DEBUG" prints each step of
+        each task. See docs/settings.md.
     logging_config
         Sets up `logging` in this program and in its tasks: see `rustray.LoggingConfig`. Without it, tasks use the
         levels and the format that this program has set.
@@ -226,6 +231,8 @@ def init(
             raise SessionError.already_a_worker() if session.is_worker else SessionError.already_initialised()
         if session is not None:
             shutdown()
+        config.reload()
+        logs.start_in_driver(config.LOGGING_LEVEL.get(logging_level))
         needs_new_cluster = (num_cpus, num_gpus, resources, object_store_memory, spill_folder, labels) != (
             None,
         ) * 6
@@ -299,7 +306,7 @@ def _default_address(address: str | None, needs_new_cluster: bool) -> str | None
     If the variable contains the name of a cluster that is not running, the newest cluster is used.
     `needs_new_cluster` is True if the user has given resources for a new cluster. Then the name is ignored.
     """
-    wanted = os.environ.get(ADDRESS_VARIABLE)
+    wanted = config.ADDRESS.get()
     if not wanted:
         return address
     if not registry.preferred_name():
@@ -309,7 +316,7 @@ def _default_address(address: str | None, needs_new_cluster: bool) -> str | None
     newest = registry.default_cluster()
     if newest and newest != wanted:
         advise(
-            f"The cluster {wanted!r} in {ADDRESS_VARIABLE} is not running. Using {newest!r}, the newest cluster."
+            f"The cluster {wanted!r} in {config.ADDRESS.origin()} is not running. Using {newest!r}, the newest cluster."
         )
     return newest or wanted  # if no cluster is running, the error contains the wanted name
 
@@ -342,6 +349,7 @@ def init_again(
         if session is not None and session.ended is None:
             raise SessionError.already_initialised()
         shutdown()
+        logs.start_in_driver(config.LOGGING_LEVEL.get())
         server: processes.StartedProcess | processes.AdoptedServer | None = (
             None if new else discovery.find_remaining_server(notebook)
         )
@@ -393,6 +401,7 @@ def _connect(
     session.start(CONNECT_TIMEOUT_S)
     session.info["runtime_env"] = hello["environment"]["runtime_env"]
     session.info["socket"] = path
+    logs.debug("connected to %s as client %x of job %d", path, session.client, session.info["job"])
     session.process_context = process_context
     session.has_own_server = _server is not None
     session.code.modules.update_packages = update_packages

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from types import CodeType
 from typing import Any, NamedTuple
 
+from rustray._base import logs
 from rustray._base import runtime_env as runtime_envs
 from rustray._base.errors import OptionError
 from rustray._base.model.options import TaskOptions
@@ -226,14 +227,14 @@ def driver_environment() -> JobSpec:
     path = [os.path.abspath(entry) if os.path.exists(entry or folder) else entry for entry in module_path()]
     variables = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
     environment: Environment = {
-        "env": for_other_machines(variables, variables_at_start()),
+        "env": for_other_machines(variables, variables_at_start()) | logs.variables(),
         "cwd": folder,
         "sys_path": path,
         "runtime_env": None,
         "warnings": runtime_envs.warning_filters(),
         "view": file_system_view(),
     }
-    return {"environment": environment, "variables": variables}
+    return {"environment": environment, "variables": variables | logs.variables()}
 
 
 def code_hash(function: Callable[..., object]) -> bytes | None:

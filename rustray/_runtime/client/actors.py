@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable, Container, Sequence
 from enum import Enum
 
+from rustray._base import logs
 from rustray._base.errors import ActorDiedError, ActorUnavailableError, error_packing
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_internal_code
@@ -399,6 +400,7 @@ class ActorChannel:
         for task in again:
             task.move(QUEUED)
             if task.number == started:
+                logs.debug("%s: retry after its actor died, %d retries left", task.log_name(), task.retries)
                 self.metrics_of(task).retried += 1
         self._page.close()
         self._page = None

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import sys
 from collections.abc import Callable, Iterator
 from math import inf
 from types import FunctionType, ModuleType
 from typing import Any
 
+from rustray._base import config
 from rustray._base.wire.messages.client_node import ProgramImports
 from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.modules import is_installed
@@ -25,8 +25,6 @@ from rustray._runtime.client import clock
 from rustray._runtime.client.functions import code_of
 from rustray._runtime.client.process_context import Changes, ProcessContext
 
-SWITCH_VARIABLE = "RUSTRAY_WARM_WORKERS"
-"""The value "0" turns warm workers off. "+name,name" adds packages to `TESTED`."""
 TESTED = frozenset({"matplotlib", "numpy", "pandas", "scipy", "skimage", "sklearn", "torch", "xarray"})
 """Forks of a process with these packages compute like new processes: see test_warm_workers.py."""
 QUIET_S = 1.0
@@ -50,7 +48,7 @@ def used_modules() -> tuple[list[str], list[str]]:
 
     Also return the program's own packages, because another machine may have installed packages with the same names.
     """
-    listed = TESTED.union(os.environ.get(SWITCH_VARIABLE, "").replace("+", " ").replace(",", " ").split())
+    listed = TESTED.union(config.WARM_WORKERS.get() or ())
     packages: dict[str, dict[str, dict[str, Any]]] = {}
     own = {"__main__"}
     for name, module in sys.modules.copy().items():
@@ -101,7 +99,7 @@ class ImportReporter:
         self._last: ProgramImports | None = None
 
     def tick(self) -> None:
-        if os.environ.get(SWITCH_VARIABLE) == "0":
+        if config.WARM_WORKERS.get() is None:
             return
         try:
             changes = self._process_context.changes()._replace(settings=call_settings.read(_PRECISIONS))

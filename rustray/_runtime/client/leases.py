@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from itertools import dropwhile
 from weakref import WeakValueDictionary
 
+from rustray._base import logs
 from rustray._base.advice import advise
 from rustray._base.errors import InfeasibleError, error_packing
 from rustray._base.model.ids import ClientNumber, LeaseNumber, NodeNumber, node_of
@@ -116,6 +117,9 @@ class ClientLease:
             task.move(SENT, self)
             in_flight[task.number] = task
             batch.append(task.call())
+        if logs.is_debug:
+            for task in tasks:
+                logs.debug("%s: goes to worker %x with lease %x", task.log_name(), self.worker, self.id)
         if self.has_function:
             self.connection.send([RunTasks(batch, self.project.packed)])
         else:
@@ -281,6 +285,7 @@ class LeaseManager:
             to_node=self.send,
             project=self.tasks.project,
         )
+        logs.debug("lease %x: received for %s(), with worker %x", number, target.name, worker)
         lease.job_time = job_time
         with self.lock:
             self._leases[number] = lease
@@ -301,6 +306,7 @@ class LeaseManager:
             lease = self._leases.get(number)
             if lease is None or lease.state in (REVOKED, CLOSED):
                 return
+            logs.debug("lease %x: the scheduler wants it back", number)
             lease.state = REVOKED
             if lease.in_flight:
                 lease.connection.send([ReturnTasks()])
@@ -315,6 +321,7 @@ class LeaseManager:
             lease = self._leases.get(number)
             if lease is None:
                 return
+            logs.debug("lease %x: its worker is %s", number, "suspended" if suspended else "resumed")
             lease.suspended = suspended
             if suspended:
                 if lease.state is OPEN and lease.in_flight:
@@ -450,6 +457,7 @@ class LeaseManager:
         if lease.state is not CLOSED:
             self._remove(lease)
             report_run_times([lease.target], self.send, clock.now())
+            logs.debug("lease %x: returned", lease.id)
             self.send(ReturnLease(lease.id))
 
     def _on_closed(self, lease: ClientLease) -> None:
@@ -473,6 +481,7 @@ class LeaseManager:
         in_flight = lease.in_flight
         started = lease.page.started
         self._remove(lease)
+        logs.debug("lease %x: worker %x has died: %s", lease.id, lease.worker, text)
         self.tasks.retract(in_flight.values())
         if kind == losses.TIMEOUT and position and (late := in_flight.pop(position.number, None)):
             self.tasks.take_answer(
@@ -485,7 +494,10 @@ class LeaseManager:
                 or text
             )
         again, failed = losses.of_lease(in_flight, started, kind, text, position)
-        target.metrics.retried += any(task.number == started for task in again)
+        for task in again:
+            if task.number == started:
+                target.metrics.retried += 1
+                logs.debug("%s: retry after its worker died, %d retries left", task.log_name(), task.retries)
         for task, error in failed:
             self.tasks.fail(task, error)
         self._requeue(target, again)

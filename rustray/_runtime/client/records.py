@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from rustray._base import logs
 from rustray._base.errors import TaskTimeoutError
 from rustray._base.metrics.functions import Owned
 from rustray._base.metrics.histogram import Histogram
@@ -226,12 +227,17 @@ class Task:
     stream: ItemReceiver | None = None  # only if `returns` is `Streamed`
     input: str | None = None  # what users see as the input of a cell or a batch, instead of the arguments
 
+    def log_name(self) -> str:
+        return f"task {self.number} {self.target.name_of(self)}()"
+
     def move(self, state: TaskState, sent_to: Runner | None = None) -> None:
         """Change the state. Raises RuntimeError if `TRANSITIONS` does not allow it."""
         if state not in TRANSITIONS[self.state]:
             raise RuntimeError(
                 f"task {self.number} of {self.target.name} cannot change from {self.state.name} to {state.name}"
             )
+        if logs.is_debug:
+            logs.debug("%s: %s -> %s", self.log_name(), self.state.name, state.name)
         self.state = state
         self.sent_to = sent_to
 

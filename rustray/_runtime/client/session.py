@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from rustray._base import logs
 from rustray._base.errors import RustRayError, SessionError, error_packing
 from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages import Dispatcher
@@ -197,6 +198,7 @@ class Session:
 
     def end(self, error: RustRayError) -> None:
         """Let all tasks, objects and requests fail with `error`."""
+        logs.debug("client %x: the session has ended: %s", self.client, error)
         self.link.ended = error
         packed = error_packing.pack_system_error(error)
         self.backend.fail_all(packed)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from rustray._base import logs
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_NODE, NodeNumber, owner_node_of
 from rustray._base.wire.messages.client_node import NeedLeases, PrefetchOn
@@ -153,6 +154,7 @@ class SchedulingClass:
         if needed > self.demand and self.demand < MAX_DEMAND:
             self.demand = min(1 << (needed - 1).bit_length(), MAX_DEMAND)
             manager.cache.add(self)
+            logs.debug("requesting leases for %s(): %d", self.name, self.demand)
             message = NeedLeases(self.key, self.demand)
             if self.queue and self.queue[0].deps and (places := bytes_by_node(self.queue)) is not None:
                 message.near = places

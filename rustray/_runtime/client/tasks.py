@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
+from rustray._base import logs
 from rustray._base.errors import ObjectLostError, error_packing
 from rustray._base.metrics.functions import Owned
 from rustray._base.model import ids
@@ -389,6 +390,13 @@ class Tasks:
             return False
         if task.retries > 0:
             task.retries -= 1
+        if logs.is_debug:
+            logs.debug(
+                "%s: retry after %r, %d retries left",
+                task.log_name(),
+                error_packing.user_exception(error),
+                task.retries,
+            )
         task.target.metrics_of(task).retried += 1
         task.move(QUEUED)
         task.target.retry(task)
@@ -498,6 +506,7 @@ class Tasks:
                 self._give_up(result.entry.id, str(reason))
             return
         for task in repeats:
+            logs.debug("%s: runs again, because its result was lost", task.log_name())
             task.target.metrics_of(task).retried += 1
             self.arguments.enqueue_when_ready(task)
 

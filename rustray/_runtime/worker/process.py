@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 from itertools import repeat
 from typing import Any, NoReturn
 
+from rustray._base import logs
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.model.ids import RANK_CLASS, LeaseNumber, is_internal_code
 from rustray._base.model.inspection import ThreadStack
@@ -208,6 +209,8 @@ class Worker:
             os._exit(NO_THREAD)
         self._session.send(client_node.WorkerStarted())
         self._session.start(timeout=60.0)
+        logs.start_in_worker(self._session.info["folder"])
+        logs.debug("worker %x: started", self._session.client)
         self._prepare_inspection()
         kept_failures.worker = self._session.client
         os.register_at_fork(after_in_child=self._abandon)

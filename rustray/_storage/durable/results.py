@@ -23,18 +23,17 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from rustray._base import config
 from rustray._base.advice import advise
 from rustray._base.errors import DurableStoreError
 from rustray._base.system.files import sync_folder
-from rustray._storage.durable import FOLDER_VARIABLE, sorted_files
+from rustray._storage.durable import sorted_files
 from rustray._storage.durable.sorted_files import Extent, Function, Row, short_hash
 from rustray._storage.durable.store import DurableStore
 from rustray._storage.durable.tree import Snapshot, Tree
 
 FILE_NAME = "cache-2"
 """The folder of the tree. The number is the format."""
-LIMIT_VARIABLE = "RUSTRAY_CACHE_GIB"
-DEFAULT_GIB = 10
 MAX_ENTRY = 900 << 20
 """Bytes. A value is read and checked in one piece."""
 FLUSH_AFTER_S = 0.5
@@ -65,10 +64,7 @@ class Limit(NamedTuple):
 
 def size_limit() -> Limit:
     """Return the most bytes of the whole table and of one entry."""
-    try:
-        total = int(float(os.environ.get(LIMIT_VARIABLE) or DEFAULT_GIB) * 2**30)
-    except (ValueError, OverflowError):
-        raise DurableStoreError(f"{LIMIT_VARIABLE} is not a number. Set it to a size in GiB.") from None
+    total = int(config.CACHE_GIB.get() * 2**30)
     return Limit(total, min(total // 2, MAX_ENTRY))
 
 
@@ -350,7 +346,7 @@ class _State:
         except OSError as error:
             raise DurableStoreError(
                 f"The cache in {self.tree.path} cannot be used: {error}. Free space on this disk, delete this "
-                f"folder, or set {FOLDER_VARIABLE} to a folder that you can write."
+                "folder, or set RUSTRAY_DATA_DIR to a folder that you can write."
             ) from error
 
 

@@ -38,7 +38,6 @@ from urllib.parse import quote
 from rustray._base.errors import DurableStoreError, OutcomeUnknownError
 from rustray._base.model.durable import DurableRecord, Write
 from rustray._base.system.files import allocate, sync_file, sync_folder
-from rustray._storage.durable import FOLDER_VARIABLE
 
 APPLICATION_ID = int.from_bytes(b"RRay")
 FORMAT = 1
@@ -365,7 +364,7 @@ class DurableStore:
             if found != FORMAT:
                 raise DurableStoreError(
                     f"The durable store in {self.folder} has format {found}, but this version of RustRay reads format "
-                    f"{FORMAT}. Use the version that has written it, or set {FOLDER_VARIABLE} to another folder."
+                    f"{FORMAT}. Use the version that has written it, or set RUSTRAY_DATA_DIR to another folder."
                 )
             yield database
 
@@ -386,13 +385,11 @@ class DurableStore:
             ) from error
 
     def _unusable(self, error: Exception) -> DurableStoreError:
-        advice = (
-            f"Set {FOLDER_VARIABLE} to a folder that you can read and write, before you start the cluster."
-        )
+        advice = "Set RUSTRAY_DATA_DIR to a folder that you can read and write, before you start the cluster."
         if _code(error) == sqlite3.SQLITE_BUSY:
             advice = f"Find the process that holds the lock with: fuser {self._path('index.sqlite')}"
         elif _code(error) in _NO_SPACE or getattr(error, "errno", 0) in (errno.ENOSPC, errno.EDQUOT):
-            advice = f"Free space on this disk, for example with rustray.delete(), or set {FOLDER_VARIABLE}."
+            advice = "Free space on this disk, for example with rustray.delete(), or set RUSTRAY_DATA_DIR."
         return DurableStoreError(f"The durable store in {self.folder} cannot be used: {error}. {advice}")
 
 

@@ -6,15 +6,18 @@ Each module here adds its commands to a `Parser`. The command `jupyter rustray` 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
+import rustray
+from rustray._base import config
 from rustray._base.errors import OptionError, RustRayError
 from rustray._base.text.command_line import Parser
+from rustray._base.wire.builds import BUILD, PYTHON
 from rustray._ui.cli import clusters, start, status, top
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    return run(shell_parser(), sys.argv[1:] if arguments is None else arguments)
+    return run(shell_parser, sys.argv[1:] if arguments is None else arguments)
 
 
 def shell_parser() -> Parser:
@@ -28,11 +31,21 @@ def shell_parser() -> Parser:
     return parser
 
 
-def run(parser: Parser, arguments: Sequence[str]) -> int:
+def run(create_parser: Callable[[], Parser], arguments: Sequence[str]) -> int:
     """Parse a command line and run its command. Return the exit status: 2 for a wrong command line.
 
     Arguments after "--" are for another program. They are in `options.passed_on`.
     """
+    try:
+        config.reload()  # first, because the defaults of options come from the settings
+    except OptionError as error:
+        print(f"rustray: {error}", file=sys.stderr)
+        return 2
+    parser = create_parser()
+    version = f"rustray {rustray.__version__} (build {BUILD}, Python {PYTHON})"
+    parser.add_argument(
+        "--version", action="version", version=version, help="print the version and the build"
+    )
     if not arguments:
         parser.print_help(sys.stderr)
         return 2

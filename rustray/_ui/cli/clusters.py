@@ -79,7 +79,7 @@ def add_commands(parser: Parser) -> None:
         "--on",
         default="",
         metavar="WHERE",
-        help="slurm, ssh:HOST,HOST, or a section of launchers.toml",
+        help="slurm, ssh:HOST,HOST, or a launcher in config.toml",
     )
     scale.add_argument("--min", type=int, metavar="N", help="with --on: keep at least N nodes (default 0)")
     scale.add_argument("--max", type=int, metavar="N", help="with --on: start up to N nodes while tasks wait")

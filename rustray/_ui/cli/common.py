@@ -11,13 +11,14 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+from rustray._base import config
 from rustray._base.errors import ClusterStartError
 from rustray._base.text.command_line import Parser
 from rustray._base.wire.messages.queries import Querier
 from rustray._base.wire.security import split_address
 from rustray._cluster.deploy import discovery, registry
 from rustray._cluster.deploy.connection import reach
-from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, Process
+from rustray._cluster.deploy.registry import Process
 
 LEADER_TIMEOUT_S = 4.0  # How long to wait for a leader, in seconds. An election takes less.
 CONNECT_TIMEOUT_S = 1.0
@@ -36,7 +37,7 @@ def add_name(command: Parser, default: str = "the newest cluster") -> _MutuallyE
 
 def add_address(command: Parser) -> None:
     """Add the option --name, and --address with the same meaning."""
-    address = os.environ.get(ADDRESS_VARIABLE) or "auto"
+    address = config.ADDRESS.get() or "auto"
     command.add_argument(
         "--name",
         "--address",
@@ -44,7 +45,7 @@ def add_address(command: Parser) -> None:
         metavar="NAME",
         # "auto" uses the cluster whose name is in RUSTRAY_ADDRESS, or another one if this cluster is not running.
         default="auto" if registry.is_name(address) else address,
-        help=f"a cluster's name or HOST:PORT (default: {ADDRESS_VARIABLE}, or the newest cluster on this machine)",
+        help="a cluster's name or HOST:PORT (default: RUSTRAY_ADDRESS, or the newest cluster on this machine)",
     )
 
 

@@ -12,6 +12,7 @@ import signal
 import time
 from collections.abc import Sequence
 
+from rustray._base import config
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import time_span
 from rustray._base.model.resources import is_shown
@@ -28,7 +29,6 @@ from rustray._base.wire.security import (
     split_address,
 )
 from rustray._cluster.deploy import discovery, processes, registry
-from rustray._cluster.deploy.discovery import TLS_VARIABLE, TOKEN_FILE_VARIABLE
 from rustray._cluster.deploy.registry import TOKEN_FILE, Process
 from rustray._ui.cli.common import echo
 
@@ -91,14 +91,13 @@ def add_commands(parser: Parser) -> None:
     start.add_argument(
         "--token-file",
         metavar="FILE",
-        default=os.environ.get(TOKEN_FILE_VARIABLE),
         help="a file with the cluster's token, which only you can read (default: RUSTRAY_TOKEN; a new cluster "
         "creates a token)",
     )
     start.add_argument(
         "--tls-dir",
         metavar="DIR",
-        default=os.environ.get(TLS_VARIABLE, ""),
+        default=config.TLS_DIR.get(),
         help="a folder with certificates from 'rustray certs' (default: RUSTRAY_TLS_DIR)",
     )
     start.add_argument(

@@ -10,13 +10,14 @@ from collections.abc import Sequence
 from pathlib import Path, PurePath
 
 from rustray import clusters
+from rustray._base import config
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError, VersionMismatchError
 from rustray._base.system import batch_jobs
 from rustray._base.text import counted, short_duration
 from rustray._base.wire.builds import changed_files
 from rustray._cluster.deploy import discovery, registry
 from rustray._cluster.deploy.cluster import Cluster, stop_on_server
-from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, MAX_NAME
+from rustray._cluster.deploy.registry import MAX_NAME
 from rustray._pickling.integrations.ipykernel import is_restarting, kernel_shell
 from rustray._runtime.api import core
 from rustray._runtime.api.connect import init as connect_process
@@ -26,8 +27,6 @@ from rustray._runtime.client.session import Session, auto_init, current, current
 from rustray._runtime.console import cells
 from rustray._ui.notebook import ssh
 
-GRACE_VARIABLE = "RUSTRAY_KERNEL_GRACE_S"
-GRACE_S = 300.0
 DEFAULT_NAME = "notebook"
 """The name of the cluster if the name of the notebook is unknown."""
 
@@ -44,12 +43,13 @@ def init(
     if is_initialized():  # users run the first cell of a notebook many times
         print(already_connected(address or name, has_options))
         return
+    config.reload()
     notebook = notebook_path()
     running = [cluster.name for cluster in clusters.list() if cluster.heads]
-    preferred = os.environ.get(ADDRESS_VARIABLE, "")
+    preferred = config.ADDRESS.get()
     if registry.is_name(preferred) and preferred not in registry.clusters():
         if not (address or name or has_options):
-            print(f"The cluster {preferred!r} from {ADDRESS_VARIABLE} is not running.")
+            print(f"The cluster {preferred!r} from {config.ADDRESS.origin()} is not running.")
         preferred = ""
     has_previous = bool(notebook) and discovery.find_remaining_server(notebook) is not None
     chosen = running_cluster(address, name, new, num_cpus, running, preferred, has_previous)
@@ -285,7 +285,4 @@ def notebook_path() -> str:
 
 def grace_s() -> float:
     """Return how long cells are kept without a kernel, in seconds."""
-    try:
-        return max(1.0, float(os.environ[GRACE_VARIABLE]))
-    except (KeyError, ValueError):
-        return GRACE_S
+    return max(1.0, config.KERNEL_GRACE_S.get())

@@ -59,7 +59,7 @@ init.add_argument("--num-cpus", type=int, metavar="N", help="start a cluster wit
 init.add_argument("--new", action="store_true", help="start a new cluster even if others are running")
 init.add_argument("--python", metavar="PATH", help="with ssh://: use this environment of the server")
 init.add_argument(
-    "--on", metavar="WHERE", help="with ssh://: slurm, or a section of the server's launchers.toml"
+    "--on", metavar="WHERE", help="with ssh://: slurm, or a launcher in the server's config.toml"
 )
 init.add_argument(
     "--max", type=int, metavar="N", help="with --on: start up to N nodes while tasks wait (default 1)"

@@ -16,19 +16,6 @@ from tests.support import NEVER_S
 MEMBERSHIP = ClusterAccess("work-1234", ["head:6380"], "/home/me/.rustray/work-1234", tls=True)
 
 
-def test_targets_have_names_in_configuration_files(tmp_path: Path) -> None:
-    own, site = tmp_path / "own.toml", tmp_path / "site.toml"
-    own.write_text('[gpu]\non = "slurm"\narguments = ["--partition=gpu"]\nsetup = "module load cuda"\n')
-    site.write_text('[gpu]\non = "ssh:host"\n[slurm]\narguments = ["--account=lab"]\n')
-    paths = (str(own), str(site))
-    gpu = LaunchTarget.read("gpu", ["--time=60"], paths)
-    assert (gpu.on, gpu.name, gpu.setup) == ("slurm", "gpu", "module load cuda")
-    assert gpu.arguments == ("--partition=gpu", "--time=60")
-    assert LaunchTarget.read("slurm", (), paths).arguments == ("--account=lab",)
-    with pytest.raises(OptionError, match="Did you mean 'slurm'"):
-        LaunchTarget.read("slrum", (), paths)
-
-
 def test_job_script() -> None:
     script = Slurm(
         LaunchTarget("slurm", "gpu", ["--comment=two words"], "module load python", "/env/bin/python"),

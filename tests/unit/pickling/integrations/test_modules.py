@@ -13,11 +13,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from rustray._base import config
 from rustray._base.system import modules
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations.random_seeds import RandomSeeds
 from rustray._pickling.integrations.settings import call_settings, cell_settings
-from rustray._runtime.client.imports import SWITCH_VARIABLE, ImportReporter
+from rustray._runtime.client.imports import ImportReporter
 from rustray._runtime.client.process_context import ProcessContext
 from tests.support import ROOT
 
@@ -61,7 +62,7 @@ def importing_torch(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[l
 
 
 def test_a_library_is_used_only_after_its_import(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv(SWITCH_VARIABLE, raising=False)
+    monkeypatch.delenv(config.WARM_WORKERS.variable, raising=False)
     with importing_torch(tmp_path, monkeypatch) as calls:
         assert imported("torch") is None and imported("torch.part") is None
         ImportReporter(lambda _report: None, ProcessContext()).tick()

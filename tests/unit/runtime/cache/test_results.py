@@ -10,13 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from rustray._base import config
 from rustray._runtime.cache.files import Files
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.observer import Reads
 from rustray._runtime.maps.records import Outcome, Piece, decode, encode
 from rustray._runtime.maps.saved import Recorder
 from rustray._storage.durable import store_folder
-from rustray._storage.durable.results import FILE_NAME, LIMIT_VARIABLE, ResultTable
+from rustray._storage.durable.results import FILE_NAME, ResultTable
 from rustray._storage.durable.store import DurableStore
 from rustray._ui.cli import main
 from rustray.errors import DurableStoreError
@@ -67,7 +68,7 @@ def test_a_folder_that_cannot_be_used(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_least_recently_used_results_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv(LIMIT_VARIABLE, str(1 / 1024))
+    monkeypatch.setenv(config.CACHE_GIB.variable, str(1 / 1024))
     for x in range(6):
         save({x: bytes(250_000)})
         assert load(0) != [None]
