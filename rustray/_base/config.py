@@ -174,7 +174,7 @@ MEMORY_THRESHOLD = Setting(
     0.95,
     "A node [ends workers](scheduling.md#memory) when more than this fraction of its memory is in use.",
 )
-WARM_WORKERS = Setting(
+WARM_WORKERS = Setting[tuple[str, ...] | None](
     "warm_workers",
     _warm_packages,
     (),

@@ -20,6 +20,8 @@ is_debug = False
 """Code that runs for each task checks this before it calls `debug`, and so saves the call."""
 _logger = logging.getLogger("rustray")
 _level: int | None = None
+_argument: int | str | None = None
+"""The `logging_level` of the last `init`."""
 
 
 class StderrHandler(logging.StreamHandler[TextIO]):
@@ -41,14 +43,17 @@ def debug(message: str, *values: object) -> None:
 
 def variables() -> dict[str, str]:
     """Return the environment variables that give the level of this process to the processes that it starts."""
-    if _level is None or _level == LOGGING_LEVEL.get() == LOGGING_LEVEL.default:
+    level = LOGGING_LEVEL.get(_argument)
+    if level == LOGGING_LEVEL.get() == LOGGING_LEVEL.default:
         return {}
-    return {LOGGING_LEVEL.variable: str(_level)}
+    return {LOGGING_LEVEL.variable: str(level)}
 
 
-def start_in_driver(level: int) -> None:
+def start_in_driver(argument: int | str | None = None) -> None:
     """Log to the user's handlers. Without any, print the debug records."""
-    _set_level(level)
+    global _argument
+    _set_level(LOGGING_LEVEL.get(argument))
+    _argument = argument
     _logger.removeHandler(_stderr)
     if is_debug and not _logger.hasHandlers():
         _add(_stderr)

@@ -56,7 +56,7 @@ class Leases(Part):
         link = self._nodes.by_name.get(action.node)
         if link is None:
             return  # the node and its leases are being removed
-        logs.debug("lease %x: granted to client %x on %s", action.lease, action.client, action.node)
+        logs.debug("lease %d: granted to client %d on %s", action.lease, action.client, action.node)
         if self._starts.start(action, link):
             return
         job = self._classes[action.key].job

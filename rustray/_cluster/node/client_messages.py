@@ -128,7 +128,7 @@ class ClientMessages:
         """Accept a driver or an asker. A driver receives `Welcome` when the head has created its job."""
         client = Client(self._clients.new_number(), peer, spec=hello.spec, is_asker=hello.kind == "asker")
         self._add(client, peer)
-        logs.debug("client %x: connected as %s", client.client, hello.kind)
+        logs.debug("client %d: connected as %s", client.client, hello.kind)
         if client.is_asker:
             self.welcome(client.client, None)
         else:

@@ -136,7 +136,7 @@ class WorkerLeases:
             if spec.get("runtime_env") is not None:
                 info = replace(info, environment={**info.environment, "runtime_env": spec["runtime_env"]})
             worker = self._pool.start(setting, info, zygote)
-        logs.debug("lease %x: worker %x serves client %x", number, worker.client, client)
+        logs.debug("lease %d: worker %d serves client %d", number, worker.client, client)
         worker.leases[number] = client
         worker.had_recipes = bool(recipes)
         self._pool.assign(worker, key)
@@ -213,14 +213,14 @@ class WorkerLeases:
             return  # the worker has ended
         if lease.client != client:
             log.warning(
-                "client %x returned lease %x, which belongs to client %x", client, number, lease.client
+                "client %d returned lease %d, which belongs to client %d", client, number, lease.client
             )
             return
         self.close(number)
 
     def close(self, number: LeaseNumber) -> None:
         worker, client, _key = self.here.pop(number)
-        logs.debug("lease %x: closed", number)
+        logs.debug("lease %d: closed", number)
         worker.leases.pop(number, None)
         worker.relays.pop(number, None)
         if number in self.pages:
@@ -408,7 +408,7 @@ class RemoteLeases:
     def on_return(self, client: ClientNumber, lease: LeaseNumber) -> None:
         node, owner = self.leases.get(lease, (NO_NODE, client))
         if owner != client:
-            log.warning("client %x returned lease %x, which belongs to client %x", client, lease, owner)
+            log.warning("client %d returned lease %d, which belongs to client %d", client, lease, owner)
         elif node:
             del self.leases[lease]
             self._neighbours.send(node, client_node.ReturnLease(lease, client))

@@ -232,7 +232,7 @@ def init(
         if session is not None:
             shutdown()
         config.reload()
-        logs.start_in_driver(config.LOGGING_LEVEL.get(logging_level))
+        logs.start_in_driver(logging_level)
         needs_new_cluster = (num_cpus, num_gpus, resources, object_store_memory, spill_folder, labels) != (
             None,
         ) * 6
@@ -349,7 +349,7 @@ def init_again(
         if session is not None and session.ended is None:
             raise SessionError.already_initialised()
         shutdown()
-        logs.start_in_driver(config.LOGGING_LEVEL.get())
+        logs.start_in_driver()
         server: processes.StartedProcess | processes.AdoptedServer | None = (
             None if new else discovery.find_remaining_server(notebook)
         )
@@ -401,7 +401,7 @@ def _connect(
     session.start(CONNECT_TIMEOUT_S)
     session.info["runtime_env"] = hello["environment"]["runtime_env"]
     session.info["socket"] = path
-    logs.debug("connected to %s as client %x of job %d", path, session.client, session.info["job"])
+    logs.debug("connected to %s as client %d of job %d", path, session.client, session.info["job"])
     session.process_context = process_context
     session.has_own_server = _server is not None
     session.code.modules.update_packages = update_packages

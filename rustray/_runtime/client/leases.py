@@ -119,7 +119,7 @@ class ClientLease:
             batch.append(task.call())
         if logs.is_debug:
             for task in tasks:
-                logs.debug("%s: goes to worker %x with lease %x", task.log_name(), self.worker, self.id)
+                logs.debug("%s: goes to worker %d with lease %d", task.log_name(), self.worker, self.id)
         if self.has_function:
             self.connection.send([RunTasks(batch, self.project.packed)])
         else:
@@ -285,7 +285,7 @@ class LeaseManager:
             to_node=self.send,
             project=self.tasks.project,
         )
-        logs.debug("lease %x: received for %s(), with worker %x", number, target.name, worker)
+        logs.debug("lease %d: received for %s(), with worker %d", number, target.name, worker)
         lease.job_time = job_time
         with self.lock:
             self._leases[number] = lease
@@ -306,7 +306,7 @@ class LeaseManager:
             lease = self._leases.get(number)
             if lease is None or lease.state in (REVOKED, CLOSED):
                 return
-            logs.debug("lease %x: the scheduler wants it back", number)
+            logs.debug("lease %d: the scheduler wants it back", number)
             lease.state = REVOKED
             if lease.in_flight:
                 lease.connection.send([ReturnTasks()])
@@ -321,7 +321,7 @@ class LeaseManager:
             lease = self._leases.get(number)
             if lease is None:
                 return
-            logs.debug("lease %x: its worker is %s", number, "suspended" if suspended else "resumed")
+            logs.debug("lease %d: its worker is %s", number, "suspended" if suspended else "resumed")
             lease.suspended = suspended
             if suspended:
                 if lease.state is OPEN and lease.in_flight:
@@ -457,7 +457,7 @@ class LeaseManager:
         if lease.state is not CLOSED:
             self._remove(lease)
             report_run_times([lease.target], self.send, clock.now())
-            logs.debug("lease %x: returned", lease.id)
+            logs.debug("lease %d: returned", lease.id)
             self.send(ReturnLease(lease.id))
 
     def _on_closed(self, lease: ClientLease) -> None:
@@ -481,7 +481,7 @@ class LeaseManager:
         in_flight = lease.in_flight
         started = lease.page.started
         self._remove(lease)
-        logs.debug("lease %x: worker %x has died: %s", lease.id, lease.worker, text)
+        logs.debug("lease %d: worker %d has died: %s", lease.id, lease.worker, text)
         self.tasks.retract(in_flight.values())
         if kind == losses.TIMEOUT and position and (late := in_flight.pop(position.number, None)):
             self.tasks.take_answer(

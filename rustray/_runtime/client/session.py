@@ -198,7 +198,7 @@ class Session:
 
     def end(self, error: RustRayError) -> None:
         """Let all tasks, objects and requests fail with `error`."""
-        logs.debug("client %x: the session has ended: %s", self.client, error)
+        logs.debug("client %d: the session has ended: %s", self.client, error)
         self.link.ended = error
         packed = error_packing.pack_system_error(error)
         self.backend.fail_all(packed)

@@ -210,7 +210,7 @@ class Worker:
         self._session.send(client_node.WorkerStarted())
         self._session.start(timeout=60.0)
         logs.start_in_worker(self._session.info["folder"])
-        logs.debug("worker %x: started", self._session.client)
+        logs.debug("worker %d: started", self._session.client)
         self._prepare_inspection()
         kept_failures.worker = self._session.client
         os.register_at_fork(after_in_child=self._abandon)

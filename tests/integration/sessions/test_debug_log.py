@@ -17,7 +17,7 @@ from rustray._base import logs
 @pytest.fixture(autouse=True)
 def restore_level() -> Iterator[None]:
     yield
-    logs.start_in_driver(logging.INFO)
+    logs.start_in_driver()
 
 
 def run_flaky_task(folder: Path, level: str | None) -> dict[str, str]:
