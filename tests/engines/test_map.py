@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import itertools
 import os
 import uuid
@@ -66,3 +67,39 @@ def test_lines_name_their_inputs(capsys: pytest.CaptureFixture[str]) -> None:
     rustray.map(fit, range(2000))
     lines = capsys.readouterr().out.splitlines()
     assert sorted(lines) == sorted(f"(fit i={i}) did not converge" for i in range(7, 2000, 500))
+
+
+LAB = """
+import threading, time, rustray
+RATE, LOCK = 0, threading.Lock()
+
+def read(_x):
+    from . import late
+    time.sleep(0.05)
+    return RATE * late.FACTOR
+
+def assign(rate):
+    global RATE
+    RATE = rate
+    return rustray.get(rustray.remote(read).remote(0)), read(0)
+
+class Holder:
+    def read(self): return RATE
+"""
+
+
+def test_tasks_with_different_edits_of_a_local_package(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    package = tmp_path / f"lab_{tmp_path.name}"
+    package.mkdir()
+    (package / "__init__.py").write_text(LAB)
+    (package / "late.py").write_text("FACTOR = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    lab = importlib.import_module(package.name)
+    lab.RATE = 77
+    holder = rustray.remote(lab.Holder).remote()
+    task = rustray.remote(lab.read)
+    assert rustray.get([task.remote(0) for lab.RATE in range(8)]) == list(range(8))
+    assert rustray.map(lab.assign, range(4)) == [(rate, rate) for rate in range(4)]
+    assert rustray.get(holder.read.remote()) == 77

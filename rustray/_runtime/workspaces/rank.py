@@ -1,4 +1,4 @@
-"""One process of a workspace. Its variables are in `snapshot.lasting`, the global variables of all its cells.
+"""One process of a workspace. Its variables are in `copies.lasting`, the global variables of all its cells.
 
 The workspace *owns* the names that its cells have assigned. The notebook's variables are *borrowed*: they are in the
 same dict, but only until the next cell is prepared.

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._pickling.serialization import snapshot
+from rustray._pickling.serialization import copies
 from rustray._runtime.client.session import current
 from tests.support import eventually
 from tests.support.notebook import Notebook
@@ -115,8 +115,8 @@ def test_cells_share_a_stored_variable_until_it_changes(value, change):
         def stored():
             sent = current().code.take(value, "the value").packed
             expected = value.tolist() if isinstance(value, np.ndarray) else value.to_dict("list")
-            read = snapshot.Copy(sent.pickle).value
-            snapshot.leave()
+            read = copies.Copy(sent.pickle).value
+            copies.leave()
             assert type(read) is type(value)
             assert (read.tolist() if isinstance(value, np.ndarray) else read.to_dict("list")) == expected
             return set(sent.refs)

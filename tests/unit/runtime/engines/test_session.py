@@ -202,13 +202,3 @@ def test_a_running_cluster_takes_no_resources() -> None:
     for options in ({"num_cpus": 2}, {"labels": {"zone": "a"}}):
         with pytest.raises(OptionError, match="only for a new cluster"):
             rustray.init("ray://host:1", **options)  # type: ignore[arg-type]
-
-
-def test_modules_are_sent_with_their_code_only_until_the_session_ends(engine: InProcessEngine) -> None:
-    def copy() -> Any:
-        return serialization.deserialize(serialization.serialize(status).pickle)
-
-    rustray.put(status)
-    assert copy() is not status
-    current().close()
-    assert copy() is status
