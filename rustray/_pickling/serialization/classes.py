@@ -161,6 +161,21 @@ def pin(updates: list[Update]) -> None:
             received.is_pinned = cls in pinned
 
 
+def hand_over(cls: type) -> None:
+    """Treat a class of this process as if another process had defined it. That process calls `adopt`."""
+    with _lock:
+        if (entry := _defined.pop(cls, None)) is not None:
+            versions = {name: version for name, (version, _digest) in entry.attributes.items()}
+            empty = frozenset(vars(cls).keys() - state_of(cls).keys())
+            _received[cls] = _Received(entry.revision, versions, is_ordered=False, empty=empty)
+
+
+def adopt(cls: type) -> None:
+    """Treat a received class as if this process had defined it, so that later copies do not change it."""
+    with _lock:
+        _received.pop(cls, None)
+
+
 def received_classes() -> list[type]:
     """Return the classes of the program's `__main__` that have arrived in this worker."""
     return [cls for cls in by_identity.values() if cls.__module__ == "__main__"]

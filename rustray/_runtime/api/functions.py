@@ -89,7 +89,7 @@ class RemoteFunction:
     def __call__(self, *args: object, **kwargs: object) -> Any:
         raise TypeError(
             f"{self._name}() is a remote function. Call {self._name}.remote(...), and rustray.get() for the result. To "
-            f"run it in this process, call {self._name}._function(...)."
+            "call it directly, define it without @rustray.remote, in a cell without %%remote."
         )
 
     def options(self, **changes: object) -> RemoteFunction:

@@ -13,9 +13,8 @@ from typing import Any
 
 from rustray._base.errors.frames import FailedFrame
 from rustray._base.errors.sources import as_imported
-from rustray._base.errors.task_error import is_rustray_file, is_standard_file
+from rustray._base.errors.task_error import is_own_file, is_rustray_file, is_standard_file
 from rustray._base.model.ids import NO_CLIENT, ClientNumber
-from rustray._base.text.code import line_of
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._runtime.client.records import Running
 from rustray._runtime.worker.channel import running
@@ -53,7 +52,7 @@ class Debugger(pdb.Pdb):
     def get_stack(self, *_start: object) -> tuple[list[Any], int]:
         """Return the frames, and the position of the first one to show: the innermost one of the user's code."""
         files = [frame.f_code.co_filename for frame in self._frames]
-        own = (at for at, file in enumerate(files) if line_of([(file, 0, "")]))
+        own = (at for at, file in enumerate(files) if is_own_file(file))
         return [(frame, frame.f_lineno) for frame in self._frames], max(own, default=len(files) - 1)
 
     def canonic(self, filename: str) -> str:

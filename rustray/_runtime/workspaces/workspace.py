@@ -188,6 +188,18 @@ def close(name: str, namespace: str = "") -> None:
         kv.delete(one, namespace=namespace)
 
 
+def variables_by_workspace() -> dict[str, set[str]]:
+    """Return the names of the variables in each workspace of this namespace."""
+    variables: dict[str, set[str]] = {}
+    if current().backend.is_native:
+        for key in kv.keys(WORKSPACE_PREFIX):
+            workspace, _slash, rank = key.removeprefix(WORKSPACE_PREFIX).partition("/")
+            names = variables.setdefault(workspace, set())
+            if rank.isdigit():
+                names |= recorded_names(key)
+    return variables
+
+
 def prepare(name: str, given: Options) -> Prepared:
     """Start what is missing of a workspace, and wait until its earlier runs have ended."""
     if not auto_init().backend.is_native:

@@ -24,8 +24,12 @@ from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.map_owner import ServerOwner
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.plain_cell import CellCard
+from rustray._ui.notebook.variables import arrival
+from rustray._ui.notebook.variables.records import OUTPUTS
 
 if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
     from rustray._runtime.client.objects import ObjectRef
 
 
@@ -67,7 +71,7 @@ class Attached(dict[str, Any]):
 def attach() -> Attached:
     """Find the cells of this notebook's earlier kernels, and make their results available.
 
-    The refs of their values are added to `rustray_cells`. Variables of `-o` get their values as soon as these are
+    The refs of their values are added to `rustray_cells`. Their variables get their values as soon as these are
     available, unless the notebook already has a variable with this name. New output of running cells appears in the
     current notebook cell.
 
@@ -96,15 +100,32 @@ def attach() -> Attached:
     if (shell := kernel_shell()) is not None:
         named_cells(shell.user_ns).update(Attached(attached))
         for cell in reversed(attached.values()):
-            for variable, ref in zip(cell.state.wanted, cell.results[1:], strict=False):
-                if shell.user_ns.setdefault(variable, ref) is ref and not cell.state.mapped:
-                    binding = threading.Thread(
-                        target=_bind_value, args=(shell.user_ns, variable), daemon=True
-                    )
-                    binding.start()
-                    if cell.state.ended is not None:
-                        binding.join()  # so that the next notebook cell finds the value
+            _bind_variables(shell, cell)
     return Attached(attached, () if found else _other_clusters())
+
+
+def _bind_variables(shell: InteractiveShell, cell: AttachedCell) -> None:
+    """Assign the variables of a cell that the notebook does not have, as soon as the cell has ended."""
+    threads = []
+    if cell.state.wanted == OUTPUTS:
+        if cell.results:
+            arguments = shell, cell.state.name, *cell.results[1:]
+            threads.append(threading.Thread(target=_bind_returned, args=arguments, daemon=True))
+    else:
+        for variable, ref in zip(cell.state.wanted, cell.results[1:], strict=False):
+            if shell.user_ns.setdefault(variable, ref) is ref and not cell.state.mapped:
+                threads.append(
+                    threading.Thread(target=_bind_value, args=(shell.user_ns, variable), daemon=True)
+                )
+    for thread in threads:
+        thread.start()
+        if cell.state.ended is not None:
+            thread.join()  # so that the next notebook cell finds the value
+
+
+def _bind_returned(shell: InteractiveShell, cell: str, returned: ObjectRef, stored: ObjectRef) -> None:
+    with contextlib.suppress(RustRayError):  # the card shows the error of the cell
+        arrival.receive(shell, cell, core.get(returned), stored, is_attached=True)
 
 
 def _bind_value(variables: dict[str, Any], name: str) -> None:

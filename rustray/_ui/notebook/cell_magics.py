@@ -3,29 +3,24 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import functools
 import inspect
-import re
-import sys
 import traceback
 from argparse import ArgumentTypeError
-from collections.abc import Iterable, Mapping
-from dataclasses import replace
-from types import FunctionType
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from IPython.core import magic
 from IPython.core.magic import Magics, cell_magic, magics_class
 
 from rustray._base.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, TaskError
-from rustray._base.model.option_checks import suggestion, unknown_name
+from rustray._base.model.option_checks import suggestion, time_span, unknown_name
 from rustray._base.text.command_line import Parser, parse_line
-from rustray._pickling.serialization.global_names import names_in_text
-from rustray._pickling.serialization.pickler import can_be_pickled
-from rustray._pickling.serialization.snapshot import Overlay
 from rustray._runtime.api import core
 from rustray._runtime.api.profile import profile
 from rustray._runtime.workspaces.workspace import Prepared, prepare
+from rustray._ui.notebook import cell_inputs
 from rustray._ui.notebook.carried_variables import element_variables
 from rustray._ui.notebook.cell_source import CellCode, definitions, read_cell
 from rustray._ui.notebook.connect import notebook_session
@@ -39,10 +34,10 @@ from rustray._ui.notebook.map_cell import (
 )
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.plain_cell import run_cell
-from rustray._ui.notebook.worker_cell import GLOBALS_NAME
+from rustray._ui.notebook.variables.left_behind import left_behind
 
 if TYPE_CHECKING:
-    from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
+    from IPython.core.interactiveshell import InteractiveShell
 
 
 def add_task_options(parser: Parser) -> None:
@@ -84,12 +79,15 @@ def amounts(text: str) -> dict[str, float]:
 
 
 def seconds(text: str) -> float:
+    """Convert a time such as "90", "10m" or "2h" to seconds."""
     try:
         value = float(text)
     except ValueError:
         value = 0.0
+        with contextlib.suppress(OptionError):
+            value = time_span("--timeout", text)
     if not 0 < value < float("inf"):
-        raise ArgumentTypeError(f"{text!r} is not a positive number of seconds")
+        raise ArgumentTypeError(f"{text!r} is not a positive number of seconds, or a time such as 10m or 2h")
     return value
 
 
@@ -297,22 +295,28 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
     name = options.get("name", wanted[0] if loops and wanted else f"cell_{number}")
     repeat = functools.partial(_repeat, shell, options.copy(), body)
     options.pop("workspace", None)
-    own: frozenset[str] = frozenset()
+    is_repeat = options.pop("is_repeat", False)
+    returns_variables = not (wanted or loops or prepared or options.get("background") or is_repeat)
+    session = notebook_session()
     if loops:
         own = element_variables(code.source, {name for loop in loops for name in loop.names})
-        code = replace(code, reads=tuple(name for name in code.reads if name not in own))
-    session = notebook_session()
-    cell = Cell(
-        code, file, wanted, name, _overlay(shell, code, prepared) if prepared else _variables_of(shell, code)
-    )
-    if loops:
+        cell = Cell(code, file, wanted, name, cell_inputs.for_map(shell, code, own))
         value = run_map(shell, session, cell, options, own, repeat)
     else:
+        if prepared:
+            cell = Cell(code, file, wanted, name, cell_inputs.for_workspace(shell, code, prepared))
+        else:
+            cell = Cell(code, file, wanted, name, cell_inputs.for_plain_cell(shell, code), returns_variables)
         session.cell_repeats[name] = repeat
         value = run_cell(shell, session, cell, options.copy(), prepared.ranks if prepared else None)
     if prepared and prepared.ranks.gives_lists and type(value) is list and all(one is None for one in value):
         value = None
-    note_unreturned(name, code.binds.difference(wanted), code.imports, workspace)
+    table = left_behind(shell.user_ns)
+    table.forget(wanted)
+    if workspace is not None:
+        table.workspaces |= dict.fromkeys([*code.binds, *wanted], workspace)
+    elif not returns_variables:
+        table.note_dropped(name, code.binds.difference(wanted))
     if "name" in options and not (loops or options.get("background")):
         named_cells(shell.user_ns)[name] = value
     return value
@@ -329,21 +333,14 @@ def _prepare_workspace(options: CellOptions) -> Prepared:
     return prepared
 
 
-def _overlay(shell: InteractiveShell, code: CellCode, prepared: Prepared) -> Overlay:
-    """Return the notebook's variables that the cell, or a function that the workspace has kept, may read."""
-    own = prepared.own
-    reads = tuple(name for name in code.reads if name not in own)
-    # The cell may not call these functions. So their variables need not allow a pickle, like those in texts.
-    mentions = code.mentions | prepared.read
-    code = replace(code, reads=reads, mentions=mentions, binds=code.binds - prepared.read | own)
-    return Overlay(_variables_of(shell, code), shell.user_ns, own)
-
-
 def _repeat(shell: InteractiveShell, options: CellOptions, body: str, *only: object) -> None:
     """Run a cell, or one element of its map, again for a debugger. The notebook's variables stay as they are."""
     dropped = "name", "background", "cache", "resume", "keeps_errors"
     rest = cast(CellOptions, {option: value for option, value in options.items() if option not in dropped})
-    remote_cell_magic(shell, {**rest, "only": only} if only else rest, body)
+    rest["is_repeat"] = True
+    if only:
+        rest["only"] = only
+    remote_cell_magic(shell, rest, body)
 
 
 def read_shell_cell(
@@ -382,43 +379,6 @@ def define(shell: InteractiveShell, code: CellCode, number: int, options: Mappin
             space[name] = core.remote(**own_options)(made) if own_options else core.remote(made)
 
 
-# -- a cell that runs --------------------------------------------------------------------------------------
-
-
-def _variables_of(shell: InteractiveShell, code: CellCode) -> dict[str, object]:
-    """Return the variables that a cell reads. A variable that only its texts mention must allow a pickle."""
-    variables = captured(code.reads, shell)
-    texts = [value for value in variables.values() if type(value) is str]
-    names = code.mentions.union(*map(names_in_text, texts)) - code.binds - variables.keys()
-    mentioned = {
-        name: value for name, value in captured(sorted(names), shell).items() if can_be_pickled(value)
-    }
-    return with_globals(mentioned | variables, shell)
-
-
-def with_globals(variables: dict[str, object], shell: InteractiveShell) -> dict[str, object]:
-    """Add a function that shares its global variables with the functions and classes of the notebook.
-
-    The cell runs with these global variables, so that functions and methods see what the cell assigns.
-    """
-    return {**variables, GLOBALS_NAME: FunctionType(_nothing.__code__, shell.user_ns)}
-
-
-def _nothing() -> None:
-    pass
-
-
-def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]:
-    """Return the notebook variables among `reads`, without the variables of IPython."""
-    space = shell.user_ns
-    hidden = shell.user_ns_hidden
-    return {
-        name: space[name]
-        for name in reads
-        if name in space and not (name in hidden and space[name] is hidden[name])
-    }
-
-
 @magics_class
 class CellMagics(Magics):
     shell: InteractiveShell
@@ -440,51 +400,3 @@ class CellMagics(Magics):
         with short_errors():
             options = parse_line(ACTOR, line)
             return None if options is None else actor_magic(self.shell, cast(CellOptions, options), cell)
-
-
-# -- variables that exist only on a worker -----------------------------------------------------------------
-
-MAX_HINTS = 1000
-"""The maximum number of names. The oldest are removed first."""
-_UNDEFINED = re.compile(r"name '(\w+)' is not defined")
-
-_hints: dict[str, str] = {}
-"""For each variable, how to get it into the notebook."""
-
-
-def note_unreturned(
-    cell: str, names: Iterable[str], imports: Mapping[str, str], workspace: str | None = None
-) -> None:
-    """Record the variables that a cell has assigned but not returned, and the imports that assign them."""
-    for name in names:
-        _hints.pop(name, None)
-        if name in imports:
-            _hints[name] = (
-                f"The cell {cell} imported {name} only on its worker. To use it here, run: {imports[name]}"
-            )
-        elif workspace:
-            _hints[name] = (
-                f"A cell of the workspace {workspace!r} has assigned {name}. To copy it to the notebook, use "
-                f"%%remote -w {workspace} -o {name}"
-            )
-        else:
-            _hints[name] = (
-                f"{name} exists only on the worker of the cell {cell}. To copy it to the notebook, run that cell again "
-                f"with %%remote -o {name}"
-            )
-    while len(_hints) > MAX_HINTS:
-        del _hints[next(iter(_hints))]
-
-
-def print_hint(result: ExecutionResult | None) -> None:
-    """IPython calls this after each cell. If the cell raised a NameError, print where the variable is."""
-    # There is no result if the shell was interrupted outside the cell's code.
-    if result is not None and (text := unreturned_hint(result.error_in_exec)):
-        print(text, file=sys.stderr)
-
-
-def unreturned_hint(error: BaseException | None) -> str:
-    """Return the hint for a NameError in the notebook or in a task, "" if there is none."""
-    cause = error.cause if isinstance(error, TaskError) else error
-    match = _UNDEFINED.match(str(cause)) if isinstance(cause, NameError) else None
-    return f"rustray: {_hints[match[1]]}" if match is not None and match[1] in _hints else ""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import copy
+import functools
 import re
 import symtable
 import sys
@@ -19,6 +20,8 @@ from types import CodeType
 from IPython.core.inputtransformer2 import TransformerManager
 
 from rustray._pickling.serialization.global_names import names_in_expression, names_in_text
+from rustray._ui.notebook.assigned_names import deleted_names, edited_names, imports, top_level
+from rustray._ui.notebook.variables.records import Targets
 
 _LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
 """A call that finds variables by their names as texts."""
@@ -34,7 +37,9 @@ class CellCode:
     reads: global names that it may read before it assigns them, in the order of their use.
     mentions: other names in its texts, which libraries may use: see `serialization.global_names.names_in_text`.
     binds: global names that it may assign.
-    imports: for each name that an import assigns, the import statement.
+    always_binds: those that it assigns in any case.
+    deletes: the names after `del`.
+    targets: what its worker needs to return the variables.
     made: the functions and classes that it defines. classes: only the classes.
     only_defines: whether it contains only these definitions and imports.
     has_value: whether it ends with an expression.
@@ -45,7 +50,9 @@ class CellCode:
     reads: tuple[str, ...]
     mentions: frozenset[str]
     binds: frozenset[str]
-    imports: dict[str, str]
+    always_binds: frozenset[str]
+    deletes: frozenset[str]
+    targets: Targets
     made: tuple[str, ...]
     classes: tuple[str, ...]
     only_defines: bool
@@ -61,17 +68,22 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     tree = ast.parse(source, file)
     skips = _Skips()
     _compile(skips.visit(copy.deepcopy(tree)) if given else tree, source, file)
-    reads = dict.fromkeys(_reads(tree.body, set(given)))
+    always_binds = set(given)
+    reads = dict.fromkeys(_reads(tree.body, always_binds))
     if _LOOKUP.search(source):  # as in `if "model" not in globals():`
         reads |= dict.fromkeys(sorted(set().union(*map(names_in_expression, _texts(tree))).difference(given)))
-    binds = set().union(*(names_of(statement)[1] for statement in with_magic_code(tree.body)))
+    statements = list(with_magic_code(tree.body))
+    binds = frozenset().union(*(names_of(statement)[1] for statement in statements))
+    nodes = list(top_level(statements))
     made = [s for s in tree.body if isinstance(s, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
     return CellCode(
         source,
         reads=tuple(reads),
         mentions=frozenset().union(*map(names_in_text, _texts(tree))).difference(reads, binds),
-        binds=frozenset(binds),
-        imports=_imports(tree),
+        binds=binds,
+        always_binds=frozenset(always_binds),
+        deletes=deleted_names(nodes),
+        targets=Targets(binds, edited_names(nodes), tuple(imports(nodes))),
         made=tuple(dict.fromkeys(one.name for one in made)),
         classes=tuple(dict.fromkeys(one.name for one in made if isinstance(one, ast.ClassDef))),
         only_defines=_only_defines(tree),
@@ -146,7 +158,13 @@ def _magic_code(text: str) -> list[ast.stmt]:
 
 def names_of(statement: ast.stmt) -> tuple[list[str], set[str]]:
     """Return the global names that a statement may read, and the names that it may assign."""
-    module = _ExplicitReads().visit(ast.Module([copy.deepcopy(statement)], []))
+    reads, binds = _names_in_source(ast.unparse(statement))
+    return reads.copy(), binds.copy()
+
+
+@functools.lru_cache(maxsize=1000)
+def _names_in_source(source: str) -> tuple[list[str], set[str]]:
+    module = _ExplicitReads().visit(ast.parse(source))
     top = symtable.symtable(ast.unparse(ast.fix_missing_locations(module)), "<cell>", "exec")
     reads = []
     binds = set()
@@ -292,19 +310,6 @@ def _targets(target: ast.expr) -> set[str]:
             return _targets(value)
         case _:
             return set()
-
-
-def _imports(tree: ast.Module) -> dict[str, str]:
-    statements = {}
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Import | ast.ImportFrom):
-            for alias in node.names:
-                if isinstance(node, ast.Import):
-                    one: ast.stmt = ast.Import([alias])
-                else:
-                    one = ast.ImportFrom(node.module, [alias], node.level)
-                statements[alias.asname or alias.name.partition(".")[0]] = ast.unparse(one)
-    return statements
 
 
 def _only_defines(tree: ast.Module) -> bool:

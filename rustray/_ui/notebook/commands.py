@@ -39,6 +39,7 @@ from rustray._ui import dashboard as live_panels
 from rustray._ui.notebook.cell_client import known_clients
 from rustray._ui.notebook.connect import connected_cluster, has_own_cluster, notebook_path, notebook_session
 from rustray._ui.notebook.named_cells import CELLS
+from rustray._ui.notebook.variables.left_behind import left_behind
 from rustray.util import state
 
 LOG_LINES = 50
@@ -261,6 +262,7 @@ PANELS = "panels"
 LOGS = "logs"
 TASKS = "tasks"
 VALUES = "values"
+LEFT_BEHIND = "left behind"
 QUERY_TIMEOUT_S = 0.3
 """Maximum number of seconds that a query waits for the head."""
 MAX_NAMES = 20
@@ -276,6 +278,9 @@ def names(kind: str, space: Space) -> list[str]:
             return [cluster.name for cluster in reversed(clusters.list())]
         if kind == PANELS:
             return list(live_panels.PANELS)
+        if kind == LEFT_BEHIND:
+            table = left_behind(space)
+            return [*table.groups(), *table.workspaces]
         if kind == LOGS:
             cluster = connected_cluster()
             processes = [process.name for process in cluster.processes] if cluster else []

@@ -15,10 +15,11 @@ from rustray._base.text.command_line import Parser
 from rustray._runtime.api.connect import is_initialized
 from rustray._runtime.console import tracebacks
 from rustray._ui.notebook import commands
-from rustray._ui.notebook.cell_magics import ACTOR, REMOTE, CellMagics, print_hint
+from rustray._ui.notebook.cell_magics import ACTOR, REMOTE, CellMagics
 from rustray._ui.notebook.commands import Text
 from rustray._ui.notebook.connect import already_connected
 from rustray._ui.notebook.line_magic import RUSTRAY, ConsoleMagics
+from rustray._ui.notebook.local_cells import after_cell
 from rustray._ui.notebook.named_cells import named_cells
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ def load(ipython: InteractiveShell) -> None:
     attach_completer(ipython)
     _unregister(ipython)
     ipython.input_transformers_cleanup.append(_with_body)
-    ipython.events.register("post_run_cell", print_hint)
+    ipython.events.register("post_run_cell", after_cell)
     # Keep existing variables. Unlike IPython's own variables, these two are sent to `%%remote` cells.
     ipython.user_ns.setdefault("rustray", rustray)
     named_cells(ipython.user_ns)
@@ -54,8 +55,8 @@ def unload(ipython: InteractiveShell) -> None:
 
 
 def _unregister(ipython: InteractiveShell) -> None:
-    if print_hint in ipython.events.callbacks["post_run_cell"]:
-        ipython.events.unregister("post_run_cell", print_hint)
+    if after_cell in ipython.events.callbacks["post_run_cell"]:
+        ipython.events.unregister("post_run_cell", after_cell)
     if _with_body in ipython.input_transformers_cleanup:
         ipython.input_transformers_cleanup.remove(_with_body)
 
@@ -119,7 +120,7 @@ def _arguments(parser: Parser, words: Sequence[str], last: str, names: Names) ->
     ]
     for argument in parser.positionals:
         kind = parser.live_names.get(argument.dest)
-        if kind and (argument.nargs == "*" or not values):
+        if kind and (argument.nargs in ("*", "+") or not values):
             completions += [name for name in _starting_with(last, names(kind)) if name not in values]
     return completions
 

@@ -21,9 +21,9 @@ from rustray._runtime.api.connect import is_initialized
 from rustray._runtime.api.status import TIMELINE_FILE, status
 from rustray._runtime.cache import results
 from rustray._runtime.console.tracebacks import format_frames, name_cell, render_called, running_shell
-from rustray._ui.notebook import commands, connect
+from rustray._ui.notebook import commands, connect, get_command
 from rustray._ui.notebook.attach import attach
-from rustray._ui.notebook.commands import CLUSTERS, LOGS, PANELS, TASKS, VALUES
+from rustray._ui.notebook.commands import CLUSTERS, LEFT_BEHIND, LOGS, PANELS, TASKS, VALUES
 from rustray.util import state
 
 if TYPE_CHECKING:
@@ -76,6 +76,15 @@ RUSTRAY.add_command(
     python="rustray._ui.notebook.attach.attach()",
 )
 RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python="rustray.status()")
+
+get = RUSTRAY.add_command(
+    "get",
+    get_command.get,
+    "Fetch variables that a cell has left on the cluster, or that are in a workspace.",
+    live_names={"names": LEFT_BEHIND},
+)
+get.add_argument("names", nargs="+", metavar="VARIABLE", help="the variables to copy to the notebook")
+get.add_argument("-w", "--workspace", metavar="NAME", help="fetch from this workspace")
 
 close = RUSTRAY.add_command(
     "close",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import itertools
+import re
 from argparse import ArgumentTypeError
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from rustray._runtime.maps.inputs import Inputs, combinations
 from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapRun, Work
+from rustray._ui.notebook.cell_inputs import refuse_left_behind
 from rustray._ui.notebook.cell_source import CellCode, read_cell
 from rustray._ui.notebook.map_owner import start_in_server, uploader
 from rustray._ui.notebook.named_cells import named_cells
@@ -85,6 +87,7 @@ class CellOptions(TypedDict, total=False):
     workspace: str
     ranks: int
     only: tuple[object, ...]  # not an option of the line: the input of a map that runs again for a debugger
+    is_repeat: bool  # not an option of the line: the cell runs again for a debugger
     cache: bool
 
 
@@ -98,10 +101,11 @@ class MapClause:
 
 
 def map_clause(text: str) -> MapClause:
-    """Parse "x in xs" or "a, b in pairs". Raises ArgumentTypeError for any other text."""
+    """Parse "x in xs", "for x in xs" or "a, b in pairs". Raises ArgumentTypeError for any other text."""
     refused = ArgumentTypeError(f"{text!r} is not a loop. Write a loop in quotes, such as --map 'x in xs'")
+    clause = re.sub(r"^\s*for\b|:\s*$", "", text)
     try:
-        tree = ast.parse(f"[0 for {text}\n]", mode="eval").body
+        tree = ast.parse(f"[0 for {clause}\n]", mode="eval").body
     except SyntaxError:
         raise refused from None
     if not isinstance(tree, ast.ListComp) or len(tree.generators) != 1:
@@ -118,13 +122,17 @@ def map_clause(text: str) -> MapClause:
 
 
 class Cell(NamedTuple):
-    """A cell with the `variables` that it reads. `file` is its name in tracebacks. `wanted` is the option `-o`."""
+    """A cell with the `variables` that it reads. `file` is its name in tracebacks. `wanted` is the option `-o`.
+
+    `returns_variables`: whether the notebook gets all that the cell assigns.
+    """
 
     code: CellCode
     file: str
     wanted: tuple[str, ...]
     name: str
     variables: dict[str, object]
+    returns_variables: bool = False
 
     def work(
         self,
@@ -201,6 +209,8 @@ def run_map(
         check.count(least=0)("--seed", seed)
     task_options = TaskOptions.build(options)
     _check_independent(loops)
+    for loop in loops:
+        refuse_left_behind(shell, "--map", read_cell(loop.iterable, "--map").reads)
     iterables: list[Iterable[object]] = [only] if only else [shell.ev(loop.iterable) for loop in loops]
     inputs = Inputs(iterables[0] if len(iterables) == 1 else combinations(iterables))
     target = ", ".join(loop.target for loop in loops)

@@ -14,7 +14,7 @@ import math
 import time
 import uuid
 from html import escape
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rustray._base.errors import GetTimeoutError, RustRayError, TaskCancelledError
 from rustray._base.errors.error_packing import read_summary
@@ -30,7 +30,7 @@ from rustray._runtime.console.cells import CellOutput
 from rustray._runtime.maps.card import MapCard
 from rustray._runtime.maps.inputs import Inputs
 from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Report, Status, decode
-from rustray._runtime.maps.run import MapRun
+from rustray._runtime.maps.run import MapRun, Work
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import Ranks
 from rustray._ui.notebook import map_owner
@@ -38,7 +38,9 @@ from rustray._ui.notebook.cell_client import cell_client, result_of
 from rustray._ui.notebook.cell_server import CellEnd
 from rustray._ui.notebook.map_cell import Cell, CellOptions
 from rustray._ui.notebook.named_cells import named_cells
-from rustray._ui.notebook.worker_cell import PlainCell, WorkspaceCell
+from rustray._ui.notebook.variables import arrival
+from rustray._ui.notebook.variables.records import OUTPUTS
+from rustray._ui.notebook.worker_cell import PlainCell, ReturningCell, WorkspaceCell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -60,13 +62,14 @@ _LIBRARIES = frozenset({"anndata", "numpy", "pandas", "polars", "pyarrow", "torc
 def run_cell(
     shell: InteractiveShell, session: Session, cell: Cell, options: CellOptions, ranks: Ranks | None
 ) -> object:
-    """Run the cell, assign the variables of `-o`, and return its value. With `-b`, all of these are refs."""
+    """Run the cell, assign its variables, and return its value. With `-b`, all of these are refs."""
     name = cell.name
     wanted = cell.wanted
     block = not options.pop("background", False)
     timeout = options.pop("timeout", None)
     task_options = TaskOptions.build({**options, "name": name})
-    state = MapState(Layout(name, 1, (), ("value", *wanted), expected=1, is_plain_cell=True), time.time())
+    outputs = OUTPUTS if cell.returns_variables else wanted
+    state = MapState(Layout(name, 1, (), ("value", *outputs), expected=1, is_plain_cell=True), time.time())
     card = CellCard(state, uuid.uuid4().hex)
     if block and sum(map(_size, cell.variables.values())) < LARGE_BYTES:
         card.quiet_since = time.monotonic()
@@ -77,7 +80,7 @@ def run_cell(
         run = MapRun(
             session,
             owner.start,
-            cell.work(f"the cell {name}", PlainCell if ranks is None else WorkspaceCell, block),
+            _work(cell, ranks, block),
             Inputs([None]),
             state.layout,
             task_options,
@@ -94,7 +97,7 @@ def run_cell(
         if isinstance(error, Exception):
             state.problem = error
         card.close(Status.STOPPED)
-        _assign(shell, wanted, owner.load()[0], error)
+        _assign(shell, wanted, owner.load(len(wanted))[0], error)
         raise
     finally:
         cell.variables.clear()  # the traceback of a failed cell keeps this frame
@@ -102,7 +105,9 @@ def run_cell(
         named_cells(shell.user_ns)[name] = owner.refs[0]
         shell.user_ns.update(zip(wanted, owner.refs[1:], strict=True))
         return owner.refs[0]
-    values, failure = owner.load()
+    if cell.returns_variables and state.done and state.report.status is Status.DONE:
+        return _receive(shell, name, owner.take_results())
+    values, failure = owner.load(len(wanted))
     if state.report.status is Status.TIMED_OUT:
         failure = GetTimeoutError(f"%%remote --timeout: {name} was stopped after {timeout:g} s.")
     elif failure is None and not values:
@@ -112,6 +117,37 @@ def run_cell(
         del values
         raise failure
     return values[0]
+
+
+def _work(cell: Cell, ranks: Ranks | None, block: bool) -> Work:
+    identity = f"the cell {cell.name}"
+    if ranks is not None:
+        return cell.work(identity, WorkspaceCell, block)
+    if cell.returns_variables:
+        return cell.work(identity, ReturningCell, cell.code.targets)
+    return cell.work(identity, PlainCell, block)
+
+
+def _receive(shell: InteractiveShell, cell: str, results: list[object]) -> object:
+    """Assign the variables of a `ReturningCell` that has succeeded, and return its value."""
+    value, encoded, stored = results
+    returned = _loaded(encoded)
+    variables = arrival.receive(shell, cell, returned, stored)
+    if returned.value_name in variables:
+        return variables[returned.value_name]
+    try:
+        return _loaded(value)
+    except RustRayError as error:
+        error.add_note(
+            "The cell has finished, and has returned its variables. Only its last value is missing."
+        )
+        raise
+
+
+def _loaded(result: object) -> Any:
+    if type(result) is ObjectRef:
+        return core.get(result)
+    return decode(result)
 
 
 def _assign(
@@ -203,11 +239,16 @@ class _Owner(map_owner.ServerOwner):
         core.wait(self._output, timeout=map_owner.OUTPUT_S)
         return stopped
 
-    def load(self) -> tuple[dict[int, object], RustRayError | None]:
-        """Return the results of a blocking cell by their positions, and the error of the first missing one."""
+    def take_results(self) -> list[object]:
+        """Return the results of a blocking cell, each as an `Item` or a ref."""
         results = self._results
         self._results = []
         self._output = []  # a traceback keeps this object
+        return results
+
+    def load(self, count: int) -> tuple[dict[int, object], RustRayError | None]:
+        """Return the value and `count` variables by their positions, and the error of the first missing one."""
+        results = self.take_results()[: 1 + count]
         state = self._card.state
         firsts = state.values[0] if state.done else range(len(results))
         values: dict[int, object] = {}
@@ -217,7 +258,7 @@ class _Owner(map_owner.ServerOwner):
                 if first in values:
                     values[position] = values[first]
                 else:
-                    values[position] = core.get(result) if type(result) is ObjectRef else decode(result)
+                    values[position] = _loaded(result)
             except RustRayError as error:
                 failure = failure or error
         return values, failure
@@ -273,7 +314,7 @@ class CellCard(MapCard):
             line = f"{self._progress()} (as of {clock(time.time())})"
         if self._is_attached:
             line += f"; started {clock(state.started)}"
-            if wanted := state.layout.outputs[1:]:
+            if (wanted := state.layout.outputs[1:]) and wanted != OUTPUTS:
                 line += f"; variables: {', '.join(wanted)}"
         return line
 

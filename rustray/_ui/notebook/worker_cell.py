@@ -4,27 +4,33 @@ from __future__ import annotations
 
 import ast
 import builtins
+import contextlib
 import dis
 import functools
 import inspect
 import linecache
 import sys
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from types import CodeType, ModuleType
 from typing import Any
 
-from rustray._base.errors import OptionError
+from rustray._base.errors import OptionError, SerializationError
 from rustray._base.errors.frames import ENDED_GLOBALS
 from rustray._base.system.modules import imported
+from rustray._pickling.integrations import host
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.changes import has_changed, hash_variables
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._pickling.serialization.snapshot import lasting
 from rustray._runtime.client.inputs import input_text
-from rustray._runtime.maps.records import encode
+from rustray._runtime.maps.records import decode, encode
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.process_state import after_task
 from rustray._runtime.workspaces import rank
+from rustray._ui.notebook.variables import pickles
+from rustray._ui.notebook.variables.packing import Packer
+from rustray._ui.notebook.variables.records import FORWARDED_NAME, Targets
 
 VALUE_NAME = "__cell_value__"
 ELEMENTS_NAME = "__cell_elements__"
@@ -60,10 +66,32 @@ class PlainCell:
         self._wanted = wanted
         self._waited_for = waited_for
         self._variables = variables
+        self._forwarded: set[str] = set()
         self.results: dict[int, object] = {}
 
     def __call__(self, _element: object) -> tuple[int, ...]:
         """Run the cell. Return, for each result, the first result that is the same object. The kernel loads it once."""
+        value = None
+        with self._namespace() as space:
+            try:
+                value, variables = run(self._source, self._file, self._wanted, space)
+            except BaseException:
+                # As in a local cell, the notebook gets what the cell has assigned before the error.
+                self.results = {at: space[name] for at, name in enumerate(self._wanted, 2) if name in space}
+                raise
+            finally:
+                is_drawing = show_figures(value)
+        results = [
+            None if self._waited_for and is_drawing else value,
+            *(variables[name] for name in self._wanted),
+        ]
+        self.results = dict(enumerate(results, 1))
+        ids = list(map(id, results))
+        return tuple(map(ids.index, ids))
+
+    @contextlib.contextmanager
+    def _namespace(self) -> Iterator[dict[str, Any]]:
+        """Provide the global variables of the cell, and clean them up afterwards."""
         variables = self._variables
         if (task := running.get()) is not None:
             task.input = input_text(
@@ -74,33 +102,63 @@ class PlainCell:
         # cell assigns. Functions in the result need the assigned values until the result is pickled.
         before = space.copy()
         after_task.append(lambda: space.update(before))
-        own = space.keys() | _names_in_functions(compiled(self._source, self._file))
+        used = space.keys() | _names_in_functions(compiled(self._source, self._file))
         space.update(variables)
         space.pop(GLOBALS_NAME, None)
-        value = None
+        for forwarded in space.pop(FORWARDED_NAME, ()):
+            bundle = decode(forwarded.bundles)[forwarded.position]
+            values = pickles.load(bundle, space, {})
+            space |= {name: values[name] for name in forwarded.names}
+            self._forwarded.update(forwarded.names)
+            used |= bundle.reads | self._forwarded
 
-        def drop_others() -> None:
+        def drop_unused() -> None:
             # Functions keep `space` until the next garbage collection, and these values may be large.
-            for name in space.keys() - own:
+            for name in space.keys() - used:
                 del space[name]
 
         try:
-            value, variables = run(self._source, self._file, self._wanted, space)
+            yield space
         except BaseException:
-            after_task.append(drop_others)  # after the worker has read the variables of the failure
-            # As in a local cell, the notebook gets what the cell has assigned before the error.
-            self.results = {at: space[name] for at, name in enumerate(self._wanted, 2) if name in space}
+            after_task.append(drop_unused)  # after the worker has read the variables of the failure
             raise
-        finally:
-            is_drawing = show_figures(value)
-        drop_others()
-        results = [
-            None if self._waited_for and is_drawing else value,
-            *(variables[name] for name in self._wanted),
-        ]
-        self.results = dict(enumerate(results, 1))
-        ids = list(map(id, results))
-        return tuple(map(ids.index, ids))
+        drop_unused()
+        for name in self._forwarded:
+            after_task.append(functools.partial(space.pop, name, None))
+
+
+class ReturningCell(PlainCell):
+    """A blocking cell without `-o`. Its `results` are its value, and then `variables.records.OUTPUTS`."""
+
+    def __init__(
+        self, source: str, file: str, wanted: Sequence[str], targets: Targets, variables: dict[str, Any]
+    ) -> None:
+        super().__init__(source, file, wanted, waited_for=True, variables=variables)
+        self._targets = targets
+
+    def __call__(self, _element: object) -> tuple[int, ...]:
+        value = None
+        with self._namespace() as space:
+            _prepare(self._source, self._file, space)
+            packer = Packer(space, self._targets, self._forwarded)
+            try:
+                _execute(compiled(self._source, self._file), space)
+                value = space.get(VALUE_NAME)
+            finally:
+                if show_figures(value):
+                    value = None
+            returned = packer.pack(value)
+            self.results = {1: pickled_or_shown(value), 2: returned, 3: packer.stored}
+        return 0, 1, 2
+
+
+def pickled_or_shown(value: object) -> object:
+    """Return what arrives as the value of a cell. If the value cannot be pickled, display it and return None."""
+    try:
+        return OnArrival(decode, encode(value, "the value of the cell"))
+    except SerializationError:
+        host.publish("display_data", {"data": {"text/plain": repr(value)}, "metadata": {}, "transient": {}})
+        return None
 
 
 class WorkspaceCell:

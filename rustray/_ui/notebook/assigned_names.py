@@ -1,0 +1,48 @@
+"""Finds what the top level of a cell changes, besides the names that it binds: parts of variables, and imports."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterable, Iterator
+
+from rustray._ui.notebook.variables.records import Import
+
+
+def top_level(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
+    """Yield these nodes and all nodes inside them, but not those inside functions and classes."""
+    for node in nodes:
+        if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef | ast.Lambda):
+            yield node
+            yield from top_level(ast.iter_child_nodes(node))
+
+
+def edited_names(nodes: Iterable[ast.AST]) -> frozenset[str]:
+    """Return the variables whose parts are assigned or deleted, such as `df` for `df.loc[0, "a"] = 1`."""
+    names = set()
+    for node in nodes:
+        if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
+            root = node.value
+            while isinstance(root, ast.Attribute | ast.Subscript):
+                root = root.value
+            if isinstance(root, ast.Name):
+                names.add(root.id)
+    return frozenset(names)
+
+
+def deleted_names(nodes: Iterable[ast.AST]) -> frozenset[str]:
+    return frozenset(
+        node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Del)
+    )
+
+
+def imports(nodes: Iterable[ast.AST]) -> Iterator[Import]:
+    """Yield an import for each name of each import statement."""
+    for node in nodes:
+        if isinstance(node, ast.Import):
+            for alias in node.names:
+                name = alias.asname or alias.name.partition(".")[0]
+                yield Import(name, alias.name, "", f"import {ast.unparse(alias)}")
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            for alias in node.names:
+                statement = f"from {node.module} import {ast.unparse(alias)}"
+                yield Import(alias.asname or alias.name, node.module, alias.name, statement)

@@ -1,0 +1,99 @@
+"""Collects the variables of the notebook that a `%%remote` cell reads."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from types import FunctionType, ModuleType
+from typing import TYPE_CHECKING
+
+from rustray._base.errors import OptionError
+from rustray._pickling.serialization.global_names import names_in_text
+from rustray._pickling.serialization.pickler import can_be_pickled
+from rustray._pickling.serialization.snapshot import Overlay
+from rustray._runtime.workspaces.workspace import Prepared
+from rustray._ui.notebook.cell_source import CellCode
+from rustray._ui.notebook.variables.arrival import user_variables
+from rustray._ui.notebook.variables.left_behind import left_behind
+from rustray._ui.notebook.variables.parts import SIMPLE
+from rustray._ui.notebook.variables.records import FORWARDED_NAME
+from rustray._ui.notebook.worker_cell import GLOBALS_NAME
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
+
+def for_plain_cell(shell: InteractiveShell, code: CellCode) -> dict[str, object]:
+    """Return the variables of a cell without `--map` and `-w`. It also gets the values that have stayed behind."""
+    table = left_behind(shell.user_ns)
+    # Only the worker sees whether `del` runs, so it must have the variable.
+    mentions = _mentions(shell, code) | code.deletes
+    needed = table.needed_by([*code.reads, *mentions])
+    forwarded = table.forward(needed)
+    mentions.update(*(group.stayed.reads for group in needed.values()))
+    reads = [name for name in code.reads if name not in needed]
+    variables = _collect(shell, reads, mentions - needed.keys())
+    # If the cell changes an object, all its names must get the copy. A further name adds only a few bytes.
+    sent = {id(value) for value in variables.values() if type(value) not in (*SIMPLE, ModuleType)}
+    aliases = {name: value for name, value in user_variables(shell).items() if id(value) in sent}
+    outdated = table.needed_by(aliases.keys() - variables.keys())
+    variables |= {name: value for name, value in aliases.items() if name not in outdated}
+    if forwarded:
+        variables[FORWARDED_NAME] = forwarded
+    return variables
+
+
+def for_map(shell: InteractiveShell, code: CellCode, own: Collection[str]) -> dict[str, object]:
+    """Return the variables of a cell with `--map`. Each element assigns the `own` variables itself."""
+    reads = [name for name in code.reads if name not in own]
+    mentions = _mentions(shell, code)
+    refuse_left_behind(shell, "--map", [*reads, *mentions], own)
+    return _collect(shell, reads, mentions)
+
+
+def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -> Overlay:
+    """Return the notebook's variables that the cell, or a function that the workspace has kept, may read."""
+    own = prepared.own
+    reads = [name for name in code.reads if name not in own]
+    # The cell may not call these functions. So their variables need not allow a pickle, like those in strings.
+    mentions = (_mentions(shell, code) | prepared.read) - own
+    refuse_left_behind(shell, "-w", [*reads, *(mentions - code.always_binds)], own)
+    return Overlay(_collect(shell, reads, mentions), shell.user_ns, own)
+
+
+def refuse_left_behind(
+    shell: InteractiveShell, option: str, names: Iterable[str], hidden: Iterable[str] = ()
+) -> None:
+    """Raise OptionError if code with these global names would miss a value that has stayed behind."""
+    for name, group in left_behind(shell.user_ns).needed_by(names, hidden).items():
+        raise OptionError(f"%%remote {option} needs its variables in the notebook. {group.advice(name)}")
+
+
+def _mentions(shell: InteractiveShell, code: CellCode) -> set[str]:
+    """Return the names in the strings of a cell, and in the string variables that it reads."""
+    strings = [value for value in captured(code.reads, shell).values() if type(value) is str]
+    return set(code.mentions).union(*map(names_in_text, strings)) - code.binds
+
+
+def _collect(shell: InteractiveShell, reads: Iterable[str], mentions: set[str]) -> dict[str, object]:
+    """A variable that is only mentioned is left out if it cannot be pickled."""
+    variables = captured(reads, shell)
+    mentioned = captured(sorted(mentions - variables.keys()), shell)
+    picklable = {name: value for name, value in mentioned.items() if can_be_pickled(value)}
+    # This function shares its global variables with the functions and classes of the notebook. The cell runs with
+    # these global variables, so that functions and methods see what the cell assigns.
+    return picklable | variables | {GLOBALS_NAME: FunctionType(_nothing.__code__, shell.user_ns)}
+
+
+def _nothing() -> None:
+    pass
+
+
+def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]:
+    """Return the notebook variables among `reads`, without the variables of IPython."""
+    space = shell.user_ns
+    hidden = shell.user_ns_hidden
+    return {
+        name: space[name]
+        for name in reads
+        if name in space and not (name in hidden and space[name] is hidden[name])
+    }

@@ -1,0 +1,211 @@
+"""In the kernel: assigns the variables that a cell has returned, and reports what the notebook has not received."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Collection, Iterable, Mapping
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
+
+from rustray._base.errors import DeserializationError
+from rustray._pickling.integrations import class_name
+from rustray._pickling.serialization import classes
+from rustray._runtime.maps.records import encode
+from rustray._ui.notebook.named_cells import CELLS
+from rustray._ui.notebook.variables import pickles
+from rustray._ui.notebook.variables.left_behind import Group, left_behind
+from rustray._ui.notebook.variables.parts import MAX_PARTS, SIMPLE, parts_of
+from rustray._ui.notebook.variables.records import Bundle, Reason, Returned, Stayed
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
+
+NEAR_PARTS = 300
+"""How far each variable of the notebook is searched for a replaced object."""
+
+
+def user_variables(shell: InteractiveShell) -> dict[str, object]:
+    """Return the variables of the notebook, without those of IPython, such as `Out` and `_3`."""
+    hidden = shell.user_ns_hidden
+    return {
+        name: value
+        for name, value in shell.user_ns.copy().items()
+        if name not in hidden or hidden[name] is not value
+    }
+
+
+def receive(
+    shell: InteractiveShell, cell: str, returned: Returned, stored: object, *, is_attached: bool = False
+) -> dict[str, object]:
+    """Update the notebook after a cell, and return the new values. `stored` is described at `Group.bundles`.
+
+    A cell that `is_attached` comes from an earlier kernel. If this kernel has some of its variables, they stay behind.
+    """
+    space = shell.user_ns
+    table = left_behind(space)
+    count = sum(stayed.position is not None for stayed in returned.stayed)
+    in_place = frozenset(returned.in_place)
+    groups = []
+    fixed = {name for name in in_place if name in space and _belongs_to_module(space[name])}
+    for stayed in returned.stayed:
+        if stayed.reason is Reason.NEVER_REPLACED:
+            fixed.update(stayed.names)
+        elif stayed.position is None:
+            groups.append(Group(cell, stayed))
+        else:
+            groups.append(Group(cell, stayed, stored, count, in_place))
+
+    values: dict[str, object] = {}
+    for bundle in returned.bundles:
+        try:
+            loaded = _load(bundle, space, {} if is_attached else space)
+        except Exception as error:  # the class of a value may raise any error
+            reason = error.reason if isinstance(error, DeserializationError) else repr(error)
+            stayed = Stayed(bundle.names, Reason.NOT_LOADED, reason, 0, bundle.reads)
+            groups.append(Group(cell, stayed, encode([bundle], cell), in_place=in_place))
+            continue
+        if is_attached:
+            taken = tuple(name for name, value in loaded.items() if space.get(name, value) is not value)
+            stayed = Stayed(taken, Reason.TAKEN, "this kernel has its own value", 0, bundle.reads)
+            groups.append(Group(cell, stayed, encode([bundle], cell)))
+            loaded = {name: value for name, value in loaded.items() if name not in taken}
+        values |= loaded
+
+    untouched = fixed & in_place
+    if is_attached:
+        untouched |= returned.deleted | table.groups().keys()
+        for group in groups:
+            if not space.keys().isdisjoint(group.stayed.names):
+                group.is_newest = False
+    values = {name: value for name, value in values.items() if name not in untouched}
+    for group in groups:
+        names = tuple(name for name in group.stayed.names if name not in untouched)
+        group.stayed = group.stayed._replace(names=names)
+    _update(shell, values, returned.deleted - untouched, returned.changed)
+    for group in groups:
+        table.add(group)
+    _report(_stayed_sentences([group.stayed for group in groups if group.stayed.names], fixed, space))
+    return values
+
+
+def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:
+    """Assign variables that have stayed behind, with those that share objects with them. Return all these names."""
+    groups = left_behind(shell.user_ns).groups()
+    values: dict[str, object] = {}
+    changed: set[str] = set()
+    for name in names:
+        if name not in values:
+            group = groups[name]
+            loaded = _load(group.fetch(name), shell.user_ns, {})
+            values |= {other: value for other, value in loaded.items() if groups.get(other) is group}
+            changed |= group.in_place
+    _update(shell, values, (), changed)
+    return list(values)
+
+
+def _load(bundle: Bundle, space: dict[str, Any], originals: Mapping[str, object]) -> dict[str, object]:
+    with classes.recording() as updates:
+        values = pickles.load(bundle, space, originals)
+    for update in updates:
+        if update.cls.__module__ == "__main__":
+            classes.adopt(update.cls)
+    return values
+
+
+def _update(
+    shell: InteractiveShell, values: dict[str, object], deleted: Collection[str], changed: set[str]
+) -> None:
+    space = shell.user_ns
+    replaced = {name: space[name] for name in sorted(changed) if name in values and name in space}
+    space.update(values)
+    for name in deleted:
+        space.pop(name, None)
+    left_behind(space).forget([*values, *deleted])
+    if replaced:
+        _report(_holder_sentences(replaced, values, user_variables(shell)))
+
+
+def _holder_sentences(
+    replaced: dict[str, object], values: dict[str, object], variables: dict[str, object]
+) -> list[str]:
+    """Name the variables that would have seen a change, if the cell had run in the notebook."""
+    others = {
+        name: _memory_of({name: value}, NEAR_PARTS)
+        for name, value in variables.items()
+        if type(value) not in SIMPLE and name not in values and name != CELLS and not name.startswith("__")
+    }
+    still_used = _memory_of(values, MAX_PARTS)
+    sentences = []
+    for name, old in replaced.items():
+        outdated = _memory_of({name: old}, MAX_PARTS) - still_used
+        if holders := [other for other, ids in others.items() if not ids.isdisjoint(outdated)]:
+            sentences.append(
+                f"`{name}` is now a copy. The old object, or a part of it, is still in {_listed(holders)}."
+            )
+    return sentences
+
+
+def _memory_of(variables: dict[str, object], limit: int) -> set[int]:
+    """Return the ids of the parts of variables. A view of a NumPy array counts as that array."""
+    ids = set()
+    for part in parts_of(variables, limit).values():
+        value: Any = part.value
+        if class_name(type(value)) == "numpy.ndarray" and type(value.base) is type(value):
+            value = value.base
+        ids.add(id(value))
+    return ids
+
+
+def _stayed_sentences(groups: list[Stayed], fixed: set[str], space: dict[str, object]) -> list[str]:
+    sentences = []
+    stored = []
+    for stayed in groups:
+        if stayed.reason is Reason.NOT_LOADED:
+            sentences.append(
+                f"Only remote cells can use the new {_listed(stayed.names)}, because loading has failed in the "
+                f"notebook: {stayed.text.rstrip('.')}."
+            )
+        elif stayed.reason is not Reason.NOT_PICKLED:
+            stored.append(stayed)
+        elif older := [name for name in stayed.names if name in space]:
+            sentences.append(
+                f"The notebook keeps its old {_listed(older)}, because the new value cannot be pickled."
+            )
+    if fixed:
+        sentences.append(
+            f"The changes to {_listed(sorted(fixed))} have not reached the notebook. Change modules, their objects "
+            "and classes in a local cell."
+        )
+    if stored:  # last, so that nothing follows the command
+        described = ", ".join(f"{_listed(stayed.names)} ({stayed.text})" for stayed in stored)
+        names = " ".join(stayed.names[0] for stayed in stored)
+        sentences.append(f"Not copied to the notebook: {described}. To fetch: %rustray get {names}")
+    return sentences
+
+
+def _listed(names: Collection[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _report(sentences: list[str]) -> None:
+    # Not a warning: many notebooks turn all warnings off, and would then continue silently with old values.
+    if sentences:
+        print("rustray:", *sentences, file=sys.stderr)
+
+
+def _belongs_to_module(value: object) -> bool:
+    """Return whether a module has this object, as after `from matplotlib import rcParams`."""
+    module = _modules_by_object(len(sys.modules)).get(id(value))
+    return module is not None and id(value) in map(id, list(vars(module).values()))
+
+
+@functools.lru_cache(maxsize=1)
+def _modules_by_object(_count: int) -> dict[int, ModuleType]:
+    """The search takes longer than a quick cell, so it is repeated only when the number of modules has changed."""
+    modules: dict[int, ModuleType] = {}
+    for module in sys.modules.copy().values():
+        # IPython puts the last output into `builtins`.
+        if type(module) is ModuleType and module.__name__ not in ("__main__", "builtins"):
+            modules |= dict.fromkeys(map(id, list(vars(module).values())), module)
+    return modules

@@ -1,0 +1,54 @@
+"""Hashes a variable before and after a cell, to see whether a call has changed it."""
+
+from __future__ import annotations
+
+import contextlib
+from types import FunctionType
+from typing import Any
+
+from rustray._pickling.integrations.random_numbers import is_generator
+from rustray._pickling.integrations.read_caches import cache_attributes
+from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.pickler import DigestPickler
+
+try:
+    from xxhash import xxh3_128 as new_hash
+except ImportError:  # the workers of Ray and Dask do not have our dependencies
+    from hashlib import sha1 as new_hash  # type: ignore[assignment]
+
+
+class _Hasher(DigestPickler):
+    def reducer_override(self, value: Any) -> object:
+        kind: type = type(value)
+        if kind is FunctionType:  # its global variables have their own hashes
+            return int, (id(value.__code__),)
+        if is_generator(value):  # a cell moves the notebook's generator on
+            return int, (id(value),)
+        if caches := cache_attributes(kind):
+            state = {name: part for name, part in vars(value).items() if name not in caches}
+            return list, (), state
+        return super().reducer_override(value)
+
+
+def digest(value: object) -> bytes | None:
+    """Return a hash that is valid in this process, or None if the value cannot be pickled."""
+    result = new_hash()
+    try:
+        with collecting():
+            _Hasher(result).dump(_state(value))
+    except Exception:  # the class of the value may raise any error
+        return None
+    return result.digest()
+
+
+def _state(value: Any) -> object:
+    """Return what a call can change in a value. For a function or a class of the notebook, this is not its code."""
+    if not issubclass(type(value), type | FunctionType) or value.__module__ != "__main__":
+        return value
+    state = [item for item in vars(value).items() if not item[0].startswith("_")]
+    if type(value) is FunctionType:
+        state.append(value.__defaults__)
+        for cell in value.__closure__ or ():
+            with contextlib.suppress(ValueError):  # the variable has no value yet
+                state.append(cell.cell_contents)
+    return state

@@ -1,0 +1,225 @@
+"""In the worker of a cell: decides which variables go back to the notebook, and pickles them."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from types import ModuleType
+from typing import Any
+
+from rustray._base.text import byte_size
+from rustray._pickling import serialization
+from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.pickler import OnArrival
+from rustray._runtime.maps.records import Item
+from rustray._ui.notebook.variables.digests import digest
+from rustray._ui.notebook.variables.parts import SIMPLE, Part, connected, parts_of
+from rustray._ui.notebook.variables.pickles import Writer
+from rustray._ui.notebook.variables.records import Bundle, Import, Reason, Returned, Stayed, Targets
+
+MAX_BYTES = 100_000_000
+"""The most that a cell sends to the notebook without being asked."""
+_MISSING = object()
+
+
+class Packer:
+    """Records the variables before a cell runs, and packs what has changed afterwards.
+
+    Parameters
+    ----------
+    space
+        The global variables of the cell.
+    forwarded
+        The variables that an earlier cell has left behind. The notebook does not have their values.
+
+    Attributes
+    ----------
+    stored
+        After `pack`, the bundles that stay behind.
+    """
+
+    def __init__(self, space: dict[str, Any], targets: Targets, forwarded: Collection[str] = ()) -> None:
+        self._space = space
+        self._targets = targets
+        self._forwarded = set(forwarded)
+        self._before = _variables(space)
+        only_edited = targets.edited - targets.bound  # they go back in any case
+        self._digests = {
+            name: digest(value)
+            for name, value in self._before.items()
+            if type(value) not in SIMPLE and not _is_module(value) and name not in only_edited
+        }
+        self._writer = Writer(space)
+        self._returned = Returned()
+        self.stored: list[Bundle] = []
+
+    def pack(self, value: object) -> Returned:
+        """Call this once, after the cell has ended with this value."""
+        returned = self._returned
+        after = _variables(self._space)
+        returned.deleted = self._before.keys() - after.keys()
+        rebound = {name for name in after if after[name] is not self._before.get(name, _MISSING)}
+        returned.changed = self._changed()
+        returned.in_place = returned.changed - rebound - returned.deleted
+        imported = self._pack_imports(after)
+
+        fixed = {name for name in returned.in_place if issubclass(type(after[name]), type | ModuleType)}
+        fixed |= imported & self._targets.edited
+        if fixed:
+            returned.stayed.append(Stayed(tuple(sorted(fixed)), Reason.NEVER_REPLACED, ""))
+        named = self._targets.bound | self._targets.edited | self._forwarded
+        assigned = rebound | (returned.in_place & named)
+        self._pack_values(assigned - imported - fixed, returned.in_place - imported - fixed)
+
+        for cls in self._writer.classes:
+            classes.hand_over(cls)
+        returned.value_name = next((name for name in assigned if after[name] is value), "")
+        return returned
+
+    def _changed(self) -> set[str]:
+        edited = {id(self._space[name]) for name in self._targets.edited if name in self._space}
+        changed = set()
+        for name, old in self._before.items():
+            if type(old) in SIMPLE:
+                continue
+            if id(old) in edited or (name in self._digests and not _has_digest(old, self._digests[name])):
+                changed.add(name)
+        return changed
+
+    def _pack_imports(self, variables: dict[str, object]) -> set[str]:
+        """Let the notebook repeat the imports, so that it gets its own modules and their objects. Return the names."""
+        by_package: dict[str, list[Import]] = defaultdict(list)
+        for entry in _without_stars(self._targets.imports):
+            if entry.name in variables and _has_given(entry, variables[entry.name]):
+                by_package[entry.module.partition(".")[0]].append(entry)
+        imported: set[str] = set()
+        for entries in by_package.values():
+            names = tuple(dict.fromkeys(entry.name for entry in entries))
+            source = "\n".join(entry.statement for entry in entries)
+            item = Item(*serialization.serialize(OnArrival(_run_imports, source)))
+            self._returned.bundles.append(Bundle(names, item))
+            imported.update(names)
+        return imported
+
+    def _pack_values(self, assigned: set[str], changed: set[str]) -> None:
+        if not assigned and not changed:
+            return
+        names = assigned | changed | (self._forwarded - self._returned.deleted)
+        parts = {name: parts_of({name: self._space[name]}) for name in sorted(names)}
+        originals = self._originals(set().union(*parts.values()))
+        wanted = []
+        for group in connected({name: found.keys() - originals.keys() for name, found in parts.items()}):
+            if not assigned.isdisjoint(group):
+                wanted.append(group)
+            elif not changed.isdisjoint(group):
+                for bundle in self._picklable(group):
+                    self._store(bundle, Reason.CHANGED, "changed by a call")
+
+        def bundles_of(names: list[str]) -> list[Bundle]:
+            # Numbers and strings are apart, so that they arrive even if the kernel cannot load the other values.
+            simple = [name for name in names if type(self._space[name]) in SIMPLE]
+            others = [name for name in names if name not in simple]
+            used = {key: originals[key] for name in others for key in parts[name].keys() & originals.keys()}
+            bundles = []
+            if simple:
+                bundles.append(self._writer.bundle(simple, allows_gpu=False))
+            if others:
+                bundles.append(self._writer.bundle(others, list(used.values()), allows_gpu=False))
+            return bundles
+
+        with contextlib.suppress(Exception):  # `_select` finds the variable that has caused it
+            bundles = bundles_of([name for group in wanted for name in group])
+            if sum(bundle.size for bundle in bundles) <= MAX_BYTES:
+                self._returned.bundles += bundles
+                return
+            del bundles
+        self._returned.bundles += bundles_of(self._select(wanted))
+
+    def _originals(self, ids: set[int]) -> dict[int, Part]:
+        """Return those of these parts that belong to unchanged variables of the notebook."""
+        if not ids:
+            return {}
+        unchanged = self._digests.keys() - self._returned.changed - self._forwarded
+        parts = parts_of({name: self._before[name] for name in sorted(unchanged)})
+        return {key: parts[key] for key in parts.keys() & ids}
+
+    def _select(self, groups: list[list[str]]) -> list[str]:
+        """Return the variables that go to the notebook, and store the others. The smallest values go first."""
+        bundles = [bundle for group in groups for bundle in self._picklable(group)]
+        names: list[str] = []
+        free = MAX_BYTES
+        for bundle in sorted(bundles, key=lambda bundle: bundle.size):
+            if bundle.is_on_gpu:
+                self._store(bundle, Reason.ON_GPU, "on a GPU")
+            elif bundle.size > free:
+                self._store(bundle, Reason.LARGE, byte_size(bundle.size))
+            else:
+                free -= bundle.size
+                names += bundle.names
+        return names
+
+    def _picklable(self, names: Sequence[str]) -> list[Bundle]:
+        """Return one bundle with the variables that can be pickled, or no bundle. Record the other variables."""
+        try:
+            return [self._writer.bundle(names, allows_gpu=True)]
+        except Exception as error:  # the class of a value may raise any error
+            message = str(error).partition("\n")[0].rstrip(".")
+        if len(names) > 1:
+            good = [name for name in names if self._picklable([name])]
+            if not good:
+                return []
+            if len(good) < len(names):
+                return self._picklable(good)
+        self._returned.stayed.append(Stayed(tuple(names), Reason.NOT_PICKLED, message))
+        return []
+
+    def _store(self, bundle: Bundle, reason: Reason, text: str) -> None:
+        self._returned.stayed.append(Stayed(bundle.names, reason, text, len(self.stored), bundle.reads))
+        self.stored.append(bundle)
+
+
+def _variables(space: dict[str, object]) -> dict[str, object]:
+    """Return the user's variables, without those of Python, IPython and RustRay."""
+    return {
+        name: value
+        for name, value in space.copy().items()
+        if not (name.startswith("__") and name.endswith("__")) and name not in ("get_ipython", "_dh")
+    }
+
+
+def _is_module(value: object) -> bool:
+    return issubclass(type(value), ModuleType)
+
+
+def _has_digest(value: object, expected: bytes | None) -> bool:
+    if expected is None and issubclass(type(value), type):
+        return True  # some descriptors can only be pickled with their class
+    return expected is not None and digest(value) == expected
+
+
+def _without_stars(imports: Iterable[Import]) -> Iterable[Import]:
+    for entry in imports:
+        if entry.name != "*":
+            yield entry
+        elif (module := sys.modules.get(entry.module)) is not None:
+            public = [name for name in vars(module) if not name.startswith("_")]
+            for name in getattr(module, "__all__", public):
+                yield Import(name, entry.module, name, f"from {entry.module} import {name}")
+
+
+def _has_given(entry: Import, value: object) -> bool:
+    """Return whether an import gives this value. The cell may have skipped it, or assigned the name again."""
+    module = sys.modules.get(entry.module)
+    if module is None or type(value) in SIMPLE:
+        return False
+    if entry.member:
+        return getattr(module, entry.member, _MISSING) is value
+    return value is module or value is sys.modules.get(entry.module.partition(".")[0])
+
+
+def _run_imports(source: str) -> dict[str, object]:
+    variables: dict[str, object] = {}
+    exec(source, {}, variables)
+    return variables

@@ -1,0 +1,124 @@
+"""What the kernel and the worker of a cell send each other about variables."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import NamedTuple
+
+from rustray._runtime.maps.records import Item
+from rustray._ui.notebook.variables.parts import Place
+
+OUTPUTS = "<returned>", "<stored>"
+"""The results of a cell without `-o`, after its value: a `Returned`, and the list of the bundles that stay behind."""
+FORWARDED_NAME = "__cell_forwarded__"
+"""The variable of a cell with its list of `Forwarded`."""
+
+
+class Import(NamedTuple):
+    """`import module as name`, or `from module import member as name`. The member and the name may be "*"."""
+
+    name: str
+    module: str
+    member: str
+    statement: str
+
+
+class Targets(NamedTuple):
+    """What the syntax of a cell says about its variables.
+
+    Attributes
+    ----------
+    bound
+        The names that it may assign.
+    edited
+        The names whose parts it may assign, as in `df["b"] = 1`.
+    """
+
+    bound: frozenset[str]
+    edited: frozenset[str]
+    imports: Sequence[Import]
+
+
+class Bundle(NamedTuple):
+    """Variables in one pickle.
+
+    Attributes
+    ----------
+    reads
+        The global variables that the functions in it use.
+    places
+        Where the notebook has the objects that `item` only refers to.
+    copies
+        The list of these objects, for a receiver that does not have them.
+    """
+
+    names: tuple[str, ...]
+    item: Item
+    reads: frozenset[str] = frozenset()
+    places: Sequence[Place] = ()
+    copies: Item | None = None
+    is_on_gpu: bool = False
+
+    @property
+    def size(self) -> int:
+        if self.copies is None:
+            return self.item.size
+        return self.item.size + self.copies.size
+
+
+class Reason(Enum):
+    """Why the notebook does not get a value."""
+
+    LARGE = auto()
+    ON_GPU = auto()
+    CHANGED = auto()
+    """The cell has not assigned the variable, but a call has changed it."""
+    TAKEN = auto()
+    """The cell comes from an earlier kernel, and this kernel has assigned the variable, too."""
+    NOT_PICKLED = auto()
+    NOT_LOADED = auto()
+    """The kernel cannot unpickle it, for example because a package is missing."""
+    NEVER_REPLACED = auto()
+    """The cell has changed a module, an object of a module, or a class."""
+
+
+class Stayed(NamedTuple):
+    """Variables that have stayed behind together. `position` is the index of their bundle, if they have one."""
+
+    names: tuple[str, ...]
+    reason: Reason
+    text: str
+    position: int | None = None
+    reads: frozenset[str] = frozenset()
+
+
+@dataclass
+class Returned:
+    """What a cell has done to its variables.
+
+    Attributes
+    ----------
+    changed
+        The variables whose old object was changed, or may have been changed by an assignment.
+    in_place
+        The variables of `changed` that still have their old object.
+    value_name
+        A variable that has the same object as the value of the cell, or "".
+    """
+
+    bundles: list[Bundle] = field(default_factory=list)
+    stayed: list[Stayed] = field(default_factory=list)
+    deleted: set[str] = field(default_factory=set)
+    changed: set[str] = field(default_factory=set)
+    in_place: set[str] = field(default_factory=set)
+    value_name: str = ""
+
+
+class Forwarded(NamedTuple):
+    """Variables that an earlier cell has left behind. `bundles` is an encoded list, or its ref."""
+
+    names: tuple[str, ...]
+    bundles: object
+    position: int
