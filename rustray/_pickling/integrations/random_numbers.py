@@ -25,7 +25,7 @@ _KINDS = {("random", "Random"), ("numpy", "RandomState"), ("numpy", "Generator")
 
 def _kind(generator: object) -> tuple[str, str]:
     kind = type(generator)
-    return kind.__module__.partition(".")[0], kind.__name__
+    return str(kind.__module__).partition(".")[0], kind.__name__
 
 
 def is_generator(value: object) -> bool:
@@ -101,6 +101,33 @@ def state_of(generator: Any) -> object:
         case _, "RandomState":
             return pickle.dumps(generator.get_state(legacy=False))
     return pickle.dumps(generator.bit_generator.state), getattr(_sequence(generator), "n_children_spawned", 0)
+
+
+def dump_state(generator: Any) -> bytes:
+    """Return the whole state of a generator for `load_state`."""
+    match _kind(generator):
+        case "random", _:
+            return pickle.dumps(generator.getstate())
+        case "torch", _:
+            return bytes(generator.get_state().tolist())
+        case _, "RandomState":
+            return pickle.dumps(generator.get_state(legacy=False))
+    return pickle.dumps((generator.bit_generator.state, getattr(_sequence(generator), "state", None)))
+
+
+def load_state(generator: Any, state: bytes) -> None:
+    match _kind(generator):
+        case "random", _:
+            generator.setstate(pickle.loads(state))
+        case "torch", _:
+            torch = sys.modules["torch"]
+            generator.set_state(torch.frombuffer(bytearray(state), dtype=torch.uint8))
+        case _, "RandomState":
+            generator.set_state(pickle.loads(state))
+        case _:
+            generator.bit_generator.state, sequence = pickle.loads(state)
+            if sequence is not None and _sequence(generator) is not None:
+                _sequence(generator).__init__(**sequence)
 
 
 def _number(seed: Seed, index: int) -> int:

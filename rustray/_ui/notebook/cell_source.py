@@ -34,16 +34,26 @@ class CellCode:
 
     Attributes
     ----------
-    reads: global names that it may read before it assigns them, in the order of their use.
-    mentions: other names in its texts, which libraries may use: see `serialization.global_names.names_in_text`.
-    binds: global names that it may assign.
-    always_binds: those that it assigns in any case.
-    deletes: the names after `del`.
-    targets: what its worker needs to return the variables.
-    made: the functions and classes that it defines. classes: only the classes.
-    only_defines: whether it contains only these definitions and imports.
-    has_value: whether it ends with an expression.
-    may_skip: whether it has a `continue` for the loop of `--map`.
+    reads
+        Global names that it may read before it assigns them, in the order of their use.
+    mentions
+        Other names in its texts, which libraries may use: see `serialization.global_names.names_in_text`.
+    binds
+        Global names that it may assign.
+    always_binds
+        Those that it assigns in any case.
+    deletes
+        The names after `del`.
+    targets
+        What its worker needs to return the variables.
+    made
+        The functions and classes that it defines. classes: only the classes.
+    only_defines
+        Whether it contains only these definitions and imports.
+    has_value
+        Whether it ends with an expression.
+    may_skip
+        Whether it has a `continue` for the loop of `--map`.
     """
 
     source: str

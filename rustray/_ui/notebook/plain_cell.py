@@ -39,6 +39,7 @@ from rustray._ui.notebook.cell_server import CellEnd
 from rustray._ui.notebook.map_cell import Cell, CellOptions
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
+from rustray._ui.notebook.variables.random_states import STATES_NAME, read_states, write_states
 from rustray._ui.notebook.variables.records import OUTPUTS
 from rustray._ui.notebook.worker_cell import PlainCell, ReturningCell, WorkspaceCell
 
@@ -63,6 +64,19 @@ def run_cell(
     shell: InteractiveShell, session: Session, cell: Cell, options: CellOptions, ranks: Ranks | None
 ) -> object:
     """Run the cell, assign its variables, and return its value. With `-b`, all of these are refs."""
+    if not cell.returns_variables:
+        return _run(shell, session, cell, options, ranks)
+    states = cell.variables[STATES_NAME] = read_states(arrival.user_variables(shell))
+    try:
+        return _run(shell, session, cell, options, ranks)
+    except BaseException:
+        write_states(states._replace(of_modules={}), shell.user_ns)  # each map moves the generators on
+        raise
+
+
+def _run(
+    shell: InteractiveShell, session: Session, cell: Cell, options: CellOptions, ranks: Ranks | None
+) -> object:
     name = cell.name
     wanted = cell.wanted
     block = not options.pop("background", False)

@@ -30,6 +30,7 @@ from rustray._runtime.worker.process_state import after_task
 from rustray._runtime.workspaces import rank
 from rustray._ui.notebook.variables import pickles
 from rustray._ui.notebook.variables.packing import Packer
+from rustray._ui.notebook.variables.random_states import STATES_NAME, continued
 from rustray._ui.notebook.variables.records import FORWARDED_NAME, Targets
 
 VALUE_NAME = "__cell_value__"
@@ -142,13 +143,17 @@ class ReturningCell(PlainCell):
         with self._namespace() as space:
             _prepare(self._source, self._file, space)
             packer = Packer(space, self._targets, self._forwarded)
+            packages = {entry.module.partition(".")[0] for entry in self._targets.imports}
+            from_notebook = {name: space[name] for name in space.keys() - self._forwarded}
             try:
-                _execute(compiled(self._source, self._file), space)
+                with continued(space.pop(STATES_NAME), from_notebook, packages) as states:
+                    _execute(compiled(self._source, self._file), space)
                 value = space.get(VALUE_NAME)
             finally:
                 if show_figures(value):
                     value = None
             returned = packer.pack(value)
+            returned.random_states = states
             self.results = {1: pickled_or_shown(value), 2: returned, 3: packer.stored}
         return 0, 1, 2
 

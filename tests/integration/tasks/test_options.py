@@ -30,8 +30,9 @@ class TestOptions:
             rustray.remote(max_retry=1)(time.sleep)
 
     def test_a_direct_call_of_a_remote_function_is_an_error(self):
-        with pytest.raises(TypeError, match=r"add\.remote"):
+        with pytest.raises(TypeError, match=r"add\.remote") as raised:
             add(1, 2)
+        assert "._" not in str(raised.value)
         assert add._function(1, 2) == 3
 
     def test_threads_of_numerical_libraries_follow_num_cpus(self):

@@ -16,6 +16,7 @@ from rustray._ui.notebook.named_cells import CELLS
 from rustray._ui.notebook.variables import pickles
 from rustray._ui.notebook.variables.left_behind import Group, left_behind
 from rustray._ui.notebook.variables.parts import MAX_PARTS, SIMPLE, parts_of
+from rustray._ui.notebook.variables.random_states import write_states
 from rustray._ui.notebook.variables.records import Bundle, Reason, Returned, Stayed
 
 if TYPE_CHECKING:
@@ -78,6 +79,8 @@ def receive(
         for group in groups:
             if not space.keys().isdisjoint(group.stayed.names):
                 group.is_newest = False
+    else:
+        write_states(returned.random_states, space)
     values = {name: value for name, value in values.items() if name not in untouched}
     for group in groups:
         names = tuple(name for name in group.stayed.names if name not in untouched)

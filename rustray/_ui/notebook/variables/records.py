@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from rustray._runtime.maps.records import Item
 from rustray._ui.notebook.variables.parts import Place
+from rustray._ui.notebook.variables.random_states import States
 
 OUTPUTS = "<returned>", "<stored>"
 """The results of a cell without `-o`, after its value: a `Returned`, and the list of the bundles that stay behind."""
@@ -114,6 +115,7 @@ class Returned:
     changed: set[str] = field(default_factory=set)
     in_place: set[str] = field(default_factory=set)
     value_name: str = ""
+    random_states: States = field(default_factory=lambda: States({}, {}))
 
 
 class Forwarded(NamedTuple):

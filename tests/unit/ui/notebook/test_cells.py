@@ -29,6 +29,8 @@ from rustray.errors import OptionError
     ("text", "clause"),
     [
         ("x in xs", ("x", ("x",), "xs")),
+        ("for x in xs[1:]:", ("x", ("x",), "xs[1:]")),
+        ("form in forms", ("form", ("form",), "forms")),
         ("a, (b, *c) in zip(us, vs)", ("(a, (b, *c))", ("a", "b", "c"), "zip(us, vs)")),
         ("path in sorted(p for p in paths if p)", ("path", ("path",), "sorted((p for p in paths if p))")),
     ],
@@ -88,6 +90,7 @@ def test_options_of_a_cell() -> None:
         "priority": -2,
     }
     assert parse_line(REMOTE, "--no-block") == {"background": True}
+    assert parse_line(REMOTE, "--timeout 10m") == {"timeout": 600.0}
 
 
 @pytest.mark.parametrize(

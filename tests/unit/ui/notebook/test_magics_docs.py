@@ -42,7 +42,7 @@ def flags(cell: str) -> list[str]:
 
 def usage(name: str, command: Parser) -> str:
     """The command with its positional arguments, as "stop [NAME]"."""
-    forms = {None: "{}", "?": "[{}]", "*": "[{} ...]"}
+    forms = {None: "{}", "?": "[{}]", "*": "[{} ...]", "+": "{} ..."}
     arguments = [forms[action.nargs].format(action.metavar) for action in command.positionals]  # type: ignore[index]
     return " ".join([name, *arguments])
 
@@ -71,7 +71,7 @@ def test_options_of_cell_magics(section: str, parser: Parser) -> None:
     assert {flag for row in rows for flag in flags(row[0])} == set(parser.options)
 
 
-@pytest.mark.parametrize("code", [code for name, code in EQUIVALENTS.items() if name != "cache"])
+@pytest.mark.parametrize("code", [code for name, code in EQUIVALENTS.items() if name not in ("cache", "get")])
 def test_equivalents_exist_and_accept_their_arguments(code: str) -> None:
     names = {"rustray": rustray, "state": state, "help": help}
     body = ast.parse(code, mode="eval").body

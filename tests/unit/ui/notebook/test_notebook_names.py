@@ -7,8 +7,10 @@ from IPython.core.interactiveshell import InteractiveShell
 
 import rustray
 from rustray._base.errors.task_error import TaskError
-from rustray._ui.notebook import cell_magics, extension
+from rustray._ui.notebook import extension
+from rustray._ui.notebook.local_cells import after_cell
 from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, NamedCells, named_cells
+from rustray._ui.notebook.variables.left_behind import LeftBehind
 
 
 def test_loading_keeps_existing_variables() -> None:
@@ -19,9 +21,9 @@ def test_loading_keeps_existing_variables() -> None:
         cells = shell.user_ns["rustray_cells"]
         extension.load(shell)
         assert shell.user_ns["rustray_cells"] is cells
-        assert shell.events.callbacks["post_run_cell"].count(cell_magics.print_hint) == 1
+        assert shell.events.callbacks["post_run_cell"].count(after_cell) == 1
         extension.unload(shell)
-        assert cell_magics.print_hint not in shell.events.callbacks["post_run_cell"]
+        assert after_cell not in shell.events.callbacks["post_run_cell"]
 
 
 def test_the_oldest_results_are_removed_first() -> None:
@@ -43,23 +45,17 @@ def test_the_error_for_a_missing_result_names_the_cell() -> None:
 @pytest.mark.parametrize(
     ("error", "expected"),
     [
-        (NameError("name 'model' is not defined"), "model exists only on the worker of the cell fit"),
-        (TaskError("f", "", NameError("name 'model' is not defined")), "%%remote -o model"),
-        (NameError("name 'plt' is not defined"), "run: import matplotlib.pyplot as plt"),
+        (NameError("name 'model' is not defined"), "`model` existed only on the worker of fit"),
+        (TaskError("f", "", NameError("name 'model' is not defined")), "-o model"),
+        (NameError("name 'net' is not defined"), "%rustray get net"),
         (NameError("name 'other' is not defined"), ""),
         (KeyError("model"), ""),
         (None, ""),
     ],
 )
 def test_hint_for_a_name_that_exists_only_on_a_worker(error: BaseException | None, expected: str) -> None:
-    cell_magics.note_unreturned("fit", ["model", "plt"], {"plt": "import matplotlib.pyplot as plt"})
-    text = cell_magics.unreturned_hint(error)
+    table = LeftBehind({})
+    table.note_dropped("fit", ["model"])
+    table.workspaces["net"] = "train"
+    text = table.hint(error)
     assert expected in text and bool(text) == bool(expected)
-
-
-def test_the_oldest_names_are_forgotten_first() -> None:
-    cell_magics.note_unreturned(
-        "fit", ["model", *(f"x{number}" for number in range(cell_magics.MAX_HINTS))], {}
-    )
-    assert not cell_magics.unreturned_hint(NameError("name 'model' is not defined"))
-    assert cell_magics.unreturned_hint(NameError("name 'x0' is not defined"))

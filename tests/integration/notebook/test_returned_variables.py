@@ -1,0 +1,222 @@
+"""What a `%%remote` cell assigns comes back. Where possible, the same cell without the magic is the oracle."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support import eventually
+from tests.support.notebook import Notebook
+
+FRAME = "import pandas as pd\ndf = pd.DataFrame({'a': [1, 2, 3], 'k': list('xyx')})\n"
+ON_GPU = (
+    "class Weights:\n    steps = 0\n    def __dlpack_device__(self): return 2, 0\n"
+    "    def train(self): self.steps += rate\nrate = 2\n"
+)
+"""A class that reports the device CUDA, as the tensors of PyTorch, JAX and CuPy do."""
+
+
+class Cells:
+    def __init__(self, notebook: Notebook) -> None:
+        self.run = notebook.run
+
+    def note(self, source: str) -> str:
+        """Run a cell that must not raise, and return its standard error."""
+        shown = self.run(source)
+        assert not shown.error, shown.error
+        return shown.text["stderr"]
+
+    def value(self, source: str) -> str | None:
+        """Run a cell that must neither raise nor print a note."""
+        shown = self.run(source)
+        assert shown.error + shown.text["stderr"] == ""
+        return shown.value
+
+    def reset(self) -> None:
+        self.value("%reset_selective -f .\nimport rustray\nglobals().pop('__rustray_left_behind__', 0);")
+
+
+@pytest.fixture
+def cells(notebook: Notebook) -> Cells:
+    cells = Cells(notebook)
+    cells.reset()
+    return cells
+
+
+@pytest.mark.parametrize(
+    ("before", "cell", "after"),
+    [
+        ("score, n = 0.5, 1", "score = 0.9\nn += 1", "score, n"),
+        (FRAME + "tables = [df]", "df = df[df.a > 1]\ndf['b'] = 1", "df.shape, tables[0].shape"),
+        (FRAME + "same = df", "df['b'] = df.a * 2", "list(df.b), same is df"),
+        ("a = b = [1]", "a += [2]", "b, a is b"),
+        ("a = [1]", "b = a\nc = {'a': a}", "b is a is c['a']"),
+        ("a = [1]", "b = a\nb.append(2)", "a, b is a"),
+        ("", "a = b = []\nc = [a]", "a is b is c[0]"),
+        ("row = {}\nrows = [{}, row]", "for last in rows: pass", "last is row is rows[1]"),
+        ("rows = [{}, {}]", "for row in rows: row['x'] = 1", "rows, row is rows[1]"),
+        ("a = b = c = 1\nd = {1: 1}", "del a, d[1]\nb = 2\ndel b\nif d: del c", "{*'abc'} & {*dir()}, d"),
+        ("x = 1", "if False: x = 2\n[x for x in 'ab']", "x"),
+        ("n = 0\ndef step():\n    global n\n    n += 1", "step()", "n"),
+        ("k = 1", "def f(): return k\ng = lambda: f() + k\nf()", "k = 5\ng(), f.__globals__ is globals()"),
+        ("k = 1", "class A:\n    def f(self): return k\na = A()\na", "k = 5\na.f(), type(a) is A, _ is a"),
+        ("class A: pass", "class B(A): pass\nb = B()", "isinstance(b, A), type(__builtins__)"),
+        ("", "import xml.dom.minidom, json as j\nx = 1", "xml.dom.minidom.__name__, j.dumps(x)"),
+        ("import os, sys", "from sys import path\nenv = os.environ", "path is sys.path, env is os.environ"),
+        ("", "from math import *\ne = 3", "sin(pi / 2), e"),
+        ("", "try: import not_there\nexcept ImportError: not_there = None", "[not_there]"),
+        ("d = {}", "%time d['x'] = y = 2", "d, y"),
+        ("", "with open('LICENSE') as f: text = f.read()", "len(text)"),
+        ("import random\nrandom.seed(1)", "x = random.random()", "x, random.random()"),
+        ("import numpy as np", "np.random.seed(1)", "np.random.rand()"),
+        (
+            "import numpy as np\nrng = np.random.default_rng(1)\ndef draw(): return rng.random()",
+            "x = draw()",
+            "x, rng.random(), rng.spawn(1)[0].random()",
+        ),
+        (
+            FRAME + "df['c'] = df.k.astype('category')",
+            "df.values, df.describe(), df.groupby('c').a.sum()",
+            "1",
+        ),
+        (FRAME + "groups = df.groupby('k')", "means = groups.a.mean()\ngroups.sum()", "list(means)"),
+        ("import numpy as np\nparts = [[]]", "x = parts[0], np.zeros(9)", "x[1][0] = 1\nx[0] is parts[0], x"),
+    ],
+)
+def test_the_notebook_continues_as_after_a_local_cell(
+    cells: Cells, before: str, cell: str, after: str
+) -> None:
+    values = []
+    for magic in ("%%remote\n", ""):
+        cells.reset()
+        cells.value(before)
+        cells.value(magic + cell)
+        values.append(cells.value(after))
+    assert values[0] == values[1] is not None
+
+
+def test_the_notebook_owns_a_returned_class(cells: Cells) -> None:
+    cells.value("%%remote\nk = 1\nclass A:\n    n = 1\n    def f(self): return k, self.n\na = A()")
+    for number in (2, 3):
+        cells.value(f"k = A.n = {number}")
+        assert cells.value("%%remote\nb = A()\na.f()") == f"({number}, {number})"
+    assert cells.value("k = 4\nb.f()") == "(4, 3)"
+
+
+def test_nothing_else_comes_back_with_o_or_after_a_failure(cells: Cells) -> None:
+    cells.value("a = b = c = 0")
+    cells.value("%%remote -o a\na = b = 1")
+    assert "ZeroDivisionError" in cells.run("%%remote\nb = 2\ndel c\n1 / 0").kind
+    assert cells.value("a, b, c") == "(1, 0, 0)"
+
+
+@pytest.mark.parametrize(
+    ("before", "cell", "name"),
+    [
+        ("import os", "os.environ['RETURNED'] = '1'", "os"),
+        ("from os import environ", "environ['RETURNED'] = '1'", "environ"),
+        ("from sys import path", "path.append('returned')", "path"),
+        ("class Config: rate = 1", "Config.rate = 2", "Config"),
+    ],
+)
+def test_modules_and_classes_are_never_replaced(cells: Cells, before: str, cell: str, name: str) -> None:
+    old = cells.value(f"{before}\nid({name})")
+    assert f"The changes to `{name}` have not reached" in cells.note(f"%%remote\n{cell}")
+    assert cells.value(f"id({name})") == old
+
+
+def test_a_line_names_the_holders_of_an_old_object(cells: Cells) -> None:
+    cells.value(
+        FRAME + "import numpy as np\ntables, other, x = {'all': [df]}, [1], np.zeros(4)\nhead = x[:2]\ndf"
+    )
+    assert cells.note("%%remote\ndf['b'] = 1").endswith("is still in `tables`.\n")
+    assert cells.note("%%remote\nx[0] = 1").endswith("is still in `head`.\n")
+
+
+def test_a_variable_that_a_call_has_changed_is_fetched(cells: Cells) -> None:
+    cells.value("model, data = [], [1]")
+    (line,) = cells.note("%%remote\nmodel.extend(data)").splitlines()
+    assert line.endswith("%rustray get model") and "data" not in line
+    assert cells.value("model") == cells.value("%%remote\nmodel") == "[]"
+    assert cells.value("%rustray get model\nmodel") == "[1]"
+    assert "no cell has left `model` behind" in cells.note("%rustray get model")
+
+
+def test_large_values_stay_behind_until_they_are_assigned(cells: Cells) -> None:
+    cells.value("import numpy as np\nfrom rustray.util import state\nb = None\ndef size(): return len(b)")
+    note = cells.note("%%remote\na, b, c = (np.zeros(n * 10**6, 'u1') for n in (50, 51, 52))\nsmall = [1]")
+    assert note.endswith("%rustray get b c\n")
+    assert cells.value("len(a), b, small") == "(50000000, None, [1])"
+    assert cells.value("%%remote\nsize()") == "51000000"
+    assert "%rustray get b" in cells.note("%%remote --map 'i in [1]'\nsize()")
+    assert "%rustray get c" in cells.run("c").text["stderr"]
+    assert cells.value("%rustray get c\nlen(c)") == "52000000"
+    cells.value("a = b = c = None")
+    assert cells.value("%%remote\n[b]") == "[None]"
+    eventually(lambda: cells.value("[1 for row in state.list_objects() if row['object_size'] > 1e7]") == "[]")
+
+
+def test_later_cells_continue_with_a_value_on_a_gpu(cells: Cells) -> None:
+    cells.value(ON_GPU)
+    assert "`model` (on a GPU)" in cells.note("%%remote\nmodel = {'w': Weights()}")
+    cells.note("%%remote\noptimizer = [model['w']]")
+    cells.value("rate = 3")
+    cells.note("%%remote\noptimizer[0].train()")
+    assert cells.value("%%remote\nmodel['w'].steps") == "3"
+    assert cells.value("%rustray get model\nmodel['w'].steps, optimizer[0] is model['w']") == "(3, True)"
+
+
+def test_a_cell_is_refused_if_both_values_have_changed(cells: Cells) -> None:
+    cells.value(ON_GPU + "model = {}")
+    cells.note("%%remote\nmodel['w'] = Weights()")
+    cells.value("model['name'] = 'old'")
+    assert "model = model" in cells.note("%%remote\nlist(model)")
+    cells.value("model = model")
+    assert cells.value("%%remote\nlist(model)") == "['name']"
+
+
+def test_a_value_that_cannot_be_pickled_does_not_fail_the_cell(cells: Cells) -> None:
+    cells.value("import threading\nold = 1")
+    shown = cells.run("%%remote\nrows = [1]\nold = new = [rows, threading.Lock()]\nnew")
+    assert "`old`" in shown.text["stderr"] and "`new`" not in shown.text["stderr"]
+    assert "lock object" in (shown.value or "") and cells.value("rows") == "[1]"
+    for source in ("new", "%%remote\nnew", "%%remote\nold", "%rustray get new"):
+        assert "could not leave its worker" in cells.run(source).text["stderr"]
+
+
+def test_a_value_that_the_kernel_cannot_load_is_left_to_remote_cells(cells: Cells) -> None:
+    cells.value(
+        "import os\nkernel = os.getpid()\ndef make(pid):\n    assert os.getpid() != pid\n    return 'made'\n"
+        "class Odd:\n    def __reduce__(self): return make, (kernel,)"
+    )
+    assert "Only remote cells can use the new `odd`" in cells.note("%%remote\nodd, score = Odd(), 1")
+    assert cells.value("%%remote\nodd, score") == "('made', 1)"
+
+
+def test_get_fetches_from_a_workspace(cells: Cells) -> None:
+    try:
+        cells.value("%%remote -w first\nx, y = 1, 2")
+        cells.value("%%remote -w second\nx = 3")
+        assert cells.value("%rustray get x, y\nx, y") == "(3, 2)"
+        cells.reset()  # as after a restart
+        assert "first, second" in cells.note("%rustray get x")
+        assert cells.value("%rustray get y\n%rustray get x -w first\nx, y") == "(1, 2)"
+        assert "no workspace 'third'" in cells.note("%rustray get x -w third")
+    finally:
+        cells.run("%rustray close first\n%rustray close second")
+
+
+@pytest.mark.slow
+def test_an_optimizer_stays_connected_to_its_model(cells: Cells) -> None:
+    pytest.importorskip("torch")
+    cells.value("import torch\nmodel = torch.nn.Sequential(torch.nn.Linear(2, 1))")
+    connected = "optimizer.param_groups[0]['params'][0] is model[0].weight"
+    cells.value("%%remote\noptimizer = torch.optim.SGD(model.parameters(), lr=1)")
+    assert cells.value(connected) == "True"
+    before = cells.value("model[0].bias.item()")
+    assert "`model`, `optimizer`" in cells.note("%%remote\nmodel(torch.ones(2)).backward()\noptimizer.step()")
+    assert (
+        cells.value(f"%rustray get model\n{connected}, round({before} - model[0].bias.item())") == "(True, 1)"
+    )
+    assert "still in `optimizer`" in cells.note("%%remote\nmodel = model.double()")
+    cells.value("torch.manual_seed(1)")
+    assert cells.value("%%remote\ntorch.rand(1)") == cells.value("torch.manual_seed(1)\ntorch.rand(1)")
