@@ -34,6 +34,7 @@ nav:
       - Benchmarks: benchmarks/RESULTS.md
   - Reference:
       - docs/magics.md
+      - docs/cell-variables.md
       - docs/dashboard.md
       - docs/server-extension.md
       - docs/ray.md

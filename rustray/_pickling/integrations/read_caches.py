@@ -13,6 +13,8 @@ _BY_MODULE = {
     "scipy.sparse.": ("_has_canonical_format", "_has_sorted_indices"),
 }
 """By the beginning of the module of a class."""
+IGNORED_CLASSES = frozenset({"matplotlib.cbook.CallbackRegistry"})
+"""Pickling itself changes their instances."""
 
 
 @functools.lru_cache(maxsize=1000)

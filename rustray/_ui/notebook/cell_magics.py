@@ -182,7 +182,8 @@ REMOTE = Parser(
     description="""Run this cell on the cluster.
 
 The cell gets copies of the notebook variables that it reads. Its output appears here, and its last expression is the
-value of the cell. Its changes to variables do not reach the notebook, unless -o names the variables.
+value of the cell. The variables that it assigns come back to the notebook. If a value stays on the cluster, a message
+names it, and %rustray get NAME fetches it.
 
 If the cell contains only imports, functions and classes, it runs in the notebook. Its functions become remote
 functions, and its classes become actor classes. Call them with .remote().""",
@@ -194,7 +195,7 @@ REMOTE.add_argument(
     nargs="+",
     action="extend",
     metavar="VARIABLE",
-    help="copy these variables back to the notebook; a variable that the cell does not use gets the cell's value",
+    help="return only these variables; a variable that the cell does not use gets the cell's value",
 )
 REMOTE.add_argument(
     "-b",
@@ -221,8 +222,8 @@ REMOTE.add_argument(
 REMOTE.add_argument(
     "--timeout",
     type=seconds,
-    metavar="SECONDS",
-    help="stop the cell after this time; with --map, the limit of each element",
+    metavar="TIME",
+    help="stop the cell after this time, such as 90 or 10m; with --map, the limit of each element",
 )
 REMOTE.add_argument(
     "--retries",

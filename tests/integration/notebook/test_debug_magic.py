@@ -52,6 +52,11 @@ def test_debug_opens_a_failed_cell(notebook: Notebook) -> None:
     assert "-> total / None" in text and "400001" in text and "'r'" in text
 
 
+def test_debug_does_not_start_in_compiled_code(notebook: Notebook) -> None:
+    notebook.run("%%remote --map 'for text in [\"\"]'\nimport io, pandas\npandas.read_csv(io.StringIO(text))")
+    assert "-> pandas.read_csv" in debugged(notebook)
+
+
 def test_debug_opens_an_element_of_a_map(notebook: Notebook) -> None:
     notebook.run("%%remote --map 'x in range(50)' -o inverses\nrest = x - 30\n1 / rest")
     text = debugged(notebook, "p x, rest", "again", "p rest, x")

@@ -83,6 +83,23 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
     wait_for_end(server)
 
 
+def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
+    notebook = Notebook()
+    try:
+        notebook.run(f"{OPEN}\ndata, history = [1], []")
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.start("%%remote\ngate.wait()\nmodel, score = [data], 0.9\nhistory.append(2)")
+        gate.wait_for_waiters()
+        notebook.restart()
+        notebook.run(f"{OPEN}\ndata, score = ['new'], 0\n%rustray attach")
+        gate.open()
+        notebook.wait_until(lambda: notebook.run("model, score").value == "([[1]], 0)")
+        assert notebook.run("%%remote\nscore").value == "0"
+        assert notebook.run("%rustray get score history\nscore, history").value == "(0.9, [2])"
+    finally:
+        notebook.close()
+
+
 @pytest.mark.parametrize("how", ["restart", "restart at once", "crash"])
 def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> None:
     notebook = Notebook()

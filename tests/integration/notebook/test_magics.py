@@ -76,7 +76,7 @@ def test_errors_name_the_variable_that_cannot_be_pickled(notebook: Notebook) -> 
     shown = notebook.run("%%remote\nbox")
     assert shown.kind == "SerializationError" and "['box'].lock" in shown.error
     shown = notebook.run("%%remote\nimport threading\nthreading.Lock()")
-    assert "result 1 of cell_" in shown.error
+    assert not shown.error and "lock object" in (shown.value or "")
 
 
 def test_a_failed_shell_command_fails_its_element(notebook: Notebook) -> None:

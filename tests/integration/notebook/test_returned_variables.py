@@ -115,6 +115,7 @@ def test_nothing_else_comes_back_with_o_or_after_a_failure(cells: Cells) -> None
         ("import os", "os.environ['RETURNED'] = '1'", "os"),
         ("from os import environ", "environ['RETURNED'] = '1'", "environ"),
         ("from sys import path", "path.append('returned')", "path"),
+        ("import logging\nlog = logging.getLogger('mine')", "log.disabled = True", "log"),
         ("class Config: rate = 1", "Config.rate = 2", "Config"),
     ],
 )
@@ -181,6 +182,12 @@ def test_a_value_that_cannot_be_pickled_does_not_fail_the_cell(cells: Cells) -> 
     assert "lock object" in (shown.value or "") and cells.value("rows") == "[1]"
     for source in ("new", "%%remote\nnew", "%%remote\nold", "%rustray get new"):
         assert "could not leave its worker" in cells.run(source).text["stderr"]
+
+
+def test_a_connection_that_a_call_has_opened_does_not_stop_later_cells(cells: Cells) -> None:
+    cells.value("import threading\npool = []")
+    assert "old `pool`" in cells.note("%%remote\npool.append(threading.Lock())")
+    assert cells.value("%%remote\npool") == "[]"
 
 
 def test_a_value_that_the_kernel_cannot_load_is_left_to_remote_cells(cells: Cells) -> None:

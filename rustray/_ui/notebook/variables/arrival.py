@@ -73,6 +73,8 @@ def receive(
             loaded = {name: value for name, value in loaded.items() if name not in taken}
         values |= loaded
 
+    # An object that is pickled by its name, such as a logger, arrives without its changes.
+    fixed |= {name for name in in_place if name in values and values[name] is space.get(name)}
     untouched = fixed & in_place
     if is_attached:
         untouched |= returned.deleted | table.groups().keys()
@@ -169,7 +171,7 @@ def _stayed_sentences(groups: list[Stayed], fixed: set[str], space: dict[str, ob
                 f"Only remote cells can use the new {_listed(stayed.names)}, because loading has failed in the "
                 f"notebook: {stayed.text.rstrip('.')}."
             )
-        elif stayed.reason is not Reason.NOT_PICKLED:
+        elif stayed.position is not None:
             stored.append(stayed)
         elif older := [name for name in stayed.names if name in space]:
             sentences.append(

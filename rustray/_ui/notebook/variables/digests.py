@@ -6,8 +6,9 @@ import contextlib
 from types import FunctionType
 from typing import Any
 
+from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import is_generator
-from rustray._pickling.integrations.read_caches import cache_attributes
+from rustray._pickling.integrations.read_caches import IGNORED_CLASSES, cache_attributes
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.pickler import DigestPickler
 
@@ -22,7 +23,8 @@ class _Hasher(DigestPickler):
         kind: type = type(value)
         if kind is FunctionType:  # its global variables have their own hashes
             return int, (id(value.__code__),)
-        if is_generator(value):  # a cell moves the notebook's generator on
+        # A cell moves the notebook's generator on, so that change is not lost.
+        if is_generator(value) or class_name(kind) in IGNORED_CLASSES:
             return int, (id(value),)
         if caches := cache_attributes(kind):
             state = {name: part for name, part in vars(value).items() if name not in caches}

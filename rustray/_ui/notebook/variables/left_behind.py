@@ -64,7 +64,7 @@ class Group:
         return bundle
 
     def advice(self, name: str) -> str:
-        if self.stayed.reason is Reason.NOT_PICKLED:
+        if self.stayed.position is None:
             return (
                 f"`{name}` of {self.cell} could not leave its worker: {self.stayed.text}. Create it in the cell that "
                 "uses it, or run both cells in a workspace: %%remote -w NAME"
@@ -117,15 +117,20 @@ class LeftBehind:
 
     def forget(self, names: Iterable[str]) -> None:
         for name in names:
-            self._entries.pop(name, None)
+            self._remove(name)
             self._dropped.pop(name, None)
             self.workspaces.pop(name, None)
+
+    def _remove(self, name: str) -> None:
+        removed = self._entries.pop(name, None)
+        if removed is not None and all(entry.group is not removed.group for entry in self._entries.values()):
+            removed.group.bundles = None  # the traceback of a refused cell may keep the group
 
     def groups(self) -> dict[str, Group]:
         """Return the group of each variable, after removing the entries that are out of date."""
         for name, entry in list(self._entries.items()):
             if self._space.get(name, _MISSING) is not entry.old:
-                self._entries.pop(name, None)
+                self._remove(name)
         return {name: entry.group for name, entry in list(self._entries.items())}
 
     def needed_by(self, names: Iterable[str], hidden: Iterable[str] = ()) -> dict[str, Group]:

@@ -114,7 +114,7 @@ class Packer:
             if not assigned.isdisjoint(group):
                 wanted.append(group)
             elif not changed.isdisjoint(group):
-                for bundle in self._picklable(group):
+                for bundle in self._picklable(group, Reason.CHANGED):
                     self._store(bundle, Reason.CHANGED, "changed by a call")
 
         def bundles_of(names: list[str]) -> list[Bundle]:
@@ -147,7 +147,7 @@ class Packer:
 
     def _select(self, groups: list[list[str]]) -> list[str]:
         """Return the variables that go to the notebook, and store the others. The smallest values go first."""
-        bundles = [bundle for group in groups for bundle in self._picklable(group)]
+        bundles = [bundle for group in groups for bundle in self._picklable(group, Reason.NOT_PICKLED)]
         names: list[str] = []
         free = MAX_BYTES
         for bundle in sorted(bundles, key=lambda bundle: bundle.size):
@@ -160,19 +160,19 @@ class Packer:
                 names += bundle.names
         return names
 
-    def _picklable(self, names: Sequence[str]) -> list[Bundle]:
-        """Return one bundle with the variables that can be pickled, or no bundle. Record the other variables."""
+    def _picklable(self, names: Sequence[str], reason: Reason) -> list[Bundle]:
+        """Return one bundle with the variables that can be pickled, or no bundle. The others get this `reason`."""
         try:
             return [self._writer.bundle(names, allows_gpu=True)]
         except Exception as error:  # the class of a value may raise any error
             message = str(error).partition("\n")[0].rstrip(".")
         if len(names) > 1:
-            good = [name for name in names if self._picklable([name])]
+            good = [name for name in names if self._picklable([name], reason)]
             if not good:
                 return []
             if len(good) < len(names):
-                return self._picklable(good)
-        self._returned.stayed.append(Stayed(tuple(names), Reason.NOT_PICKLED, message))
+                return self._picklable(good, reason)
+        self._returned.stayed.append(Stayed(tuple(names), reason, message))
         return []
 
     def _store(self, bundle: Bundle, reason: Reason, text: str) -> None:

@@ -1,7 +1,7 @@
 """Finds the mutable objects inside variables, to see which variables share an object.
 
 The search enters lists, tuples, dicts and the attributes of instances. It does not enter arrays and tables, which share
-their indexes and data types without any effect for the user. It runs no code of the values, and its length is limited.
+their indexes and data types without any effect for the user. Its length is limited.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def _contents(value: Any) -> Any:
         return (value.__self__,)
     try:
         return object.__getattribute__(value, "__dict__")
-    except AttributeError:
+    except Exception:  # usually AttributeError, but a proxy may define `__dict__` as a property
         return ()
 
 
@@ -103,12 +103,12 @@ def parts_of(variables: Mapping[str, object], limit: int = MAX_PARTS) -> dict[in
     seen = set(parts)
     while waiting and len(seen) < limit:
         value, path = waiting.popleft()
-        kind: type = type(value)
+        kind: Any = type(value)
         if _role(kind) in (_Role.IGNORED, _Role.CLOSED):
             continue
         for key, child in _children(value):
-            kind = type(child)
-            role = _role(kind)
+            child_kind: Any = type(child)
+            role = _role(child_kind)
             if role is _Role.IGNORED or id(child) in seen:
                 continue
             seen.add(id(child))
