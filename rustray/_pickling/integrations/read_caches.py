@@ -9,8 +9,9 @@ import functools
 
 _BY_MODULE = {
     "networkx.classes.": ("__networkx_cache__",),
-    "pandas.core.groupby.": ("_cache",),
+    "pandas": ("_cache",),
     "scipy.sparse.": ("_has_canonical_format", "_has_sorted_indices"),
+    "statsmodels.": ("_cache",),
 }
 """By the beginning of the module of a class."""
 IGNORED_CLASSES = frozenset({"matplotlib.cbook.CallbackRegistry"})
@@ -19,13 +20,10 @@ IGNORED_CLASSES = frozenset({"matplotlib.cbook.CallbackRegistry"})
 
 @functools.lru_cache(maxsize=1000)
 def cache_attributes(kind: type) -> frozenset[str]:
-    """Return the caches in the `__dict__` of an instance. A class with other state than this dict has none."""
+    """Return the caches in the `__dict__` of an instance."""
     names: set[str] = set()
     for base in kind.__mro__[:-1]:
         attributes = vars(base)
-        has_own_pickle = not attributes.keys().isdisjoint(["__getstate__", "__reduce__", "__reduce_ex__"])
-        if has_own_pickle or attributes.get("__slots__") or base.__module__ == "builtins":
-            return frozenset()
         names.update(name for name, value in attributes.items() if type(value) is functools.cached_property)
         for prefix, caches in _BY_MODULE.items():
             if str(base.__module__).startswith(prefix):

@@ -26,10 +26,25 @@ class _Hasher(DigestPickler):
         # A cell moves the notebook's generator on, so that change is not lost.
         if is_generator(value) or class_name(kind) in IGNORED_CLASSES:
             return int, (id(value),)
-        if caches := cache_attributes(kind):
-            state = {name: part for name, part in vars(value).items() if name not in caches}
-            return list, (), state
-        return super().reducer_override(value)
+        reduced: Any = super().reducer_override(value)
+        if reduced is NotImplemented and (caches := cache_attributes(kind)):
+            try:
+                reduced = self.dispatch_table[kind](value)
+            except KeyError:
+                reduced = value.__reduce_ex__(5)
+            if isinstance(reduced, tuple) and len(reduced) > 2:
+                make, arguments, state, *rest = reduced
+                return make, arguments, _without(state, caches), *rest
+        return reduced
+
+
+def _without(state: object, names: frozenset[str]) -> object:
+    """Remove attributes from the state of a pickle. Without any attribute, pickle has None in place of a dict."""
+    if type(state) is tuple:
+        return tuple(_without(part, names) for part in state)
+    if type(state) is dict:
+        return {name: part for name, part in state.items() if name not in names} or None
+    return state
 
 
 def digest(value: object) -> bytes | None:
