@@ -26,6 +26,7 @@ nav:
       - docs/troubleshooting.md
   - Explanation:
       - docs/functions.md
+      - docs/setup.md
       - docs/other-machines.md
       - docs/scheduling.md
       - docs/reliability.md

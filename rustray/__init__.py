@@ -58,6 +58,7 @@ try:
     )
     from rustray._runtime.api.profile import profile
     from rustray._runtime.api.progress import progress
+    from rustray._runtime.api.setup import setup
     from rustray._runtime.api.status import status, timeline
     from rustray._runtime.client.objects import ObjectRef
     from rustray._runtime.client.streams import DynamicObjectRefGenerator, ObjectRefGenerator
@@ -120,6 +121,7 @@ __all__ = [
     "put",
     "ref",
     "remote",
+    "setup",
     "shutdown",
     "snapshot",
     "status",

@@ -22,12 +22,10 @@ from typing import Any, TypedDict, TypeGuard, cast
 from rustray._base.errors import OptionError, RuntimeEnvSetupError
 from rustray._base.model.option_checks import plain, refused, unknown_name
 
-KNOWN = ("env_vars", "excludes", "pip", "py_modules", "uv", "working_dir")
+KNOWN = ("env_vars", "excludes", "pip", "py_modules", "uv", "worker_process_setup_hook", "working_dir")
 IGNORED = frozenset({"config", "eager_install", "_ray_release", "_ray_commit", "_inject_current_ray"})
 """Options of Ray that do not change what tasks see."""
-UNSUPPORTED = frozenset(
-    "conda container image_uri py_executable java_jars worker_process_setup_hook _nsight _rocprof_sys".split()
-)
+UNSUPPORTED = frozenset("conda container image_uri py_executable java_jars _nsight _rocprof_sys".split())
 """Options of Ray that change what tasks see. They raise an error, because tasks would run in the wrong environment."""
 
 
@@ -243,6 +241,16 @@ def _module_path(value: object) -> str:
     return path
 
 
+def _hook(value: object) -> object:
+    if not callable(value) and not isinstance(value, str):
+        raise refused(
+            "runtime_env['worker_process_setup_hook']",
+            value,
+            "a function, or a name such as 'module.function'",
+        )
+    return value
+
+
 def _excludes(value: object) -> list[str]:
     if not _is_list_of_strings(value):
         raise refused("runtime_env['excludes']", value, "a list of strings")
@@ -324,6 +332,7 @@ _CHECKS: dict[str, Callable[[object], object]] = {
     "env_vars": _env_vars,
     "excludes": _excludes,
     "py_modules": _py_modules,
+    "worker_process_setup_hook": _hook,
     "working_dir": _working_dir,
 }
 

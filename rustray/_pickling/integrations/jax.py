@@ -24,8 +24,8 @@ def _jax(array: np.ndarray) -> jax.Array:
     if restored.dtype != array.dtype:  # JAX's own pickle rounds the values without a warning
         reason = f"JAX would convert an array of {array.dtype} to {restored.dtype}"
         raise DeserializationError(
-            f"A value cannot be restored in this process: {reason}. Set the environment variable JAX_ENABLE_X64=1 for "
-            "all processes, for example with runtime_env={'env_vars': ...}.",
+            f"A value cannot be restored in this process: {reason}. Call jax.config.update('jax_enable_x64', True) in "
+            "your program, or set JAX_ENABLE_X64=1 for all processes.",
             reason=reason,
         )
     return restored

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from rustray._base.errors import DeserializationError, SerializationError
+from rustray._base.errors import DeserializationError, RuntimeEnvSetupError, SerializationError
 from rustray._base.model.durable import VersionInfo
 from rustray._pickling.serialization.hooks import (
     CommonArray,
@@ -147,8 +147,8 @@ def deserialize(data: bytes | memoryview, buffers: Iterable[bytes | bytearray | 
             return bytes(next(iter(buffers)))
         return _loads(data, buffers=list(map(_writable, buffers)))
     except Exception as error:
-        if isinstance(error, (MemoryError, DeserializationError)):
-            raise  # a DeserializationError comes from a value inside this value
+        if isinstance(error, (MemoryError, DeserializationError, RuntimeEnvSetupError)):
+            raise  # our errors come from a value inside this value, or from a setup step before it
         raise _deserialization_error(error) from error
 
 

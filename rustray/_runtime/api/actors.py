@@ -48,6 +48,7 @@ from rustray._runtime.client.scheduling_classes import (
     placement_fields,
 )
 from rustray._runtime.client.session import Session, auto_init, current
+from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.client.tasks import TaskTemplate, any_arguments
 
 if TYPE_CHECKING:
@@ -273,6 +274,9 @@ def create_actor(
     env, env_key = class_environment(session, options.runtime_env, is_internal=ids.is_internal_code(cls.name))
     if session.project.before_submit is not None and not ids.is_internal_code(cls.name):
         session.project.before_submit()
+    # A workspace gets the steps with each cell, so a failed step does not end it.
+    if not ids.is_internal_code(cls.name) and cls.name != ids.RANK_CLASS:
+        code = with_setup(session, code)
     handle = describe_handle(cls, options)
     process_context = changed_process_context(session)
     spec: ActorSpec = {

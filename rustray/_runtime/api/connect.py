@@ -28,6 +28,7 @@ from rustray._pickling import serialization
 from rustray._pickling.integrations.logging import LoggingConfig
 from rustray._runtime.api import debug
 from rustray._runtime.api.functions import driver_environment
+from rustray._runtime.api.setup import use_hook
 from rustray._runtime.client import session as this_process
 from rustray._runtime.client.imports import ImportReporter
 from rustray._runtime.client.node_backend import NodeBackend
@@ -40,6 +41,7 @@ from rustray._runtime.client.session import (
     set_auto_init,
     set_current,
 )
+from rustray._runtime.client.setup_steps import HOOK
 from rustray._runtime.console import cells, wait_warnings
 from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import Output, terminal
@@ -206,6 +208,7 @@ def init(
             raise SessionError.already_a_worker() if session.is_worker else SessionError.already_initialised()
         if session is not None:
             shutdown()
+        use_hook(runtime_env.pop(HOOK, None) if runtime_env else None)
         needs_new_cluster = (num_cpus, num_gpus, resources, object_store_memory, spill_folder, labels) != (
             None,
         ) * 6

@@ -30,6 +30,7 @@ from rustray._runtime.client.scheduling_classes import (
     scheduling_class,
 )
 from rustray._runtime.client.session import Session
+from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.client.snapshots import Watched
 from rustray._runtime.client.tasks import TaskTemplate
 
@@ -161,8 +162,9 @@ class RemoteFunction:
         settings = call_settings.watch()
         limit = self._options.max_concurrency
         content = code_hash(self._function)
+        packed = with_setup(session, code.packed)
         target = scheduling_class(
-            session, code.packed, self._name, self._options, content, limit=limit, recipes=code.recipes
+            session, packed, self._name, self._options, content, limit=limit, recipes=code.recipes
         )
         self._template.limit = session.tasks.limit_of(self._function, limit)
         self._target = settings, target

@@ -18,6 +18,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations import Settings, class_name
 from rustray._runtime.cache.parts import PartHasher
 from rustray._runtime.cache.paths import TREE, Paths
+from rustray._runtime.cache.setup_keys import add_setup
 from rustray._runtime.cache.values import ValueHasher
 from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.client.session import current_or_none
@@ -101,6 +102,7 @@ class Fingerprint:
             hasher.add_plain(title, value)
         hasher.finish()
         _add_process_context(hasher, options, subject.settings)
+        add_setup(hasher, with_versions=options.cache)
         self.digest = hasher.finish()[:KEY_BYTES]
         self.parts = hasher.parts
         self.variables = hasher.variables

@@ -13,11 +13,12 @@ import hashlib
 import json
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from math import inf
-from types import FunctionType, ModuleType
+from types import ModuleType
 from typing import Any
 
+from rustray._base.errors.missing_imports import origins
 from rustray._base.wire.messages.client_node import ProgramImports
 from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.modules import is_installed
@@ -72,21 +73,11 @@ def used_modules() -> tuple[list[str], list[str]]:
             modules += sorted(members)
             continue
         for name, variables in members.items():
-            mentioned = set(_origins(variables))
+            mentioned = set(origins(variables))
             if package in own:  # a function may import a package
                 mentioned.update(*(code.co_names for code in code_of(name, variables)))
             used += sorted(packages.keys() & {each.partition(".")[0] for each in mentioned})
     return modules, sorted(own)
-
-
-def _origins(variables: dict[str, object]) -> Iterator[str]:
-    """Yield the name of the module that each value comes from."""
-    for value in list(variables.values()):
-        if issubclass(type(value), ModuleType):
-            yield str(object.__getattribute__(value, "__dict__").get("__name__"))
-        else:
-            is_definition = issubclass(type(value), type | FunctionType)
-            yield str(getattr(value if is_definition else type(value), "__module__", ""))
 
 
 class ImportReporter:

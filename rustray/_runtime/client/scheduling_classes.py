@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Mapping, Sequence
 
 from rustray._base import runtime_env as runtime_envs
+from rustray._base.errors import OptionError
 from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
 from rustray._base.wire.messages.specs import ClassSpec, InGroup, PlacingSpec
@@ -17,6 +18,7 @@ from rustray._runtime.client.imports import import_key
 from rustray._runtime.client.process_context import UNCHANGED, Changes
 from rustray._runtime.client.records import Target
 from rustray._runtime.client.session import Session
+from rustray._runtime.client.setup_steps import HOOK, key_with_setup, split_key
 
 KEY_BYTES = 16
 
@@ -120,7 +122,11 @@ def class_environment(
     """
     info = session.info
     folders, updates = ([], 0) if is_internal or session.is_worker else session.code.modules.for_workers()
-    key = info.get("env_key", b"")
+    if env and env.get(HOOK):
+        raise OptionError(
+            f"runtime_env[{HOOK!r}] applies to all workers. Pass it to init(), or use rustray.setup."
+        )
+    key, _setup = split_key(info.get("env_key", b""))
     merged: runtime_envs.PreparedEnv | None = info["runtime_env"] if key else None
     if env or folders or updates:
         prepared = runtime_envs.prepare(runtime_envs.RuntimeEnv(env), info["folder"])
@@ -130,4 +136,4 @@ def class_environment(
         key = runtime_envs.key(merged, updates)
     if session.project.program is not None and not is_internal:
         session.project.program.prepare(merged, is_detached)
-    return merged, key
+    return merged, key if is_internal else key_with_setup(key)

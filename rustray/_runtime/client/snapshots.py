@@ -23,6 +23,7 @@ from weakref import WeakSet
 from rustray._pickling import serialization
 from rustray._pickling.integrations.logging import LoggerSettings, read_loggers, use_loggers
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, take_seed
+from rustray._pickling.integrations.settings.cell_settings import with_own_changes
 from rustray._pickling.serialization import Packed, snapshot
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.hooks import opened_files
@@ -102,13 +103,16 @@ class Snapshots:
         """
         self.modules.check_new()
         taken = snapshot.take(value, name, cell, self.modules.are_copied)
-        packed = taken.packed
+        return taken._replace(packed=self.shorten(taken.packed, keep, is_for_calls))
+
+    def shorten(self, packed: Packed, keep: Keep | None, is_for_calls: bool) -> Packed:
+        """Return a short pickle without buffers that gives the same value. `take` describes the options."""
         if packed_size(packed) >= (STORED_BYTES if is_for_calls else INLINE_LIMIT):
             packed = self._parts.store(packed, keep, stays=not is_for_calls)
         data = pickle.dumps(
             OnArrival(serialization.deserialize, packed.pickle, list(map(bytes, packed.buffers))), 5
         )
-        return taken._replace(packed=Packed(data, (), packed.refs))
+        return Packed(data, (), packed.refs)
 
     def pack(self, code: object, name: str, max_calls: int | None = None) -> Taken:
         """Take the snapshot of a remote function or an actor class. A worker unpickles it as a `ReceivedCode`."""
@@ -155,6 +159,7 @@ class Snapshots:
 
 def _load_with_loggers(settings: LoggerSettings, code: bytes) -> Any:
     loaded = serialization.deserialize(code)
+    settings = with_own_changes("logging", {"loggers": settings})["loggers"]
     use_loggers(settings)  # last, because some libraries create their loggers when they are imported
     return loaded
 

@@ -27,6 +27,7 @@ from rustray._base import errors
 from rustray._base.runtime_env.versions import installed
 from rustray._base.system.programs import send_signal
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
+from rustray._runtime.client.setup_steps import split_key
 from rustray._runtime.engines import package_files, unsupported
 from rustray._runtime.engines.records import EngineJob, EngineNode, Events, Native, Request
 from rustray._runtime.engines.worker import HostedActor, run_task, with_separate_values
@@ -418,7 +419,11 @@ def _options(spec: ClassSpec) -> dict[str, object]:
                 "On Ray, the runtime_env of a task or actor can only contain env_vars. Pass the other entries to "
                 "rustray.init(runtime_env=...)."
             )
-        options["runtime_env"] = {"env_vars": env["env_vars"]}
+    variables = dict(env["env_vars"]) if env else {}
+    if setup := split_key(spec["env_key"])[1]:
+        variables["_RUSTRAY_SETUP"] = setup.hex()  # Ray uses other workers for other variables
+    if variables:
+        options["runtime_env"] = {"env_vars": variables}
     if spec.get("constraint", {}).get("spread"):
         options["scheduling_strategy"] = "SPREAD"
     return options

@@ -23,6 +23,7 @@ from rustray._pickling.serialization.hooks import opened_files
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.records import OwnActor, Running, WorkerHooks
 from rustray._runtime.client.session import Session, set_current
+from rustray._runtime.client.setup_steps import worker_steps
 from rustray._runtime.client.snapshots import ReceivedCode
 from rustray._runtime.client.tasks import results_of
 from rustray._runtime.console.output import Output
@@ -173,13 +174,17 @@ class _NoLog:
 
 
 def _load(code: bytes) -> Any:
-    loaded = _unpickled(code, threading.get_ident())
+    worker_steps.restore_context()
+    loaded = _unpickled(code, threading.get_ident(), worker_steps.revision)
     return loaded.for_call() if type(loaded) is ReceivedCode else loaded
 
 
 @lru_cache(maxsize=200)
-def _unpickled(code: bytes, _thread: int) -> object:
-    """Return the code for one thread. Tasks that run at the same time must not share their variables."""
+def _unpickled(code: bytes, _thread: int, _setup: int) -> object:
+    """Return the code for one thread. Tasks that run at the same time must not share their variables.
+
+    After another version of the setup, the code is unpickled again, which runs its own version.
+    """
     return serialization.deserialize(code)
 
 

@@ -34,6 +34,7 @@ from rustray._runtime.client.records import Task
 from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.scheduling_classes import changed_process_context, class_environment
 from rustray._runtime.client.session import Session, current_or_none
+from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.batch import BatchRunner
 from rustray._runtime.maps.card import MapBar, MapCard
@@ -251,6 +252,7 @@ class MapRun(MapReader):
             is_copy=is_copy,
         )
         code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
+        code = with_setup(session, code, keep)
         cache = self._reuse.cache if self._reuse and not is_copy else None
         process_context = changed_process_context(session)
         request = MapRequest(

@@ -14,7 +14,8 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
 
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env import PreparedEnv, forget_shown_warnings
@@ -23,9 +24,17 @@ from rustray._pickling.integrations.random_seeds import RandomSeeds
 from rustray._pickling.integrations.settings.task_settings import task_settings
 from rustray._runtime.client import process_context
 from rustray._runtime.client.process_context import Changes, ProcessContext, counted, working_directory
+from rustray._runtime.client.setup_steps import worker_steps
 
 after_task: list[Callable[[], object]] = []
 """Functions that are called once, after the result of the current task is packed."""
+
+
+class _SetupVariable(NamedTuple):
+    """An environment variable that a setup step has set. It stays while the driver's value is the one it `replaces`."""
+
+    value: str | None
+    replaces: str | None
 
 
 class ProcessState:
@@ -47,6 +56,22 @@ class ProcessState:
         for name in ("signal", "alarm", "setitimer"):
             setattr(signal, name, counted(getattr(signal, name), "signal"))
         self._seeds = RandomSeeds()
+        self._of_driver: Mapping[str, str | None] = start.variables
+        self._of_setup: dict[str, _SetupVariable] = {}
+        worker_steps.around_step = self._setting_up
+
+    @contextlib.contextmanager
+    def _setting_up(self) -> Iterator[None]:
+        """Let the environment variables and the signal handlers of a setup step stay."""
+        before = dict(os.environ)
+        yield
+        os.environ.update({name: before[name] for name in self._fixed & before.keys()})
+        for name in os.environ.keys() | before.keys():
+            if os.environ.get(name) != before.get(name):
+                self._of_setup[name] = _SetupVariable(os.environ.get(name), self._of_driver.get(name))
+        self._variables = dict(os.environ)
+        self._handlers = {number: signal.getsignal(number) for number in self._handlers}
+        self._seeds.renew()  # with a seed of the step, all workers would draw the same numbers
 
     def enter(self, changes: Changes) -> None:
         """Use the working directory and the variables of the program that submits the next tasks.
@@ -57,6 +82,10 @@ class ProcessState:
         wanted = self._start.variables | {
             name: text for name, text in changes.variables if name not in self._fixed
         }
+        self._of_driver = wanted.copy()
+        for name, variable in self._of_setup.items():
+            if wanted.get(name) == variable.replaces:
+                wanted[name] = variable.value
         variables = {name: text for name, text in wanted.items() if text is not None}
         if variables != self._variables:
             self._variables = variables

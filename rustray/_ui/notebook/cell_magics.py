@@ -39,6 +39,7 @@ from rustray._ui.notebook.map_cell import (
 )
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.plain_cell import run_cell
+from rustray._ui.notebook.setup_cell import run_setup_cell
 from rustray._ui.notebook.worker_cell import GLOBALS_NAME
 
 if TYPE_CHECKING:
@@ -214,6 +215,11 @@ REMOTE.add_argument(
 REMOTE.add_argument(
     "--ranks", type=int, metavar="N", help="with -w: run in N processes, which get the variables of torchrun"
 )
+REMOTE.add_argument(
+    "--setup",
+    action="store_true",
+    help="run here now, and in each worker: for imports and settings of libraries",
+)
 add_map_options(REMOTE)
 REMOTE.add_argument(
     "--name",
@@ -262,6 +268,9 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
         return None
     loops = options.get("loops", [])
     code, number, file = read_shell_cell(shell, body, tuple(name for loop in loops for name in loop.names))
+    if "setup" in options:
+        run_setup_cell(shell, code, number, options)
+        return None
     workspace = options.get("workspace")
     if "ranks" in options and workspace is None:
         raise OptionError("%%remote: --ranks needs a workspace. Add -w NAME.")

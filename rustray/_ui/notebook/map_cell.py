@@ -82,6 +82,7 @@ class CellOptions(TypedDict, total=False):
     keeps_errors: bool
     seed: int
     profile: bool
+    setup: bool
     workspace: str
     ranks: int
     only: tuple[object, ...]  # not an option of the line: the input of a map that runs again for a debugger
@@ -170,7 +171,7 @@ def _check_independent(loops: list[MapClause]) -> None:
             )
 
 
-def _cell_id(shell: Any) -> str:
+def cell_id(shell: Any) -> str:
     """Return a name for the running cell, or "" if the frontend does not tell its id."""
     id = shell.get_parent().get("metadata", {}).get("cellId") if hasattr(shell, "get_parent") else None
     return f"cell {id}" if id else ""
@@ -216,7 +217,7 @@ def run_map(
         expected=inputs.expected,
     )
     # The number of a cell changes with each run.
-    identity = name if "name" in given or wanted else _cell_id(shell)
+    identity = name if "name" in given or wanted else cell_id(shell)
     if not identity and resume:
         raise OptionError("%%remote: --resume needs --name or -o here, to find the earlier run of this cell.")
     work = cell.work(identity, MappedCell, target, own, target=target, seed=seed)

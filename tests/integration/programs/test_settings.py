@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 from pathlib import Path
 
 import pytest
@@ -124,3 +125,53 @@ bound = logger.bind(run=7)
     assert [line.split(" ", 2)[::2] for line in lines] == [
         ["FIT", f"{{'run': 7}} fitted {i}"] for i in (1, 2)
     ]
+
+
+RESULT_SETTINGS = {
+    "jax": (
+        "import jax",
+        "float(jax.numpy.array(1.0) / 3), jax.config.jax_numpy_dtype_promotion",
+        [
+            "jax.config.update('jax_enable_x64', True); argument = jax.numpy.ones(2)",
+            "jax.config.update('jax_numpy_dtype_promotion', 'strict')",
+            "jax.config.update('jax_enable_x64', False); argument = 0",
+        ],
+    ),
+    "astropy": (
+        "from astropy.cosmology import FlatLambdaCDM, default_cosmology",
+        "default_cosmology.get().luminosity_distance(1).value",
+        [f"default_cosmology.set({value})" for value in ("FlatLambdaCDM(60, 0.2)", "'WMAP9'", "'Planck18'")],
+    ),
+    "torch": (
+        "import torch",
+        "torch.get_deterministic_debug_mode(), torch.get_float32_matmul_precision()",
+        [
+            "torch.use_deterministic_algorithms(True, warn_only=True)",
+            "torch.set_float32_matmul_precision('medium')",
+            "torch.use_deterministic_algorithms(False)",
+        ],
+    ),
+}
+
+
+@pytest.mark.parametrize("library", RESULT_SETTINGS)
+def test_settings_that_change_results_arrive_by_themselves(library: str, tmp_path: Path) -> None:
+    if importlib.util.find_spec(library) is None:
+        pytest.skip(f"{library} is not installed")
+    imports, expression, changes = RESULT_SETTINGS[library]
+    program = f"""
+        import rustray
+        {imports}
+
+        def read(_):
+            return {expression}
+
+        rustray.init(num_cpus=1)
+        task = rustray.remote(read)
+        argument = 0
+        for change in {changes}:
+            before = read(0)
+            exec(change)
+            assert rustray.get(task.remote(argument)) == rustray.map(read, [argument])[0] == read(0) != before
+    """
+    assert "setting" not in run_program(program, folder=tmp_path)

@@ -7,17 +7,19 @@ libraries.
 from __future__ import annotations
 
 import json
+import os
+import pickle
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context, ContextVar, copy_context
-from functools import partial
+from functools import cache, partial
 from itertools import repeat, starmap
 from operator import attrgetter
 from types import ModuleType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray._base.system.modules import imported
-from rustray._pickling.integrations import Settings
+from rustray._pickling.integrations import Settings, host
 
 
 class Access(NamedTuple):
@@ -66,16 +68,111 @@ def _sklearn(sklearn: ModuleType) -> Access:
 
 
 def _torch(torch: ModuleType) -> Access:
-    get = torch.get_default_dtype
-    return Access(
-        {"dtype": "float32"},
-        lambda: {"dtype": str(get()).removeprefix("torch.")},
-        lambda dtype: torch.set_default_dtype(getattr(torch, dtype)),
-        get,
-    )
+    defaults = {"dtype": "float32", "deterministic": 0, "matmul": "highest"}
+
+    def matmul_precision() -> str:
+        try:
+            return str(torch.get_float32_matmul_precision())
+        except RuntimeError:  # the driver uses the newer settings of each backend, which need `rustray.setup`
+            return "highest"
+
+    def mark() -> tuple[object, int, str]:
+        return torch.get_default_dtype(), torch.get_deterministic_debug_mode(), matmul_precision()
+
+    def read() -> Settings:
+        dtype, deterministic, matmul = mark()
+        return {"dtype": str(dtype).removeprefix("torch."), "deterministic": deterministic, "matmul": matmul}
+
+    def apply(dtype: str, deterministic: int, matmul: str) -> None:
+        torch.set_default_dtype(getattr(torch, dtype))
+        if deterministic != torch.get_deterministic_debug_mode():
+            # This function takes a second, because it also imports and configures the compiler.
+            torch.use_deterministic_algorithms(deterministic > 0, warn_only=deterministic == 1)
+        if matmul != matmul_precision():
+            torch.set_float32_matmul_precision(matmul)
+
+    mark()  # raises AttributeError for a local module with this name
+    return Access(defaults, read, apply, mark)
 
 
-LIBRARIES = {"decimal": _decimal, "mpmath": _mpmath, "numpy": _numpy, "sklearn": _sklearn, "torch": _torch}
+@cache
+def _jax(jax: ModuleType) -> Access:
+    """The options that change results. The others choose devices, caches and logs, which belong to a machine."""
+    defaults: Settings = {
+        "jax_debug_infs": False,
+        "jax_debug_nans": False,
+        "jax_default_matmul_precision": None,
+        "jax_default_prng_impl": "threefry2x32",
+        "jax_disable_jit": False,
+        "jax_enable_x64": False,
+        "jax_numpy_dtype_promotion": "standard",
+        "jax_numpy_rank_promotion": "allow",
+        "jax_random_seed_offset": 0,
+        "jax_threefry_partitionable": jax.__version_info__ >= (0, 5),
+    }
+    defaults = {name: value for name, value in defaults.items() if hasattr(jax.config, name)}
+    mark = partial(attrgetter(*defaults), jax.config)
+
+    def read() -> Settings:
+        values = (getattr(value, "value", value) for value in mark())  # some are members of enums
+        return dict(zip(defaults, values, strict=True))
+
+    def apply(**settings: object) -> None:
+        for name, value in settings.items():
+            jax.config.update(name, value)
+
+    # An environment variable replaces the default. A worker keeps this value, which may come from its runtime_env.
+    # A driver always sends such an option, because it cannot know whether its workers have the variable.
+    for name, value in read().items():
+        if name.upper() in os.environ:
+            defaults[name] = value if host.is_worker else object()
+    return Access(defaults, read, apply, mark)
+
+
+@cache
+def _cosmology(module: ModuleType) -> Access:
+    """astropy's default cosmology, as the name of a built-in one or as its pickled parameters."""
+    state = module.default_cosmology
+    last: tuple[object, str] = None, "no_default"
+
+    def encoded() -> str:
+        nonlocal last
+        cosmology = state.get()
+        if cosmology is not last[0]:
+            last = cosmology, encode(cosmology)
+        return last[1]
+
+    def encode(cosmology: Any) -> str:
+        if cosmology is None:
+            return "no_default"
+        if cosmology.name in module.available and getattr(module, cosmology.name) is cosmology:
+            return str(cosmology.name)
+        import cloudpickle
+
+        # The object itself has cached results, which would change the keys of our cache.
+        return f"pickle:{cloudpickle.dumps(cosmology.to_format('mapping')).hex()}"
+
+    def apply(default: str) -> None:
+        nonlocal last
+        if default.startswith("pickle:"):
+            parameters = pickle.loads(bytes.fromhex(default.removeprefix("pickle:")))
+            state.set(module.Cosmology.from_format(parameters, format="mapping"))
+        else:
+            state.set(default)
+        last = state.get(), default
+
+    return Access({"default": state.validate(None).name}, lambda: {"default": encoded()}, apply, encoded)
+
+
+LIBRARIES: dict[str, Callable[[ModuleType], Access]] = {
+    "astropy.cosmology": _cosmology,
+    "decimal": _decimal,
+    "jax": _jax,
+    "mpmath": _mpmath,
+    "numpy": _numpy,
+    "sklearn": _sklearn,
+    "torch": _torch,
+}
 Watch = tuple[int, Callable[[], object], object]
 """`count, mark, seen`. The settings are unchanged while `count == len(sys.modules) and mark() == seen`."""
 EXPIRED: Watch = -1, tuple, ()

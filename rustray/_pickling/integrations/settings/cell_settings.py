@@ -19,6 +19,7 @@ from rustray._base.system.modules import imported
 from rustray._pickling.integrations import Settings, SettingsAccess
 from rustray._pickling.integrations.registry import WITH_SETTINGS, integration
 from rustray._pickling.integrations.settings import call_settings
+from rustray._pickling.integrations.settings.own_settings import OwnSettings
 
 MODULES = tuple(dict.fromkeys((*WITH_SETTINGS, *call_settings.LIBRARIES)))
 """The modules that have settings. A map also gets the settings that each task gets."""
@@ -72,7 +73,43 @@ _users = 0
 """The number of threads in `use_settings`. Dask has several in a process, and the last one restores the settings."""
 _wanted: dict[str, Settings] = {}
 _earlier: dict[str, Settings] = {}
-"""The worker's own settings."""
+"""The worker's settings before the present batch."""
+_own: dict[str, OwnSettings] = {}
+_bases: dict[str, Settings] | None = None
+"""In `keeping_changes`, the `OwnSettings.base` of each library."""
+
+
+@contextlib.contextmanager
+def keeping_changes() -> Iterator[None]:
+    """Let the settings that a block makes stay in this worker, until the driver changes them."""
+    global _bases
+    bases = _bases = {}
+    try:
+        for name in filter(imported, MODULES):
+            with _note_on_error(f"A setting of {name}", "read"):
+                bases[name] = _base(name)
+        yield
+    finally:
+        _bases = None
+        _earlier.clear()  # the threads of a workspace continue with these settings
+        for name, base in bases.items():
+            with _note_on_error(f"A setting of {name}", "read"):
+                _own[name] = OwnSettings(_access(name).read(), base)
+
+
+def _base(name: str) -> Settings:
+    if _users and name in _wanted:
+        return _access(name).defaults() | _wanted[name]
+    if name in _own:
+        return _own[name].base
+    return _access(name).read()
+
+
+def with_own_changes(name: str, settings: Settings) -> Settings:
+    """Add what `keeping_changes` has recorded to the driver's settings of a library."""
+    if name in _own:
+        return _own[name].updated(settings)
+    return settings
 
 
 @contextlib.contextmanager
@@ -104,19 +141,19 @@ def use_settings(settings: dict[str, Settings]) -> Iterator[None]:
 
 def on_import(name: str) -> None:
     """Apply the wanted settings of a library whose code has run."""
+    if name not in sys.modules or (not _users and _bases is None):
+        return
     # A pickle may import our file for a library first. Then this function is called again when that file is complete.
-    if (
-        not _users
-        or name not in sys.modules
-        or (name in WITH_SETTINGS and not hasattr(integration(name), "SETTINGS"))
-    ):
+    if name in WITH_SETTINGS and not hasattr(integration(name), "SETTINGS"):
         return
     with _note_on_error(f"A setting of {name}", "read"):
-        access = _access(name)
-        present = access.read()
-        _earlier.setdefault(name, present)
-        if name in _wanted:
-            _apply(name, _changed(access.defaults() | _wanted[name], present))
+        if _bases is not None:
+            _bases.setdefault(name, _base(name))
+        if _users:
+            present = _access(name).read()
+            _earlier.setdefault(name, present)
+            if name in _wanted or name in _own:
+                _apply(name, _changed(with_own_changes(name, _base(name)), present))
 
 
 def _apply(name: str, settings: Settings) -> None:

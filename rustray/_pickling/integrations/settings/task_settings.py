@@ -6,9 +6,12 @@ task makes. So the changes of a task stay if it has also imported a module that 
 
 from __future__ import annotations
 
+import contextlib
+import copy
 import json
 import sys
 import threading
+from collections.abc import Iterator
 
 from rustray._base.system.modules import is_importing, modules_after
 from rustray._pickling.integrations import Settings
@@ -34,12 +37,14 @@ class TaskSettings:
         self._of_program: dict[str, Settings] = {}
         self._of_imports: dict[str, Settings] = {}
         self._text = ""
+        self._is_entered = False
 
     def enter(self, text: str) -> None:
         """Use the settings of a call. `text` is the result of `current` in the caller."""
         count, mark, seen = self.watch
         if text != self._text or count != len(sys.modules) or mark() != seen:
             self._text = text
+            self._is_entered = True
             self._of_program = json.loads(text or "{}")
             self.restore()
 
@@ -59,18 +64,36 @@ class TaskSettings:
         self._of_imports = {}
         self.watch = EXPIRED
 
+    @contextlib.contextmanager
+    def setting_up(self, keeps_changes: bool) -> Iterator[None]:
+        """Run a setup step. Without `keeps_changes`, the driver has run it too, and its present settings apply."""
+        of_imports = copy.deepcopy(self._of_imports)
+        yield
+        self._has_new_imports()
+        if keeps_changes:
+            self._keep_changes()
+        else:
+            self._of_imports = of_imports
+        if self._is_entered:
+            self.restore()
+
     def on_import(self, name: str) -> None:
         """Set up a library that a task or an actor has just imported, and leave the other libraries as they are."""
         if threading.current_thread() is threading.main_thread():
             self._note_imports()
         # The code of the module has ended, but its import ends only after this call.
-        if (own := self._of_program.get(name)) and (library := access_of(name, sys.modules.get(name))):
+        library = access_of(name, sys.modules.get(name))
+        if library and (own := self._of_program.get(name)):
             library.apply(**library.read() | own)
             self._expected = json.dumps(json.loads(self._expected or "{}") | {name: own})
 
     def _note_imports(self) -> None:
+        if self._has_new_imports():
+            self._keep_changes()
+
+    def _has_new_imports(self) -> bool:
         if self._module_count == len(sys.modules):
-            return
+            return False
         fresh = modules_after(self._module_count)
         if not fresh or not fresh.isdisjoint(self._modules):
             names = set(sys.modules.copy())
@@ -80,14 +103,17 @@ class TaskSettings:
         self._modules |= fresh
         self._modules -= {name for name in added if is_importing(name)}
         self._module_count = len(self._modules)
-        if added:
-            old = json.loads(self._expected or "{}")
-            new = json.loads(current() or "{}")
-            for name in old.keys() | new.keys():
-                if library := access(name):
-                    was, now = (library.defaults | one.get(name, {}) for one in (old, new))
-                    changed = {key: value for key, value in now.items() if value != was[key]}
-                    self._of_imports.setdefault(name, {}).update(changed)
+        return bool(added)
+
+    def _keep_changes(self) -> None:
+        old = json.loads(self._expected or "{}")
+        new = json.loads(current() or "{}")
+        for name in old.keys() | new.keys():
+            if library := access(name):
+                was = library.defaults | old.get(name, {})
+                now = library.defaults | new.get(name, {})
+                changed = {key: value for key, value in now.items() if value != was[key]}
+                self._of_imports.setdefault(name, {}).update(changed)
 
 
 task_settings = TaskSettings()

@@ -1,0 +1,57 @@
+"""How the steps of `rustray.setup` count in the identity of a run: with their code, variables and files."""
+
+from __future__ import annotations
+
+import os
+from collections import defaultdict
+from collections.abc import Callable
+from hashlib import sha256
+
+from rustray._runtime.cache import modules
+from rustray._runtime.cache.loading import observed_load
+from rustray._runtime.cache.parts import PartHasher
+from rustray._runtime.cache.paths import READ, WRITTEN, Paths
+from rustray._runtime.client.setup_steps import StepKey, current_steps
+
+_files: dict[str, dict[str, bool]] = defaultdict(dict)
+"""The files that each step has used in this process, and whether it has written them.
+
+A library opens some files only at its first use. Without them, the second run of a step would get another key.
+"""
+
+
+def run_and_hash(name: str, function: object, run: Callable[[], object]) -> StepKey:
+    """Call `run`, which runs the step `name` in the driver. `function` has the code and the variables of the step."""
+    before = _hash(function)
+    _value, stamps = observed_load(run, before.texts, before.libraries)
+    files = _files[name]
+    for use, path in stamps:
+        path = os.path.abspath(path)
+        files[path] = files.get(path, False) or use == WRITTEN
+    paths = Paths("", is_copy=False)
+    inputs = sorted(path for path, is_written in files.items() if not is_written and os.path.isfile(path))
+    versions = [paths.stamp((READ, path)).value for path in inputs]
+    # A step may assign the variables that it uses. Only their values after the step are the same in each run.
+    after = _hash(function)
+    hasher = before if after.doubt else after
+    digest = sha256(hasher.finish() + ascii(versions).encode()).digest()
+    return StepKey(digest, frozenset(hasher.libraries), hasher.doubt)
+
+
+def _hash(function: object) -> PartHasher:
+    hasher = PartHasher(with_versions=False, streams={})
+    hasher.add("the setup", function)
+    hasher.finish()
+    return hasher
+
+
+def add_setup(hasher: PartHasher, with_versions: bool) -> None:
+    """Add the present steps to the parts of a run. They count as data, so a change also affects `resume`."""
+    keys = [step.key for step in current_steps()]
+    hasher.add_plain("the setup", [key.digest for key in keys])
+    for key in keys:
+        hasher.doubt = hasher.doubt or key.doubt
+        if with_versions:
+            for library in key.libraries:
+                versions = sorted((modules.package_versions(library) or {}).items())
+                hasher.add_plain(f"the version of {library}\nin the setup", versions, is_code=True)
