@@ -59,6 +59,9 @@ class RuntimeEnv(dict[str, Any]):
         Packages to install with pip or uv, such as ["scipy==1.14", "emoji"], or the path of a requirements file. A
         package can be a local folder or wheel, such as "./lib". Each node installs them once, and keeps them until the
         cluster ends. Ray's form {"packages": [...]} is allowed.
+    worker_process_setup_hook
+        Only for `init`: a function, or a name such as "module.function", that each worker runs once. `rustray.setup`
+        does the same, and also runs the function in your program.
 
     Raises
     ------
