@@ -143,6 +143,7 @@ class EngineWorker:
     def run(self, channel: EngineChannel, request: Request, find: Find, is_alone: bool) -> None:
         """Run a task or a call, and answer it. If it `is_alone`, it also gets the output of other threads."""
         task = Running(channel, request.call.number, request.name)
+        worker_steps.restore_context()
         if is_alone:
             self.interruption.current = task
             if request.call.timeout:
@@ -174,7 +175,6 @@ class _NoLog:
 
 
 def _load(code: bytes) -> Any:
-    worker_steps.restore_context()
     loaded = _unpickled(code, threading.get_ident(), worker_steps.revision)
     return loaded.for_call() if type(loaded) is ReceivedCode else loaded
 

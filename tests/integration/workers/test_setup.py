@@ -56,7 +56,7 @@ def test_each_kind_of_work_gets_the_last_version_once() -> None:
     assert labels() == ["first", "second"]
 
 
-def test_a_failure_in_a_worker_is_the_error_of_the_work(tmp_path: Path) -> None:
+def test_a_failure_in_a_worker_is_the_error_of_the_work() -> None:
     driver = os.getpid()
 
     @rustray.setup
@@ -69,8 +69,9 @@ def test_a_failure_in_a_worker_is_the_error_of_the_work(tmp_path: Path) -> None:
         rustray.get(rustray.remote(lambda: 1).remote())
     with pytest.raises(ActorDiedError, match=message):
         rustray.get(rustray.remote(type("Actor", (), {})).remote().__ray_ready__.remote())
-    with pytest.raises(rustray.MapError, match=message):
-        rustray.map(abs, range(100))
+    with pytest.raises(rustray.MapError, match=message) as raised:
+        rustray.map(abs, range(100), errors="keep")
+    assert len(raised.value.results.failed) == 1
 
 
 def test_refused_and_failed_steps_are_not_registered() -> None:
