@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from rustray._base.errors import OptionError
 from rustray._pickling.integrations import worker_setup
 from rustray._runtime.api.setup import add_step
+from rustray._ui.notebook.cell_inputs import refuse_left_behind
 from rustray._ui.notebook.cell_source import CellCode
 from rustray._ui.notebook.map_cell import CellOptions, cell_id
 
@@ -21,6 +22,7 @@ def run_setup_cell(shell: InteractiveShell, code: CellCode, number: int, options
     """Run the cell in the notebook, and register it for the workers."""
     if options.keys() - {"setup", "name"}:
         raise OptionError("%%remote: --setup can only be combined with --name. Remove the other options.")
+    refuse_left_behind(shell, "--setup", code.reads)
     compiled = _compile(code.source, shell.compile.cache(code.source, number))
     variables = _variables(shell, code)
 

@@ -180,7 +180,7 @@ def _stayed_sentences(groups: list[Stayed], fixed: set[str], space: dict[str, ob
     if fixed:
         sentences.append(
             f"The changes to {_listed(sorted(fixed))} have not reached the notebook. Change modules, their objects "
-            "and classes in a local cell."
+            "and classes in a local cell, or with %%remote --setup."
         )
     if stored:  # last, so that nothing follows the command
         described = ", ".join(f"{_listed(stayed.names)} ({stayed.text})" for stayed in stored)

@@ -39,9 +39,10 @@ class _Hasher(DigestPickler):
 
 
 def _without(state: object, names: frozenset[str]) -> object:
-    """Remove attributes from the state of a pickle. Without any attribute, pickle has None in place of a dict."""
+    """Remove attributes from the state of a pickle. An empty dict of attributes may also be None, or missing."""
     if type(state) is tuple:
-        return tuple(_without(part, names) for part in state)
+        parts = enumerate(_without(part, names) for part in state)
+        return {position: part for position, part in parts if part is not None}
     if type(state) is dict:
         return {name: part for name, part in state.items() if name not in names} or None
     return state
