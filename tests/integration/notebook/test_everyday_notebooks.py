@@ -18,38 +18,40 @@ FOLDER = Path(__file__).parent / "everyday"
 
 
 def run_notebook(notebook: Notebook, name: str, *magics: str) -> tuple[list[object], list[str]]:
-    """Put the magics on the cells in turn. Return the output of each cell, and the variables that were fetched."""
+    """Put the magics on the cells in turn. Return the output of each cell, and the variables that messages name."""
     imports, *cells = (FOLDER / f"{name}.txt").read_text().split("# %%\n")
     assert not notebook.run(f"%reset -f\n{imports}").error
     outputs: list[object] = []
-    fetched = []
+    named = []
     for magic, cell in zip(cycle(magics), cells):
         shown = notebook.run(magic + cell)
         assert not shown.error, f"{magic}{cell}{shown.error}"
         message = re.sub(r"rustray: .*[Ww]aiting.*\n", "", shown.text["stderr"])
         if command := re.search(r"%rustray get (.*)", message):
-            fetched += command[1].split()
+            named += command[1].split()
             assert not notebook.run(command[0]).error
+        elif holder := re.search(r"is still in `(\w+)`", message):
+            named.append(holder[1])
         else:
             assert not message, cell
         printed = re.sub(r"rustray: Started the workspace.*\n", "", shown.text["stdout"])
         outputs.append((printed, shown.value, sum("image/png" in data for data in shown.displays)))
-    return outputs, fetched
+    return outputs, named
 
 
 @pytest.mark.parametrize(
-    ("name", "changed_by_calls"),
+    ("name", "named"),
     [
-        ("sales", ["df"]),
+        ("sales", ["df", "by_shop"]),
         ("simulation", ["history"]),
         pytest.param("classifier", ["scaler", "model"], marks=pytest.mark.slow),
         pytest.param("oscillator", [], marks=pytest.mark.slow),
         pytest.param("figures", ["left"], marks=pytest.mark.slow),
     ],
 )
-def test_the_output_is_the_same(notebook: Notebook, name: str, changed_by_calls: list[str]) -> None:
-    expected, _fetched = run_notebook(notebook, name, "")
-    assert run_notebook(notebook, name, "%%remote\n") == (expected, changed_by_calls)
+def test_the_output_is_the_same(notebook: Notebook, name: str, named: list[str]) -> None:
+    expected, _named = run_notebook(notebook, name, "")
+    assert run_notebook(notebook, name, "%%remote\n") == (expected, named)
     assert run_notebook(notebook, name, "%%remote\n", "")[0] == expected
     assert run_notebook(notebook, name, "", "%%remote\n")[0] == expected
     try:
