@@ -7,15 +7,14 @@ further snapshot, with the local modules of the code among the arguments of a ca
 from __future__ import annotations
 
 import builtins
-import contextlib
 import importlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from rustray._pickling import serialization
 from rustray._pickling.serialization import classes
-from rustray._pickling.serialization.local import baseline, importer, layers, turns
+from rustray._pickling.serialization.local import importer, layers, turns
 from rustray._pickling.serialization.local.lasting import LastingEdits
 from rustray._pickling.serialization.local.layers import (
     Layer,
@@ -185,17 +184,6 @@ def release() -> None:
     with turns.lock:
         leave()
         layers.release(turns.layers_in_use())
-
-
-@contextlib.contextmanager
-def as_import() -> Iterator[None]:
-    """Let the changes of local modules in this block count as a part of their import. Each process must run it."""
-    is_worker = bool(importer.in_use)
-    baseline.adopt_unseen()
-    before = baseline.changed_states()
-    with importer.repeating_driver() if is_worker else contextlib.nullcontext():
-        yield
-    baseline.absorb(before, author=None)
 
 
 def keep_changes() -> None:

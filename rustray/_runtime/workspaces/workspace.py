@@ -198,6 +198,18 @@ def close(name: str, namespace: str = "") -> None:
         kv.delete(one, namespace=namespace)
 
 
+def variables_by_workspace() -> dict[str, set[str]]:
+    """Return the names of the variables in each workspace of this namespace."""
+    variables: dict[str, set[str]] = {}
+    if current().backend.is_native:
+        for key in kv.keys(WORKSPACE_PREFIX):
+            workspace, _slash, rank = key.removeprefix(WORKSPACE_PREFIX).partition("/")
+            names = variables.setdefault(workspace, set())
+            if rank.isdigit():
+                names |= recorded_names(key)
+    return variables
+
+
 def names_in(namespace: str) -> list[str]:
     """Return the names of the open workspaces of a notebook or program."""
     groups = current().requests.query(ListGroups(None))

@@ -205,3 +205,23 @@ def test_edits_before_the_import_of_rustray_arrive(tmp_path: Path) -> None:
         f"def f(x): return {expressions}\n(value,) = rustray.map(f, [0])\nassert value == f(0), (value, f(0))",
         folder=tmp_path,
     )
+
+
+def test_what_setup_creates_is_no_edit_and_survives_each_reset(tmp_path: Path) -> None:
+    (tmp_path / "db.py").write_text("import array\nconnection, RATE, DATA = None, 1, array.array('i', [0])")
+    program = """
+        import rustray, db, threading
+        rustray.init("local", num_cpus=1)
+
+        @rustray.setup
+        def connect():
+            db.connection = threading.Lock()
+
+        def work(x):
+            db.DATA[0] += 1  # only a new import can undo this
+            return db.connection.locked(), db.RATE, db.DATA[0]
+
+        for db.RATE in (2, 2, 3):
+            assert rustray.map(work, [0], progress=False) == [(False, db.RATE, 1)]
+    """
+    assert "cannot be serialized" not in run_program(program, folder=tmp_path)

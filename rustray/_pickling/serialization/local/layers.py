@@ -12,10 +12,10 @@ import os
 import pickle
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from io import BytesIO
 from types import FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 
 from rustray._base.errors import DeserializationError
 from rustray._pickling import serialization
@@ -29,7 +29,8 @@ from rustray._pickling.serialization.local.edits import Edit, difference
 from rustray._pickling.serialization.local.guard import Guard
 from rustray._pickling.serialization.local.imports import Imports
 from rustray._pickling.serialization.local.nodes import Node, State
-from rustray._pickling.serialization.local.scopes import Scope, scope_of
+from rustray._pickling.serialization.local.scopes import Path, Scope, scope_of
+from rustray._pickling.serialization.modules import Source
 
 _COMPILERS = frozenset({"jax", "jaxlib", "numba", "tensorflow", "torch"})
 """The decorators of these packages compile a function with the values that its global variables have then."""
@@ -211,6 +212,7 @@ def import_missing(imports: Imports) -> None:
     if missing := [name for name in imports.names if name not in sys.modules]:
         with _without_edits(imports.scope):
             importer.import_all(missing, imports.required)
+            _repeat_setup(missing)
     baseline.adopt_unseen()
     importer.in_use.update(imports.names)
 
@@ -297,6 +299,43 @@ def _import_again(names: Collection[str], protected: Collection[str]) -> None:
 def release(active: Collection[Layer]) -> None:
     """Remove the layers that keep stored objects or open files. An idle worker must not do that."""
     _remove([layer for layer in _layers if layer.holds_resources and layer not in active])
+
+
+class _SetupEdit(NamedTuple):
+    source: Source
+    path: Path
+    edit: Edit
+
+
+_setup_edits: list[_SetupEdit] = []
+"""What `as_import` has seen in this worker. A module that is imported again gets these edits again."""
+
+
+@contextlib.contextmanager
+def as_import() -> Iterator[None]:
+    """Let the changes of local modules in this block count as a part of their import. Each process must run it."""
+    baseline.adopt_unseen()
+    before = baseline.changed_states()
+    is_worker = bool(importer.in_use)
+    with importer.repeating_driver() if is_worker else contextlib.nullcontext():
+        yield
+    if is_worker:
+        scope = scope_of(frozenset(modules.recorded))
+        for node, state in scope.changed_states().items():
+            path = scope.path_of(node)
+            for edit in difference(node.value, before.get(node, node.state), state):
+                _setup_edits.append(_SetupEdit(modules.recorded[path.module].source, path, edit))
+    baseline.absorb(before, author=None)
+
+
+def _repeat_setup(imported: Collection[str]) -> None:
+    for source, path, edit in _setup_edits:
+        local = modules.find(path.module)
+        # After a reload, the driver has lost the edit too.
+        if local is not None and local.name in imported and local.source == source:
+            before = baseline.changed_states()
+            replace(edit, owner=path.resolve().value).apply()
+            baseline.absorb(before, author=None)
 
 
 def read_states(layers: Iterable[Layer]) -> dict[Node, State]:
