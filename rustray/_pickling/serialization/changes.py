@@ -136,8 +136,8 @@ def _flat_identities(value: Any) -> Identities | None:
     """Return the identities in a long container of numbers and strings, or None for any other value."""
     if type(value) not in (list, dict, set) or len(value) < LONG_ITEMS:
         return None
-    views = [value, value.values()] if type(value) is dict else [value]
-    return Identities(views) if ATOMS.issuperset(map(type, chain(*views))) else None
+    parts = chain(value, value.values()) if type(value) is dict else value
+    return Identities([value]) if ATOMS.issuperset(map(type, parts)) else None
 
 
 @dataclass(slots=True)
@@ -293,7 +293,7 @@ class Watch:
     def _change_in_place(self) -> str | None:
         for name, identities in self._flat:
             began = perf_counter()
-            if identities.have_changed():
+            if identities.may_have_changed():
                 return name
             self._on_hashed(name, perf_counter() - began)
         # The hash of a value depends on the earlier values, so only the first difference counts.

@@ -1,46 +1,58 @@
-"""Notices when a container refers to other objects than before, in a few nanoseconds for each entry."""
+"""Notices when objects refer to other objects than before. None of their code runs."""
 
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterable, Sequence, Sized
+from collections import OrderedDict
+from collections.abc import Iterable
 from itertools import chain
+from types import FunctionType
+from typing import Any
+
+from rustray._pickling.integrations import cpython
+
+_SEPARATOR = (object(),)
+"""Without it, an entry could move from the end of one list to the start of the next one unnoticed."""
 
 
 class Identities:
-    """Records what some objects refer to. It keeps these entries alive, so that their addresses stay unique.
+    """Records what some objects refer to. It keeps these entries alive, so that their addresses stay unique."""
 
-    Parameters
-    ----------
-    views
-        Live views of built-in containers, such as a list or `dict.values(table)`.
-    holders
-        Other objects, such as functions. The garbage collector lists what they refer to, so none of their code runs.
-    sized
-        The containers whose lengths count. Without them, an entry could move to its neighbour unnoticed.
-    """
+    def __init__(self, objects: Iterable[Any]) -> None:
+        functions = []
+        tables = []
+        self._holders: list[object] = []
+        self._views: list[Iterable[object]] = []
+        for value in objects:
+            cls = type(value)
+            if cls is FunctionType:
+                functions.append(value)
+            elif cls is not dict:
+                self._holders += value, _SEPARATOR
+            if issubclass(cls, dict):
+                tables.append(value)
+            if issubclass(cls, OrderedDict):
+                self._views.append(OrderedDict.keys(value))
+        self._keys = []
+        if cpython.DICTS_HAVE_VERSIONS:
+            self._fields = cpython.Fields(tables, functions)
+        else:
+            self._fields = cpython.Fields((), functions)
+            self._keys = list(map(dict.keys, tables))
+            for table in filter(dict.__len__, tables):
+                self._views += dict.keys(table), dict.values(table)
+        entries = self._entries()
+        self._kept = entries, gc.get_referents(*functions)
+        self._state = self._read(entries)
 
-    def __init__(
-        self, views: Sequence[Iterable[object]], holders: Sequence[object] = (), sized: Sequence[Sized] = ()
-    ) -> None:
-        self._views = views
-        self._holders = tuple(holders)
-        self._sized = sized
-        self._lengths = list(map(len, sized))
-        self._entries = self._read()
-        self._addresses = _addresses(self._entries)
-
-    def _read(self) -> tuple[object, ...]:
+    def _entries(self) -> tuple[object, ...]:
         entries = gc.get_referents(*self._holders)
         entries += chain.from_iterable(self._views)
         return tuple(entries)
 
-    def have_changed(self) -> bool:
-        return self._lengths != list(map(len, self._sized)) or self._addresses != _addresses(self._read())
+    def _read(self, entries: tuple[object, ...]) -> object:
+        return self._fields.read(), list(map(len, self._keys)), cpython.addresses(entries)
 
-
-def _addresses(entries: tuple[object, ...]) -> bytes:
-    """Return the `id` of each entry. CPython stores them behind the tuple's header, and a loop is 50 times slower."""
-    import ctypes
-
-    return ctypes.string_at(id(entries) + tuple.__basicsize__, len(entries) * tuple.__itemsize__)
+    def may_have_changed(self) -> bool:
+        """The result is also True for some changes that were undone."""
+        return self._state != self._read(self._entries())

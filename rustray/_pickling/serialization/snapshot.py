@@ -186,7 +186,7 @@ class _Attempt:
         )
         local = PackedModules(
             imports=self._imports,
-            sources=sources,
+            sources=pickle.PickleBuffer(sources),  # the object store keeps a large buffer only once
             pieces=edits.pieces(),
             buffers=edits.buffers,
             digest=edits.digest(),

@@ -9,7 +9,7 @@ import contextlib
 import gc
 import os
 import threading
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -35,7 +35,7 @@ BATCH_NODES = 500
 MANY_ITEMS = 10_000
 """Nested data with this many items gets one hash instead of a node for each item."""
 _MUTABLE_KINDS = frozenset({Kind.MODULE, Kind.CLASS, Kind.FUNCTION, Kind.CELL, Kind.OBJECT, Kind.HANDLE})
-_SEPARATOR = (object(),)
+
 
 lock = threading.RLock()
 batches: list[Batch] = []
@@ -57,38 +57,28 @@ class Batch:
     def changed(self) -> Mapping[Node, State]:
         """Return the present states that differ from the baseline. The result is a new object only after a change."""
         with lock:
-            if self._identities is None or self._identities.have_changed():
+            if self._identities is None or self._identities.may_have_changed():
                 self.record()
                 states = ((node, read_state(node.value, node.kind)) for node in self.nodes)
-                self._changed = {node: state for node, state in states if not is_identical(node.state, state)}
+                changed = {node: state for node, state in states if not is_identical(node.state, state)}
+                is_same = list(changed) == list(self._changed)
+                if not (is_same and all(map(is_identical, changed.values(), self._changed.values()))):
+                    self._changed = changed
             return self._changed
 
     def expire(self) -> None:
         self._identities = None
 
     def record(self) -> None:
-        views: list[Any] = []
-        holders: list[object] = []
-        tables: list[Any] = []
+        objects = []
         for node in self.nodes:
-            value = node.value
             if node.kind is Kind.CLASS:
-                tables += gc.get_referents(vars(value))
-            elif layout_of(type(value)).dict_descriptor is not None:
-                tables.append(dict_of(value))
-            if issubclass(type(value), dict):
-                tables.append(value)
-            if issubclass(type(value), OrderedDict):
-                views.append(OrderedDict.keys(value))
-            if node.kind is Kind.FUNCTION:
-                holders.append(value)
-            elif type(value) is not dict and node.kind is not Kind.HANDLE:
-                holders += value, _SEPARATOR
-        keys = list(map(dict.keys, tables))
-        for table, names in zip(tables, keys, strict=True):
-            if names:
-                views += names, dict.values(table)
-        self._identities = Identities(views, holders, sized=keys)
+                objects += gc.get_referents(vars(node.value))  # the dict behind the read-only view
+            elif layout_of(type(node.value)).dict_descriptor is not None:
+                objects.append(dict_of(node.value))
+            if node.kind not in (Kind.HANDLE, Kind.MODULE):
+                objects.append(node.value)
+        self._identities = Identities(objects)
 
 
 def changed_states() -> dict[Node, State]:

@@ -254,7 +254,7 @@ def _unpack_sources(packed: bytes) -> dict[str, Source]:
 
 def use_sources(packed: bytes) -> list[LocalModule]:
     """Let later imports use these sources. Return the modules that this process has imported in another version."""
-    sources = _unpack_sources(packed)
+    sources = _unpack_sources(bytes(packed))
     _finder.carried = _finder.carried | sources
     outdated = []
     for name in modules.recorded.copy():

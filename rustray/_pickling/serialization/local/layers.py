@@ -57,7 +57,7 @@ class PackedModules:
     """
 
     imports: Imports
-    sources: bytes
+    sources: Any
     pieces: Sequence[Any]
     buffers: Sequence[Any]
     digest: bytes

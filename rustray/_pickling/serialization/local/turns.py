@@ -27,7 +27,7 @@ _yielding: WeakSet[Turn] = WeakSet()
 def _conflict(first: PackedModules, second: PackedModules) -> bool:
     if set(first.imports.names).isdisjoint(second.imports.names):
         return False
-    is_same = (first.digest, first.sources) == (second.digest, second.sources)
+    is_same = first.digest == second.digest and bytes(first.sources) == bytes(second.sources)
     return first.is_exclusive or second.is_exclusive or not is_same
 
 

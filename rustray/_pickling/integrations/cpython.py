@@ -1,0 +1,46 @@
+"""Reads the memory of CPython's objects, to notice changes much faster than a loop can. It never writes."""
+
+from __future__ import annotations
+
+import struct
+import sys
+from collections.abc import Iterable
+from types import FunctionType
+
+_WORD = struct.calcsize("P")
+_HEADER = object.__basicsize__
+
+DICTS_HAVE_VERSIONS = sys.version_info < (3, 13)
+"""Whether each change of a dict increases a counter behind its length (PEP 509)."""
+
+
+def addresses(entries: tuple[object, ...]) -> bytes:
+    """Return the `id` of each entry."""
+    import ctypes
+
+    return ctypes.string_at(id(entries) + tuple.__basicsize__, len(entries) * _WORD)
+
+
+class Fields:
+    """Reads the versions of dicts, and all fields of functions. It keeps these objects alive."""
+
+    def __init__(self, tables: Iterable[dict[object, object]], functions: Iterable[FunctionType]) -> None:
+        self._tables = list(tables)
+        self._functions = list(functions)
+        sizes = {id(table) + _HEADER + _WORD: 8 for table in self._tables}
+        sizes |= {
+            id(function) + _HEADER: FunctionType.__basicsize__ - _HEADER for function in self._functions
+        }
+        start = end = min(sizes, default=id(self))
+        layout = []
+        for address, size in sorted(sizes.items()):
+            layout.append(f"{address - end}x{size}s")  # `struct` skips the memory in between
+            end = address + size
+        self._layout = struct.Struct("".join(layout))
+        self._start = start
+
+    def read(self) -> tuple[bytes, ...]:
+        import ctypes
+
+        # No variable may keep this array, because a debugger would try to read all of it.
+        return self._layout.unpack_from((ctypes.c_char * sys.maxsize).from_address(self._start))
