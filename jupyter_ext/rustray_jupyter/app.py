@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import html
 import os
-import signal
 import sys
 import urllib.error
 import urllib.parse
@@ -24,13 +23,12 @@ from jupyter_core.paths import jupyter_runtime_dir
 
 import rustray.clusters
 from rustray._base.system.files import write_private
-from rustray._base.text import counted
 from rustray._base.text.command_line import Parser
-from rustray._cluster.deploy.registry import ADDRESS_VARIABLE
+from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, DEFAULT_NAME
 from rustray._ui import cli
 from rustray._ui.cli import clusters, status, top
+from rustray._ui.cli import start as start_command
 from rustray._ui.cli.common import echo
-from rustray._ui.cli.start import add_resource_options
 from rustray.errors import ClusterStartError, OptionError
 
 PAGE_TIMEOUT_S = 3.0
@@ -45,27 +43,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def command_parser() -> Parser:
     parser = Parser("jupyter rustray", description="Manage your RustRay clusters on this machine.")
-    start = parser.add_command(
-        "start",
-        run_start,
-        "Start a cluster on this machine.",
-        "It runs until you stop it. With --lab, JupyterLab opens in this folder. Arguments after '--' are passed to "
-        "JupyterLab.",
-    )
+    start_command.add_commands(parser)
+    start = parser.commands["start"]
+    start.set_defaults(run=run_start)
     start.add_argument(
-        "--name", default="default", metavar="NAME", help="the cluster's name (default: 'default')"
-    )
-    add_resource_options(start)
-    start.add_argument("--nodes", type=int, default=1, metavar="N", help="the number of nodes (default 1)")
-    start.add_argument(
-        "--heads",
-        type=int,
-        default=1,
-        metavar="N",
-        help="1, or 3 to survive the loss of one head (default 1)",
-    )
-    start.add_argument(
-        "--lab", action="store_true", help="start JupyterLab, and the cluster if it is not running"
+        "--lab",
+        action="store_true",
+        help="also open JupyterLab in this folder. It gets the arguments after '--'",
     )
     start.add_argument("--no-browser", action="store_true", help="with --lab: only print the URL")
     configuration = JupyterApp(config_file_name="jupyter_rustray_config")
@@ -88,18 +72,13 @@ def command_parser() -> Parser:
 def run_start(options: argparse.Namespace) -> int:
     if options.passed_on and not options.lab:
         raise OptionError("Arguments after '--' are for JupyterLab. Add --lab.")
-    name = options.name
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # an interrupted start stops its processes
-    running = {cluster.name: cluster for cluster in rustray.clusters.list()} if options.lab else {}
-    cluster = running.get(name) or rustray.clusters.start(
-        name, num_cpus=options.num_cpus, num_gpus=options.num_gpus, heads=options.heads, nodes=options.nodes
-    )
-    echo(f"Cluster {name!r} is running: {counted(cluster.heads, 'head')}, {counted(cluster.nodes, 'node')}.")
-    echo(f'Connect: rustray.init("{name}")      Stop: jupyter rustray stop {name}')
+    if options.lab and (options.head or options.address):
+        raise OptionError("--lab starts a whole cluster on this machine. Leave out --head and --address.")
+    exit_status = start_command.run(options)
     if not options.lab:
-        return 0
+        return exit_status
     echo("Starting JupyterLab in this folder. Ctrl-C stops JupyterLab, and the cluster keeps running.")
-    run_lab(options.passed_on, not options.no_browser, name)
+    run_lab(options.passed_on, not options.no_browser, options.name or DEFAULT_NAME)
 
 
 def run_dashboard(options: argparse.Namespace) -> int:

@@ -57,6 +57,7 @@ class ClusterRow(TypedDict):
     heads: int
     nodes: int
     launches: Sequence[str]
+    down: Sequence[str]
 
 
 class ClusterManager:
@@ -95,6 +96,12 @@ class ClusterManager:
 
     async def stop(self, name: str) -> None:
         await self._change((await self._find(name)).stop)
+
+    async def repair(self, name: str) -> ClusterRow:
+        """Start the dead heads and nodes again, and return the cluster's row."""
+        cluster = await self._find(name)
+        await self._change(cluster.repair)
+        return await asyncio.to_thread(_row, cluster)
 
     async def scale(self, name: str, nodes: int, options: dict[str, Any]) -> ClusterRow:
         """Change the number of nodes and return the cluster's row. `Cluster.scale` describes the options."""

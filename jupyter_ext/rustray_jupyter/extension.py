@@ -25,6 +25,7 @@ from rustray_jupyter.handlers import (
     MetricsHandler,
     PageHandler,
     QueryHandler,
+    RepairHandler,
     ScaleHandler,
     ScriptHandler,
 )
@@ -71,6 +72,7 @@ class RustRayExtension(ExtensionApp):
                 (api, ClustersHandler, clusters),
                 (rf"{api}/{NAME}", ClusterHandler, clusters),
                 (rf"{api}/{NAME}/scale", ScaleHandler, clusters),
+                (rf"{api}/{NAME}/repair", RepairHandler, clusters),
                 (rf"{api}/{NAME}/logs", LogsHandler, clusters),
                 (rf"{api}/{NAME}/details", DetailsHandler, clusters),
                 (rf"{api}/{NAME}/live", LiveHandler, {**clusters, "live": self.live}),

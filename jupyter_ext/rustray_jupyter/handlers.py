@@ -131,6 +131,13 @@ class ClusterHandler(ClusterAPIHandler):
         self.finish()
 
 
+class RepairHandler(ClusterAPIHandler):
+    @web.authenticated
+    @authorized
+    async def post(self, name: str) -> None:
+        self.finish(await self.clusters.repair(name))
+
+
 class ScaleHandler(ClusterAPIHandler):
     @web.authenticated
     @authorized

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import nbformat
 import pytest
@@ -359,3 +362,19 @@ def test_page_shows_that_its_cluster_stopped(lab: Lab, page: Page) -> None:
     expect(panels).to_have_attribute("data-rustray-state", "live")
     brief.stop()
     expect(panels).to_have_attribute("data-rustray-state", "ended")
+
+
+@pytest.mark.slow
+def test_a_button_restarts_a_dead_head(lab: Lab, page: Page, tmp_path: Path) -> None:
+    three = clusters.start("three", num_cpus=1, heads=3)
+    try:
+        os.kill(three.processes[1].pid, signal.SIGKILL)
+        page.goto(lab.page("repair"))
+        shown = card(open_sidebar(page), "three")
+        expect(shown).to_contain_text("1 of 3 heads is down")
+        shown.screenshot(path=tmp_path / "card.png")
+        shown.get_by_role("button", name="Restart head-2").click()
+        expect(shown).to_contain_text("3 heads · 1 node")
+        expect(shown.get_by_role("button", name="Restart")).to_have_count(0)
+    finally:
+        three.stop()

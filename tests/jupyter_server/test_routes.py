@@ -48,6 +48,7 @@ async def test_clusters_are_listed(jp_fetch: Fetch, cluster: Cluster) -> None:
         "heads": 1,
         "nodes": 1,
         "launches": [],
+        "down": [],
     }
 
 

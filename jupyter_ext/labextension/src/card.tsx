@@ -12,6 +12,7 @@ export interface IActions {
   connect(name: string): void;
   open(panel: string, name: string): void;
   scale(name: string, nodes: number): void;
+  repair(name: string): void;
   launch(name: string): void;
   stop(name: string): void;
 }
@@ -62,6 +63,17 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
           </p>
         ))}
       </div>
+      {cluster.down.length > 0 && (
+        <div className="rr-Card-row">
+          <button
+            className="rr-Button rr-mod-main"
+            title={`Start ${cluster.down.join(', ')} again. Running work continues`}
+            {...onClickUnless(operation !== '', () => actions.repair(name))}
+          >
+            {`Restart ${cluster.down.length > 1 ? `${cluster.down.length} dead processes` : cluster.down[0]}`}
+          </button>
+        </div>
+      )}
       {hasStarted && (
         <>
           <div className="rr-Card-size">

@@ -60,7 +60,8 @@ export class Clusters implements IDisposable {
         started: 0,
         heads: 0,
         nodes: 0,
-        launches: []
+        launches: [],
+        down: []
       }));
   }
 
@@ -95,6 +96,10 @@ export class Clusters implements IDisposable {
       this._stopped.delete(name);
     }
     return hasStopped;
+  }
+
+  async repair(name: string): Promise<boolean> {
+    return this.run(name, 'repairing', () => this.server.repair(name));
   }
 
   async scale(name: string, options: { nodes: number } | ILaunchOptions): Promise<boolean> {

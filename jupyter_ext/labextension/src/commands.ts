@@ -17,6 +17,7 @@ export namespace CommandIDs {
   export const show = 'rustray:show';
   export const start = 'rustray:start';
   export const stop = 'rustray:stop';
+  export const repair = 'rustray:repair';
   export const scale = 'rustray:scale';
   export const launch = 'rustray:launch';
   export const connect = 'rustray:connect';
@@ -74,6 +75,14 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
     execute: async args => {
       const cluster = await select(args, 'Stop a cluster');
       return cluster !== null && (await confirmed(cluster.name)) && (await clusters.stop(cluster.name));
+    }
+  });
+
+  commands.addCommand(CommandIDs.repair, {
+    label: 'Restart Dead Heads and Nodes…',
+    execute: async args => {
+      const cluster = await select(args, 'Repair a cluster');
+      return cluster !== null && (await clusters.repair(cluster.name));
     }
   });
 

@@ -30,6 +30,7 @@ const plugin: JupyterFrontEndPlugin<void> = {
       start: () => void commands.execute(CommandIDs.start),
       ssh: () => void commands.execute(CommandIDs.ssh),
       stop: name => void commands.execute(CommandIDs.stop, { name }),
+      repair: name => void commands.execute(CommandIDs.repair, { name }),
       scale: (name, nodes) => void commands.execute(CommandIDs.scale, { name, nodes }),
       launch: name => void commands.execute(CommandIDs.launch, { name }),
       connect: name => void commands.execute(CommandIDs.connect, { name }),

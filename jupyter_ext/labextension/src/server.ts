@@ -16,6 +16,8 @@ export interface ICluster {
   nodes: number;
   /** Nodes that are waiting to start on other machines, with the reason. */
   launches: string[];
+  /** Names of the dead heads and nodes that `repair` starts again. */
+  down: string[];
 }
 
 /** Whether the cluster is on a server with an SSH login. It is listed while a program of this machine uses it. */
@@ -59,6 +61,10 @@ export class RustRayServer {
 
   async stop(name: string): Promise<void> {
     await this.request('DELETE', URLExt.join(API, encodeURIComponent(name)));
+  }
+
+  async repair(name: string): Promise<ICluster> {
+    return this.request('POST', URLExt.join(API, encodeURIComponent(name), 'repair'), {});
   }
 
   /** Change the number of nodes on the machine of the Jupyter server, or with `on`, on other machines. */

@@ -22,6 +22,8 @@ FUNCTIONS = 300
 """Maximum number of functions with separate metrics."""
 QUIET_S = 300.0
 """A function can be replaced by a new one if there was no report about it for this time."""
+PAUSE_S = 3.0
+"""After a pause of this length, the next task starts a new count of progress."""
 OTHER = "(other)"
 """Name for the sum of all other functions. It is not a valid function name."""
 
@@ -134,6 +136,8 @@ class Functions:
                 metrics = FunctionMetrics()
         if name != OTHER:
             self._metrics[name] = metrics
+        if now - metrics.last > PAUSE_S and all(name != active for active, _row in self._now()):
+            metrics.end_pause()
         metrics.last = now
         return metrics
 
@@ -165,11 +169,12 @@ class Functions:
 
         The report replaces the node's previous one: functions without a row have no tasks there.
         """
-        self._present[node] = present = []
+        present = []
         for row in rows:
             self._of(row.name, now).add_owned(row)
             if row.has_tasks:
                 present.append(row)
+        self._present[node] = present  # not earlier, because `_of` needs the previous report
 
     def forget(self, node: str) -> None:
         self._present.pop(node, None)
@@ -234,6 +239,7 @@ class PackedMetrics(NamedTuple):
     histograms: dict[str, Sparse]
     sums: dict[str, float]
     numbers: dict[str, int | float]
+    before_pause: dict[str, int]
 
 
 _HISTOGRAMS = ("run", "wait", "memory")
@@ -256,6 +262,13 @@ class FunctionMetrics:
         self.longest = self.cpu = self.last = 0.0
         self.peak = 0
         self.map: MapRow | None = None
+        self._before_pause: dict[str, int] = {}
+
+    def end_pause(self) -> None:
+        """Keep the counters, so that a view that opens later knows where the present count has started."""
+        self._before_pause = {
+            name: getattr(self, name) for name in ("finished", "failed", "cancelled", "ahead")
+        }
 
     def add_owned(self, row: Owned) -> None:
         self.wait.merge(row.waits, row.waited)
@@ -270,7 +283,9 @@ class FunctionMetrics:
     def pack(self) -> PackedMetrics:
         histograms = {name: getattr(self, name).sparse() for name in _HISTOGRAMS}
         sums = {name: getattr(self, name).sum for name in _HISTOGRAMS}
-        return PackedMetrics(histograms, sums, {name: getattr(self, name) for name in (*_COUNTS, *_MOST)})
+        return PackedMetrics(
+            histograms, sums, {name: getattr(self, name) for name in (*_COUNTS, *_MOST)}, self._before_pause
+        )
 
     def add(self, packed: PackedMetrics) -> FunctionMetrics:
         """Add the result of `pack` to these metrics."""
@@ -280,6 +295,8 @@ class FunctionMetrics:
             setattr(self, name, getattr(self, name) + packed.numbers[name])
         for name in _MOST:
             setattr(self, name, max(getattr(self, name), packed.numbers[name]))
+        for name, count in packed.before_pause.items():
+            self._before_pause[name] = self._before_pause.get(name, 0) + count
         return self
 
     def row(self, name: str, present: list[Owned], histograms: bool) -> FunctionRow:
@@ -312,6 +329,8 @@ class FunctionMetrics:
             "cpu_s": self.cpu,
             "peak_memory": self.peak,
         }
+        if self._before_pause:
+            row["before_pause"] = self._before_pause
         if histograms:
             row["run_histogram"] = run.row()
             row["wait_histogram"] = wait.row()

@@ -164,6 +164,8 @@ FILE_SERVER_PREFIX = "rustray-files-"
 
 def is_internal_code(name: str) -> bool:
     """Whether an actor class, a function or a method ("Class.method") belongs to RustRay."""
+    if name.endswith(".__ray_ready__"):  # RustRay adds this method to each actor
+        return True
     # The other calls of a rank are the user's cells.
     prepares_rank = name in (f"{RANK_CLASS}.prepare", f"{RANK_CLASS}.join")
     return prepares_rank or name.partition(".")[0] in (CELL_SERVER_CLASS, "ProjectFileServer")

@@ -241,6 +241,7 @@ class FunctionRow(TypedDict):
     wait_p95_s: float | None
     cpu_s: float
     peak_memory: int
+    before_pause: NotRequired[dict[str, int]]  # the ended tasks and `ahead` at the end of the latest pause
     run_histogram: NotRequired[HistogramRow]
     wait_histogram: NotRequired[HistogramRow]
     memory_histogram: NotRequired[HistogramRow]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -18,6 +17,7 @@ from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.connection import Contact, reach
 from rustray._cluster.deploy.processes import HeadSettings, NodeSettings, StartedProcess
 from rustray._cluster.deploy.registry import LABEL, Process
+from rustray._cluster.deploy.repair import dead_processes, restart_head, settings_of
 from rustray._runtime.api.status import ClusterStatus, query_status
 
 LAUNCHES_TIMEOUT_S = 2.0
@@ -81,6 +81,11 @@ class Cluster:
     def remark(self) -> str:
         """What is missing, for example "1 of 3 heads is down"; "" if the cluster is healthy."""
         return self._health()[1]
+
+    @property
+    def down(self) -> Sequence[str]:
+        """The names of the dead heads and nodes on this machine, which `repair` starts again."""
+        return [process.name for process in dead_processes(self._members())]
 
     @property
     def busy(self) -> bool:
@@ -193,6 +198,40 @@ class Cluster:
             processes.end_processes(running[nodes:], signal.SIGUSR1, DRAIN_TIMEOUT_S)
             registry.remove_killed(self._members(), "node")  # killed nodes no longer count as missing
         return self
+
+    def repair(self) -> Sequence[str]:
+        """Start the dead heads and nodes of this machine again, with their earlier settings.
+
+        A head keeps its address and its journal. A node returns as a new node, without its objects and actors.
+
+        Returns
+        -------
+        Sequence[str]
+            The names of the processes that were dead.
+
+        Raises
+        ------
+        ClusterStartError
+            The cluster has stopped, or a process did not start.
+        VersionMismatchError
+            This program has another Python version or RustRay build than the cluster.
+
+        Examples
+        --------
+        >>> rustray.clusters.find("work").repair()
+        ['head-2']
+        """
+        with registry.changing(self.name):
+            if not self.processes:
+                raise ClusterStartError(f"The cluster {self.name!r} is no longer running.")
+            dead = dead_processes(self._members())
+            nodes = [settings_of(process, NodeSettings) for process in dead if process.role == "node"]
+            for process in dead:
+                if process.role == "head":  # first, because a node needs a leader
+                    restart_head(process)
+            with _undone_on_failure() as started:
+                processes.start_all(nodes, started)
+        return [process.name for process in dead]
 
     def _check_heads(self) -> None:
         if not self.heads:
@@ -418,11 +457,8 @@ def _undone_on_failure() -> Iterator[list[StartedProcess]]:
         for process in reversed(started):
             process.stop()
         raise
-    for one in started:
-        if one.process.stdout is not None:
-            one.process.stdout.close()
-        # A thread waits for the end of the process, so that it does not become a zombie.
-        threading.Thread(target=one.process.wait, name="rustray-reaper", daemon=True).start()
+    for process in started:
+        process.detach()
 
 
 def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]:

@@ -19,6 +19,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
@@ -29,11 +30,11 @@ from rustray._base.advice import advise
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import amount, byte_count, mapping_or_none, plain
 from rustray._base.model.resources import check_labels
-from rustray._base.system.files import is_in_memory
+from rustray._base.system.files import is_in_memory, write_private
 from rustray._base.system.limits import count_gpus, gpu_type, memory, usable_cpus
 from rustray._base.system.memory import warn_without_memfd
 from rustray._base.system.processes import create_time, this_machine
-from rustray._base.wire.builds import FOLDER, PYTHON
+from rustray._base.wire.builds import BUILD, FOLDER, PYTHON
 from rustray._cluster.deploy import registry
 
 STOP_TIMEOUT_S = 10.0
@@ -41,6 +42,8 @@ EXIT_TIMEOUT_S = 3.0
 """Seconds within which a process must end after its connection was closed."""
 JOIN_TIMEOUT_S = 20.0
 PARALLEL_STARTS = 4
+SETTINGS_FILE = "settings.json"
+"""In the session folder of a head or node: see `repair`."""
 _RUN = f"""
 import gc, importlib.util, runpy, sys
 gc.disable()
@@ -198,11 +201,15 @@ def check_spilling_directory(folder: str) -> str:
 
 
 class StartedProcess:
-    """A process of a cluster that this program has started. `begin` and `wait_until_ready` complete the start."""
+    """A process of a cluster that this program has started. `begin` and `wait_until_ready` complete the start.
 
-    def __init__(self, settings: Settings) -> None:
+    It takes over the session folder of a dead `predecessor`.
+    """
+
+    def __init__(self, settings: Settings, predecessor: registry.Process | None = None) -> None:
         self.settings = settings
-        self.folder = settings.folder = registry.new_session_folder()
+        self._predecessor = predecessor
+        self.folder = settings.folder = predecessor.folder if predecessor else registry.new_session_folder()
         self.socket = registry.socket_path(self.folder)
         settings.token = settings.token or secrets.token_hex(32)
         if isinstance(settings, HeadSettings):
@@ -212,7 +219,7 @@ class StartedProcess:
         _log, self._output = registry.log_files(self.folder, settings.role)
         # One seed for all nodes of a cluster. So `hash("text")` is the same in all tasks.
         seed = int.from_bytes(hashlib.sha256(settings.token.encode()).digest()[:4], "big")
-        with open(self._output, "wb") as output:
+        with open(self._output, "ab") as output:
             self.process = subprocess.Popen(
                 [*getattr(settings, "within", ()), *command(settings.module)],
                 stdin=subprocess.PIPE,
@@ -239,6 +246,12 @@ class StartedProcess:
     def _register(self) -> None:
         machine = this_machine()
         pid = self.process.pid
+        if self.settings.role != "embedded":
+            saved = {"build": BUILD, "python": PYTHON, "settings": asdict(self.settings)}
+            write_private(os.path.join(self.folder, SETTINGS_FILE), json.dumps(saved))
+        if self._predecessor is not None:
+            registry.update(self.folder, pid=pid, create_time=create_time(pid), address="", leads=False)
+            return
         shared = {one.name for one in fields(self.settings)} & set(registry.Process._fields)
         registry.register(
             registry.Process(
@@ -271,6 +284,13 @@ class StartedProcess:
                 f"The process ended before it was ready, with exit status {self.process.returncode}. Its output: {text}"
             )
         registry.remove_replaced(self.folder)
+
+    def detach(self) -> None:
+        """Let the process continue without this program."""
+        if self.process.stdout is not None:
+            self.process.stdout.close()
+        # A thread waits for the end of the process, so that it does not become a zombie.
+        threading.Thread(target=self.process.wait, name="rustray-reaper", daemon=True).start()
 
     def registered(self) -> registry.Process:
         """Return the registry's current entry of the process."""

@@ -10,6 +10,7 @@ import asyncio
 import logging
 import os
 import shutil
+import signal
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -226,6 +227,12 @@ class HeadProcess(Daemon[HeadSettings]):
             address = grpc_address(leader) if leader is not None else ""
             channel.send(JoinRefused("not_leader", address if address != self._address else ""))
             channel.close()
+
+    def _on_signal(self, number: signal.Signals) -> None:
+        if os.path.dirname(self._storage) == self.folder:
+            # `Cluster.repair` needs the journal. `registry.sweep` removes it when the whole cluster has stopped.
+            self._keeps_folder = True
+        super()._on_signal(number)
 
     async def end(self) -> None:
         """Stop. If this is the only head, delete its log, unless the head has failed or `storage` is set."""

@@ -21,7 +21,7 @@ def shell_parser() -> Parser:
     parser = Parser(
         "rustray",
         "Manage your RustRay clusters on this machine.",
-        "To begin, run 'rustray start --head'. Then call rustray.init(\"auto\") in Python.",
+        "To begin, run 'rustray start'. Then call rustray.init(\"auto\") in Python.",
     )
     for module in (start, clusters, status, top):
         module.add_commands(parser)

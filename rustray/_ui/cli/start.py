@@ -1,4 +1,4 @@
-"""`rustray start`: starts a head with a node on this machine, or a node that joins a cluster.
+"""`rustray start`: starts a whole cluster on this machine, or one part of a cluster of several machines.
 
 `rustray certs` creates the certificates for TLS between machines.
 """
@@ -31,6 +31,7 @@ from rustray._cluster.deploy import discovery, processes, registry
 from rustray._cluster.deploy.discovery import TLS_VARIABLE, TOKEN_FILE_VARIABLE
 from rustray._cluster.deploy.registry import TOKEN_FILE, Process
 from rustray._ui.cli.common import echo
+from rustray._ui.cli.whole_cluster import start_whole_cluster
 
 DEFAULT_PORT = 6380
 HEAD_TIMEOUT_S = 600.0
@@ -44,16 +45,22 @@ def add_commands(parser: Parser) -> None:
         "start",
         run,
         "Start a cluster, or add a node to a cluster.",
-        "--head starts a head and a node on this machine. --address starts a node that joins a cluster. The processes "
-        "run until 'rustray stop'.",
+        "Without --head and --address, this starts a whole cluster on this machine. If that cluster is running, its "
+        "dead heads and nodes start again. The processes run until 'rustray stop'.",
     )
-    which = start.add_mutually_exclusive_group(required=True)
-    which.add_argument("--head", action="store_true", help="start a cluster")
+    which = start.add_mutually_exclusive_group()
+    which.add_argument(
+        "--head", action="store_true", help="start one head and one node, for a cluster of several machines"
+    )
     which.add_argument("--address", metavar="HOST:PORT,...", help="join the cluster with these heads")
     start.add_argument(
-        "--name", help="the cluster's name on this machine (default: 'default', 'default-2', ...)"
+        "--name", help="the cluster's name on this machine (default: 'default'; with --head, a free name)"
     )
-    add_resource_options(start)
+    start.add_argument(
+        "--nodes", type=int, metavar="N", help="the number of nodes of a whole cluster (default 1)"
+    )
+    start.add_argument("--num-cpus", type=float, metavar="N", help="CPUs of each node (default: all)")
+    start.add_argument("--num-gpus", type=float, metavar="N", help="GPUs of each node (default: all)")
     start.add_argument(
         "--resources", metavar="JSON", help="custom resources of the node, for example '{\"disk\": 2}'"
     )
@@ -85,8 +92,9 @@ def add_commands(parser: Parser) -> None:
     )
     start.add_argument(
         "--heads",
-        metavar="HOST:PORT,...",
-        help="the addresses of all 3 or 5 heads, including this one; use the same list for each head",
+        metavar="N|HOST:PORT,...",
+        help="the heads of the cluster: 1, or 3 to survive the loss of one (default 1). With --head, the addresses of "
+        "all 3 or 5 heads, including this one; use the same list for each head",
     )
     start.add_argument(
         "--token-file",
@@ -121,6 +129,7 @@ def add_commands(parser: Parser) -> None:
         help="keep this command running, and stop the processes when it ends. Ctrl-C ends it. After SIGUSR1, it ends "
         "when the node has finished its tasks. Without nohup, it also ends when the program that started it ends",
     )
+    start.set_defaults(program=parser.prog, configured_tls_dir=start.get_default("tls_dir"))
 
     certs = parser.add_command(
         "certs",
@@ -138,11 +147,6 @@ def add_commands(parser: Parser) -> None:
     )
 
 
-def add_resource_options(start: Parser) -> None:
-    start.add_argument("--num-cpus", type=float, metavar="N", help="CPUs of each node (default: all)")
-    start.add_argument("--num-gpus", type=float, metavar="N", help="GPUs of each node (default: all)")
-
-
 def run(options: argparse.Namespace) -> int:
     if options.tls_dir:
         options.tls_dir = os.path.abspath(options.tls_dir)
@@ -152,6 +156,13 @@ def run(options: argparse.Namespace) -> int:
         )
     options.resources = _read_resources(options.resources) if options.resources else {}
     options.labels = _read_labels(options.labels) if options.labels else {}
+    if not (options.head or options.address):
+        start_whole_cluster(options, _node_settings(options))
+        return 0
+    if options.nodes is not None or str(options.heads).isdigit():
+        raise OptionError(
+            "A number of --nodes or --heads describes a whole cluster. Leave out --head and --address."
+        )
     start = _start_head if options.head else _start_node
     started: list[processes.StartedProcess] = []
     parent = os.getppid()

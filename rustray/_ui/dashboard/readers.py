@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Generic, TypedDict, TypeVar
 
 from rustray._base.metrics.errors import ErrorGroup
+from rustray._base.metrics.functions import PAUSE_S
 from rustray._base.metrics.task_events import RUNNING, EventPage
 from rustray._base.model.ids import is_internal_code
 from rustray._base.model.rows import (
@@ -281,8 +282,6 @@ class TaskTimeline(AnswerReader[EventPage]):
 
 RATE_S = 10.0
 """The rate is an average over this time."""
-PAUSE_S = 3.0
-"""After a pause of this length the next task starts a new count."""
 SHOWN_S = 300.0
 """How long a function without tasks stays in the list."""
 
@@ -371,7 +370,7 @@ class Progress(AnswerReader[Iterable[FunctionRow]]):
         known, self._functions = self._functions, {}
         for row in answer:
             if not is_internal_code(row["name"]):
-                function = known.get(row["name"]) or _FunctionProgress(min(now, row["last"]), now)
+                function = known.get(row["name"]) or _first_seen(row, now)
                 self._functions[row["name"]] = function
                 _count(function, numbers(row), now)
                 function.maps = row["maps"]
@@ -381,6 +380,16 @@ class Progress(AnswerReader[Iterable[FunctionRow]]):
         rows = [row for name, function in self._functions.items() for row in _rows(name, function, now)]
         shown = (row for row in rows if row.active or now - row.last_active < SHOWN_S)
         return sorted(shown, key=lambda row: (not row.active, -row.last_active, row.name))
+
+
+def _first_seen(row: FunctionRow, now: float) -> _FunctionProgress:
+    """Start the count at the function's latest pause, which this reader has not seen."""
+    function = _FunctionProgress(last_active=min(now, row["last"]), last_end=now)
+    if before := row.get("before_pause"):
+        function.counters = numbers(row)
+        function.start_counters = {name: before[name] for name in ENDS}
+        function.start_ahead = before["ahead"]
+    return function
 
 
 def _count(function: _FunctionProgress, row: Mapping[str, float], now: float) -> None:

@@ -8,11 +8,14 @@ const RETRY_MS = 4000;
 const PICTURE_MS = 30000;
 const KERNEL_BUSY_MS = 2000;
 
+function decompressed(bytes) {
+  return new Response(new Blob([bytes]).stream().pipeThrough(new DecompressionStream("gzip")));
+}
+
 async function loadBokeh(model) {
   const version = model.get("bokeh_version");
   if (!window.Bokeh?.[version]) {
-    const compressed = new Blob([model.get("bokehjs_gz")]).stream();
-    const code = await new Response(compressed.pipeThrough(new DecompressionStream("gzip"))).blob();
+    const code = await decompressed(model.get("bokehjs_gz")).blob();
     const url = URL.createObjectURL(new Blob([code], { type: "text/javascript" }));
     await new Promise((resolve, reject) => {
       const script = document.createElement("script");
@@ -149,16 +152,22 @@ async function draw(model, el) {
     panels.update(tables);
     panels.setState("live", "The kernel of this cell has stopped. The data now comes from the Jupyter server.");
   });
+  let newest = 0;
+  const showTables = async () => {
+    const number = ++newest;
+    const tables = await decompressed(model.get("tables")).json();
+    if (number === newest) panels.update(tables);
+  };
   const update = () => {
     lastUpdate = Date.now();
     hasKernel = true;
     server.leave();
-    if (visible) panels.update(model.get("tables"));
+    if (visible) showTables();
   };
   const onCluster = () => (server.cluster &&= model.get("cluster"));
   model.on("change:tables", update);
   model.on("change:cluster", onCluster);
-  panels.update(model.get("tables"));
+  await showTables();
 
   // The kernel sends data only while it receives these messages. Some contain a picture, which the notebook file keeps.
   let lastPicture = 0;
@@ -177,7 +186,7 @@ async function draw(model, el) {
     visible = now;
     lastUpdate = Date.now();
     reportVisible();
-    if (visible && hasKernel) panels.update(model.get("tables"));
+    if (visible && hasKernel) showTables();
   });
   const reports = setInterval(reportVisible, VISIBLE_INTERVAL_MS);
 
@@ -200,6 +209,7 @@ async function draw(model, el) {
   const checks = setInterval(checkConnection, 1000);
 
   return () => {
+    newest++; // tables that are being decompressed have no panels any longer
     model.off("change:tables", update);
     model.off("change:cluster", onCluster);
     stopWatching();

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import anywidget
 import bokeh
+import msgspec
 import traitlets
 from IPython.display import display
 
@@ -37,7 +38,18 @@ log = logging.getLogger(__name__)
 UPDATE_S = 0.5
 VISIBLE_S = 25.0
 """How long a widget counts as visible after a message from its page. Visible pages send one every 8 s."""
+UNCONFIRMED_ROUNDS = 4
+"""During a long cell, a kernel may receive no messages from its page. The page may then be open or closed, so it gets
+only one of this many updates. Jupyter Server keeps all messages for a closed page in its memory."""
 SCRIPTS = "".join(Path(__file__).with_name(name).read_text() for name in ("feed.js", "widget.js"))
+
+
+def _compress(tables: dict[str, PanelTable], _widget: object) -> bytes:
+    return gzip.compress(msgspec.json.encode(tables), compresslevel=6, mtime=0)
+
+
+def _decompress(data: bytes, _widget: object) -> object:
+    return msgspec.json.decode(gzip.decompress(data))
 
 
 class PanelsWidget(anywidget.AnyWidget):
@@ -62,7 +74,7 @@ class PanelsWidget(anywidget.AnyWidget):
     bokeh_version = traitlets.Unicode(bokeh.__version__).tag(sync=True)
     bokehjs_gz = traitlets.Bytes().tag(sync=True)
     items: traitlets.List[object] = traitlets.List().tag(sync=True)
-    tables = traitlets.Dict().tag(sync=True)
+    tables = traitlets.Dict().tag(sync=True, to_json=_compress, from_json=_decompress)
     problem = traitlets.Unicode().tag(sync=True)
     ended = traitlets.Unicode().tag(sync=True)
     cluster = traitlets.Unicode().tag(sync=True)
@@ -97,6 +109,8 @@ class Dashboard:
     ) -> None:
         self.panels = panels
         self.seen = time.monotonic()
+        self.confirmed = self.seen
+        """Like `seen`, but the end of a cell does not renew it."""
         self.in_marimo = False
         self._key = uuid.uuid4().hex
         self.widget = PanelsWidget(
@@ -154,6 +168,7 @@ class _Updater:
         self.session = session
         self._problems: dict[str, str] = {}  # of the latest update, by panel
         self._feed = Feed(time.time)
+        self._round = 0
         self._ended = threading.Event()
         folder = session.info["folder"]
         title = registry.cluster_of(folder)
@@ -181,7 +196,7 @@ class _Updater:
 
     def on_visible(self, dashboard: Dashboard) -> None:
         """The page reported that the dashboard is visible."""
-        dashboard.seen = time.monotonic()
+        dashboard.seen = dashboard.confirmed = time.monotonic()
         self._dashboards.add(dashboard)
         self._wake.set()
         dashboard.widget.ended = self._end_reason() if self.has_ended else ""
@@ -234,6 +249,13 @@ class _Updater:
         self._dashboards.difference_update(set(dashboards).difference(visible))
         if not visible:
             return False
+        self._round += 1
+        if self._round % UNCONFIRMED_ROUNDS:
+            visible = [
+                dashboard for dashboard in visible if time.monotonic() - dashboard.confirmed < VISIBLE_S
+            ]
+            if not visible:
+                return True
         tables, self._problems = self._fetch({panel for dashboard in visible for panel in dashboard.panels})
         for dashboard in visible:
             self._show(dashboard, tables)

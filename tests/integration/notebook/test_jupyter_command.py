@@ -60,8 +60,7 @@ def test_a_cluster_from_start_to_stop(tmp_path: Path) -> None:
     assert "No cluster" in jupyter_rustray("list")
     output = jupyter_rustray("start", "--name", "work", "--nodes", "2")
     assert "1 head, 2 nodes" in output and "jupyter rustray stop work" in output
-    error = jupyter_rustray("start", "--name=work", status=1)
-    assert "'work'" in error and error.count("\n") == 1
+    assert "keeps its settings" in jupyter_rustray("start", "--name=work", "--nodes", "3")
     (row,) = json.loads(jupyter_rustray("list", "--json"))
     assert (row["name"], row["state"], row["nodes"]) == ("work", "running", 2) and "token" not in row
     assert "1 node" in jupyter_rustray("scale", "1")

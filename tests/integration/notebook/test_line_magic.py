@@ -234,3 +234,13 @@ def test_cache_lists_the_results_of_a_function_from_any_cell(notebook: Notebook)
     assert "cached_draw" in notebook.run("table = %rustray cache\nprint(table)").text["stdout"]
     assert "Removed 1 result." in notebook.run("table = %rustray cache clear\nprint(table)").text["stdout"]
     assert notebook.run(call).text["stdout"] != first
+
+
+def test_tables_show_no_internal_names(notebook: Notebook) -> None:
+    notebook.run("%%actor adder\nclass Adder:\n    def add(self):\n        return 1")
+    notebook.run("rustray.get(adder.add.remote())")
+    notebook.wait_until(lambda: "Adder.add" in str(notebook.run("%rustray tasks").value))
+    assert "__ray_ready__" not in str(notebook.run("%rustray tasks").value)
+    notebook.run("rustray.kill(adder)\ndel adder")
+    nodes = str(notebook.run("%rustray nodes").value)
+    assert "iB memory" in nodes and "node:" not in nodes and "e+" not in nodes

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gc
+import gzip
+import json
 import logging
 import weakref
 from collections.abc import Callable, Iterator
@@ -173,3 +175,21 @@ def test_hidden_dashboards_are_not_kept_in_memory(session: Session) -> None:
 
     eventually(is_freed)
     assert session.queries <= queries + 1
+
+
+def test_a_silent_page_gets_fewer_and_compressed_updates(
+    session: Session, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(widget._Updater, "_run", lambda _self: None)
+    updater = new_updater(session)
+    dashboard = updater.add(["queues"])
+    sent: list[bytes] = []
+    dashboard.widget.observe(
+        lambda _change: sent.append(dashboard.widget.get_state("tables")["tables"]), "tables"
+    )
+    dashboard.confirmed = -widget.VISIBLE_S
+    updater._on_cell_end(None)
+    assert all(updater._update() for _ in range(8)) and len(sent) == 2
+    updater.on_visible(dashboard)
+    assert all(updater._update() for _ in range(8)) and len(sent) == 10
+    assert list(json.loads(gzip.decompress(sent[0]))) == ["queues"]
