@@ -25,7 +25,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
 from typing import ClassVar
 
-from rustray._base import errors
+from rustray._base import config, errors, logs
 from rustray._base.advice import advise
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import amount, byte_count, mapping_or_none, plain
@@ -207,6 +207,7 @@ class StartedProcess:
     """
 
     def __init__(self, settings: Settings, predecessor: registry.Process | None = None) -> None:
+        config.reload()  # the new process could report a wrong setting only as a crash
         self.settings = settings
         self._predecessor = predecessor
         self.folder = settings.folder = predecessor.folder if predecessor else registry.new_session_folder()
@@ -226,7 +227,7 @@ class StartedProcess:
                 stdout=subprocess.PIPE,
                 stderr=output,
                 cwd="/",
-                env={"PYTHONHASHSEED": str(seed), **os.environ},
+                env={"PYTHONHASHSEED": str(seed), **os.environ, **logs.variables()},
                 start_new_session=True,
             )
 

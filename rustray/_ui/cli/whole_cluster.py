@@ -7,6 +7,7 @@ import os
 import signal
 
 from rustray import clusters
+from rustray._base import config
 from rustray._base.errors import OptionError
 from rustray._base.system.signals import signal_handlers
 from rustray._base.text import counted
@@ -53,7 +54,7 @@ def start_whole_cluster(options: argparse.Namespace, node: registry.NodeTemplate
 
 def _check(options: argparse.Namespace) -> None:
     refused = _given(options, NEED_HEAD)
-    if options.tls_dir and options.tls_dir != os.path.abspath(options.configured_tls_dir):
+    if options.tls_dir and options.tls_dir != os.path.abspath(config.TLS_DIR.get()):
         refused.append("--tls-dir")
     if options.heads and not str(options.heads).isdecimal():
         refused.append("--heads with addresses")

@@ -12,9 +12,11 @@ import pytest
 
 import rustray
 from rustray import clusters, kv
+from rustray._base.wire.messages.queries import ListHeads
 from rustray._base.wire.security import split_address
 from rustray._cluster.deploy import repair
 from rustray._cluster.deploy.registry import Process
+from rustray._runtime.client.session import current
 from rustray._ui.cli import main
 from rustray.errors import ClusterStartError, VersionMismatchError
 from tests.support import WAIT_S, eventually
@@ -26,6 +28,10 @@ def stop_clusters(runtime_folder: Path) -> Iterator[None]:
     rustray.shutdown()
     for cluster in clusters.list():
         cluster.stop()
+
+
+def head_states() -> list[str]:
+    return [head["state"] for head in current().requests.query(ListHeads())]
 
 
 def kill(process: Process, number: int = signal.SIGKILL) -> None:
@@ -43,11 +49,11 @@ def test_a_repaired_cluster_survives_the_next_loss(capsys: pytest.CaptureFixture
     for head, number in zip(heads, (signal.SIGKILL, signal.SIGTERM, signal.SIGKILL), strict=True):
         kill(head, number)
         assert cluster.down == [head.name]
-        eventually(lambda: "unreachable" in repr(rustray.status()))
+        eventually(lambda: "unreachable" in head_states())
         kv.put(head.name, b"was down")
         assert main(command) == 0
         assert f"Started again: {head.name}." in capsys.readouterr().out
-        eventually(lambda: repr(rustray.status()).count("follower") == 2)
+        eventually(lambda: head_states().count("follower") == 2)
     assert [kv.get(head.name) for head in heads] == [b"was down"] * 3
     assert (cluster.remark, clusters.find().started) == ("", cluster.started)
 
