@@ -19,6 +19,7 @@ SIDES = {
 }
 REAL, OVERHEAD, LIMITS = "Real work", "The cost of a task", "Large data and limits"
 MAPS = "Maps"
+VARIABLES = "Tasks that read variables"
 MATRICES = "Products of matrices"
 IMAGES = "A filter on images"
 
@@ -71,6 +72,11 @@ def _map(key: str, title: str, target: float) -> Row:
     )
 
 
+def _reading(key: str, variable: str, target: float) -> Row:
+    title = f"300 tasks that {variable}"
+    return Row(key, VARIABLES, title, "s", "variables", "ray", target, in_readme=key == "global_array")
+
+
 def _example(key: str, section: str, title: str, target: float = 0.0) -> Row:
     return Row(key, section, title, "s", group=key, rivals="one_core", target=target)
 
@@ -119,6 +125,11 @@ ROWS = [
         "frisky ray"),
     Row("quick_beside_long", OVERHEAD, "an empty task while all cores run tasks of 1 s", "ms", "tasks", "ray"),
     Row("other_node", OVERHEAD, "empty tasks on another node, one at a time", "/s", "nodes"),
+    _reading("global_array", "read a global array of 8 MB", 1),
+    _reading("global_table", "read a DataFrame of 100,000 rows", 0.6),
+    _reading("global_dict", "read a dict of 50,000 words", 0.25),
+    _reading("global_forest", "read a forest of 50 trees", 0.2),
+    _reading("local_package", "use NetworkX as a local package", 0.5),
     Row("same_argument", LIMITS, "stored for 120 calls with the same table of 4 MiB", "MiB", "rest", at_most=5),
     Row("idle_actors", LIMITS, "CPU of 300 idle actors and their node", "% of a core", "rest", at_most=2),
     Row("many_arguments", LIMITS, "a task with 10,000 refs as arguments", "s", "store", "ray"),

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import struct
 import sys
 from collections.abc import Iterable
 from types import FunctionType
+from typing import Any
 
 _WORD = struct.calcsize("P")
 _HEADER = object.__basicsize__
@@ -40,7 +42,12 @@ class Fields:
         self._start = start
 
     def read(self) -> tuple[bytes, ...]:
-        import ctypes
-
         # No variable may keep this array, because a debugger would try to read all of it.
-        return self._layout.unpack_from((ctypes.c_char * sys.maxsize).from_address(self._start))
+        return self._layout.unpack_from(_memory_type().from_address(self._start))
+
+
+@functools.cache
+def _memory_type() -> Any:
+    import ctypes
+
+    return ctypes.c_char * sys.maxsize

@@ -306,7 +306,9 @@ class Bindings:
         if dependencies.unimported(name) is not None:
             self.modules[name] = None
             if self._enters_modules:
-                self._waiting += map(sys.modules.get, sorted(dependencies.closure([name])))
+                for used in sorted(dependencies.closure([name])):
+                    # The closure of each of these modules is a part of this one.
+                    self._waiting.append(self._variable(sys.modules, used).value)
 
     def _visit_module(self, module: Any, code: CodeType, name: str) -> None:
         """Add what the code uses of the module in its global variable `name`."""

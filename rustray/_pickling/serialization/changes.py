@@ -10,18 +10,17 @@ import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
+from pickle import PickleBuffer
 from time import perf_counter
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import is_generator
-from rustray._pickling.integrations.registry import check_class
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable, is_code
-from rustray._pickling.serialization.classes import is_pickled_by_value
 from rustray._pickling.serialization.hashing import fast_hash
-from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.hooks import collecting, is_bare_array, writable_map
 from rustray._pickling.serialization.identities import Identities
 from rustray._pickling.serialization.local import baseline, homes
 from rustray._pickling.serialization.local.imports import imports_for
@@ -74,6 +73,8 @@ class _Hasher(DigestPickler):
         self._ignored = ignored
         self._is_plain = is_plain
         self._bindings = bindings
+        self.immutable: list[object] | None = None
+        """If the caller keeps this list, immutable data adds only its id."""
 
     def update(self, data: bytes | memoryview, /) -> None:
         self._hash.update(data)
@@ -92,11 +93,20 @@ class _Hasher(DigestPickler):
     def reducer_override(self, value: Any) -> object:
         if value is int:
             return NotImplemented
+        kind = type(value)
+        # These two cases only save time, because a model has hundreds of arrays and classes.
+        if self._bindings is None and issubclass(kind, type):
+            return int, (id(value),)
+        if is_bare_array(value, kind) and value.flags.c_contiguous and value.dtype.kind in "biufc":
+            if value.base is None or writable_map(value) is None:
+                return int, (value.dtype, value.shape, PickleBuffer(value))
+        if self.immutable is not None and kind.__name__ == "ArrowStringArray":
+            # pandas replaces the Arrow array of a column for each change.
+            self.immutable.append(value.__arrow_array__())
+            return int, (id(self.immutable[-1]), value.dtype)
         if is_code(value):
             if self._bindings is not None:
                 self._bindings.add(value)
-            if issubclass(type(value), type) and is_pickled_by_value(value):
-                check_class(value)
             return int, (self._name_of(value),)
         if id(value) in self._ignored or self._is_imported(value):
             return int, (id(value),)
@@ -193,6 +203,7 @@ class Watch:
         self._flat: list[tuple[str, Identities]] = []
         self._mutable: list[tuple[str, object]] = []
         self._digests: list[bytes | None] = []
+        self._immutable: list[object] = []
         if cell is None:
             bindings.add(value)
         else:
@@ -224,6 +235,7 @@ class Watch:
 
     def _record_values(self, root: object, *, with_modules: bool) -> None:
         hasher = _Hasher(self._ignored, is_plain=self._is_plain, bindings=self.bindings)
+        hasher.immutable = self._immutable
         for name, value in chain([("the function", root)], self._values(with_modules=with_modules)):
             if is_constant(value) or is_code(value):
                 continue
@@ -260,6 +272,7 @@ class Watch:
 
     def _hash(self) -> Iterator[bytes | None]:
         hasher = _Hasher(self._ignored, is_plain=self._is_plain)
+        hasher.immutable = []
         for name, value in self._mutable:
             began = perf_counter()
             digest = hasher.digest(value)

@@ -36,7 +36,7 @@ _FEW_TEXTS = 20
 _MAX_PATH = 4096
 _WITHOUT_STATE = frozenset(
     {
-        *("_thread.lock", "_thread.RLock", "os._Environ"),
+        *("_abc._abc_data", "_thread.lock", "_thread.RLock", "os._Environ"),
         *("xarray.backends.locks.CombinedLock", "xarray.backends.locks.SerializableLock"),
     }
 )

@@ -94,10 +94,13 @@ def closure(roots: Iterable[str], *, with_unimported: bool = True) -> dict[str, 
     while waiting:
         seen |= waiting
         following = {name.rpartition(".")[0] for name in waiting}
-        for name in waiting:
+        for name in sorted(waiting):
+            parent = name.rpartition(".")[0]
             if name in present:
                 found[name] = present[name].source
-            elif with_unimported and (source := unimported(name)) is not None:
+            elif not with_unimported or (parent in found and not found[parent].is_package):
+                continue
+            elif (source := unimported(name)) is not None:
                 found[name] = source
             else:
                 continue

@@ -15,10 +15,12 @@ import os
 import pickle
 import subprocess
 import sys
+import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from rustray._base.advice import advise
 from rustray._base.errors import SerializationError
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization import modules
@@ -31,6 +33,11 @@ from rustray._pickling.serialization.modules import LocalModule
 Token = int | str | None
 """Stands for a value: the id of a node in the new process, or the description of a leaf. None matches nothing."""
 
+NOTABLE_S = 10.0
+SLOW_IMPORT = (
+    "A new process is importing {}, to find what your program has changed in it. To avoid this, import rustray first, "
+    "and change your modules only after all imports."
+)
 _PROGRAM = f"""
 import pickle, sys
 sys.path[:], request = pickle.load(sys.stdin.buffer)
@@ -123,7 +130,12 @@ def _ask_new_process(
     # With a pipe, a child process of a module could delay the end.
     with tempfile.TemporaryFile() as answer, tempfile.TemporaryFile() as log:
         command = [sys.executable, "-P", "-c", _PROGRAM]
-        status = subprocess.run(command, input=request, stdout=answer, stderr=log).returncode
+        notice = threading.Timer(NOTABLE_S, advise, [SLOW_IMPORT.format(doubted[0].package)])
+        notice.start()
+        try:
+            status = subprocess.run(command, input=request, stdout=answer, stderr=log).returncode
+        finally:
+            notice.cancel()
         if status != 0:
             log.seek(0)
             raise SerializationError(

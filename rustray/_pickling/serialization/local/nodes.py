@@ -287,11 +287,10 @@ def _read_object(value: Any) -> State:
     for name, slot in layout.slots.items():
         with contextlib.suppress(AttributeError):  # the slot is empty
             attributes[name] = slot.__get__(value)
-    if attributes and type(type(value).__hash__) is FunctionType:
-        # A remembered hash would be wrong in a worker, because the hashes of strings differ between processes.
-        for name, part in list(attributes.items()):
-            if name[:1] == "_" and "hash" in name and (part is None or type(part) is int):
-                del attributes[name]
+    if type(type(value).__hash__) is FunctionType:
+        attributes = {
+            name: part for name, part in attributes.items() if not _is_cached_hash(value, name, part)
+        }
     if layout.is_local:  # a lazy object may change its class when it is first used
         attributes["__class__"] = type(value)
     if layout.container is None:
@@ -301,6 +300,15 @@ def _read_object(value: Any) -> State:
     if layout.container is dict:
         return State(attributes, value.copy() if type(value) is dict else dict(list(dict.items(value))))
     return State(attributes, list(layout.container.__iter__(value)))
+
+
+def _is_cached_hash(owner: object, name: str, part: object) -> bool:
+    """Return whether `__hash__` keeps its result here. It is wrong in a worker, where strings hash differently."""
+    if "hash" not in name or name not in type(owner).__hash__.__code__.co_names:
+        return False
+    with contextlib.suppress(Exception):  # `__hash__` is the user's code
+        return part is None or (type(part) is int and part == hash(owner))
+    return False
 
 
 def _read_namespace(variables: dict[str, Any]) -> dict[str, Any]:
