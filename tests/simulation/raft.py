@@ -5,10 +5,10 @@ It replaces `rustray._cluster.consensus.replica.Replica`. `Disk` survives a cras
 
 from __future__ import annotations
 
-import marshal
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from rustray._base.wire import disk_format
 from rustray._cluster.head.state import ClusterState
 from tests.simulation.clock import Clock, VirtualLoop
 from tests.simulation.network import Network
@@ -101,7 +101,7 @@ class Replica:
             self._pending[operation][1].append(then)
             return
         self._pending[operation] = self._clock.now + COMMIT_TIMEOUT_S, [then]
-        self._append(Entry(self._disk.term, op, marshal.dumps(payload, 4), operation))
+        self._append(Entry(self._disk.term, op, disk_format.encode(payload), operation))
 
     def broadcast(self, data: bytes) -> None:
         """See `rustray._cluster.consensus.replica.Replica.broadcast`."""
@@ -266,7 +266,7 @@ class Replica:
                     self.leader = self.address
                     self._loop.call_soon(self._begin, entry.term)
                 continue
-            payload = marshal.loads(entry.payload)
+            payload = disk_format.decode(entry.payload)
             result = self.state.apply(entry.op, payload)
             if self._role == "leader":
                 self._network.trace("log", self.address, entry.op, payload, result)

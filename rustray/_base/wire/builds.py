@@ -12,49 +12,17 @@ from __future__ import annotations
 import os
 import sys
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from rustray._base.errors import VersionMismatchError
+from rustray._base.wire.source_files import checksum, checksums
 
 FOLDER = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 
-def _modules(folder: str) -> Iterator[str]:
-    """Yield the paths of the modules in a package. Editors leave other files there, such as ".#core.py"."""
-    try:
-        entries = list(os.scandir(folder))
-    except OSError:  # RustRay was uninstalled
-        return
-    for entry in entries:
-        if entry.name.endswith(".py") and entry.name[:-3].isidentifier():
-            yield entry.path
-        elif entry.name.isidentifier() and entry.name != "__pycache__" and entry.is_dir():
-            yield from _modules(entry.path)
-
-
-def _checksum(path: str) -> int | None:
-    try:
-        with open(path, "rb", buffering=0) as file:
-            return zlib.crc32(file.read())
-    except FileNotFoundError:
-        return None
-
-
-def _checksums() -> dict[str, int | None]:
-    return {path: _checksum(path) for path in sorted(_modules(FOLDER))}
-
-
-_AT_IMPORT = _checksums()
-
-
-def build_of(*prefixes: str) -> str:
-    """Return the checksum of the modules whose path in the package begins with one of `prefixes`."""
-    modules = [(path[len(FOLDER) + 1 :], checksum) for path, checksum in _AT_IMPORT.items()]
-    chosen = [module for module in modules if module[0].startswith(prefixes)]
-    return f"{zlib.crc32(repr(chosen).encode()):08x}"
-
-
-BUILD = build_of("")
+_AT_IMPORT = checksums(FOLDER)
+_BY_RELATIVE_PATH = {path.removeprefix(FOLDER): crc for path, crc in _AT_IMPORT.items()}
+BUILD = f"{zlib.crc32(repr(_BY_RELATIVE_PATH).encode()):08x}"
 PYTHON = f"{sys.version_info[0]}.{sys.version_info[1]}"
 """Pickled functions contain bytecode, which works only with the same minor version of Python."""
 VERSIONS = (BUILD, PYTHON)
@@ -65,7 +33,7 @@ def changed_files(what: str) -> str:
 
     `what` names this process, such as "program" or "node".
     """
-    if _checksums() == _AT_IMPORT:
+    if checksums(FOLDER) == _AT_IMPORT:
         return ""
     kernel = " (in a notebook, the kernel)" if what == "program" else ""
     return f"The files in {FOLDER} have changed since the {what} started. Restart the {what}{kernel}."
@@ -106,7 +74,7 @@ class _ChangedModules:
         if path and name.startswith("rustray.") and target is None:  # `importlib.reload` has a target
             base = os.path.join(next(iter(path)), name.rpartition(".")[2])
             for file in (f"{base}.py", os.path.join(base, "__init__.py")):
-                if file in _AT_IMPORT and _checksum(file) != _AT_IMPORT[file]:
+                if file in _AT_IMPORT and checksum(file) != _AT_IMPORT[file]:
                     raise VersionMismatchError(
                         f"Cannot import {name}: {file} has changed since this process loaded RustRay. Restart the "
                         "cluster, and the program or kernel."

@@ -15,7 +15,6 @@ the journal still has.
 from __future__ import annotations
 
 import errno
-import marshal
 import os
 import struct
 from collections.abc import Callable, Collection
@@ -24,9 +23,13 @@ from pathlib import Path
 from typing import NamedTuple, TypedDict, Unpack
 from zlib import crc32
 
-from rustray._base.errors import ClusterStateError
+from rustray._base.errors import ClusterStateError, VersionMismatchError
 from rustray._base.system.files import allocate, sync_file, sync_folder
+from rustray._base.wire import disk_format
 
+FORMAT = 2
+"""The format of all files of a head, with the meaning of their commands. Increase it if the new code would misread
+existing files. `test_journal_format.py` notices changed fields, but not a changed meaning."""
 SEGMENT_BYTES = 4 << 20
 
 Entry = tuple[bytes, int, int]
@@ -56,6 +59,7 @@ class Journal:
     """The journal in a folder. No other process may use this folder. New segments have `segment_bytes`.
 
     Raises ClusterStateError if the journal is damaged, and JournalFull if there is no space for the first segment.
+    Raises VersionMismatchError if it has another `FORMAT`.
     """
 
     def __init__(self, folder: Path, segment_bytes: int = SEGMENT_BYTES) -> None:
@@ -113,7 +117,7 @@ class Journal:
     def store(self, **values: Unpack[Meta]) -> None:
         """Store plain values permanently. They are durable when the method returns."""
         self.meta.update(values)
-        self._add_record(META, payload=marshal.dumps(dict[str, object](self.meta), 4))
+        self._add_record(META, payload=disk_format.encode(self.meta))
         self.sync()
 
     def align(self, before: Entry, last: Entry) -> None:
@@ -196,7 +200,7 @@ class Journal:
         self._durable = position
         self._highest[sequence] = 0
         if self.meta:  # so that older segments can be removed
-            self._add_record(META, payload=marshal.dumps(dict[str, object](self.meta), 4))
+            self._add_record(META, payload=disk_format.encode(self.meta))
         self._allocate_spare()
 
     def _use(self, file: int, segment: SegmentHeader, written: int) -> None:
@@ -238,6 +242,12 @@ class Journal:
             header = read_header(data)
             if header is None or path != self._path(header.sequence) or len(data) != header.length:
                 raise self._damaged(f"{path.name} is truncated or has no valid header")
+            if header.format != FORMAT:
+                raise VersionMismatchError(
+                    f"The journal in {self.folder} has format {header.format}, but this version of RustRay reads "
+                    f"format {FORMAT}. Nothing was changed. Restart the head with the version that has written it, or "
+                    "move the folder away to start an empty cluster. Durable values are not in this folder."
+                )
             if expected is not None and (header.sequence, header.position) != expected:
                 raise self._damaged(f"records before {path.name} are missing or unreadable")
             records, end = read_records(data, header.seed)
@@ -267,7 +277,7 @@ class Journal:
         elif record.kind == RESET:
             self._entries.clear()
         elif record.kind == META:
-            self.meta = marshal.loads(record.payload)
+            self.meta = disk_format.decode(record.payload)
 
     def _damaged(self, problem: str) -> ClusterStateError:
         return ClusterStateError.damaged(str(self.folder), problem)
@@ -339,10 +349,11 @@ class Journal:
 # An unreadable record ends the log. Usually, a crash interrupted writing the record, and its content was never
 # acknowledged. But if a later record states that the unreadable record was durable, the journal is damaged.
 
-SEGMENT_MAGIC = b"RRAYLOG1"
+SEGMENT_MAGIC = b"RRAYLOG"
 RECORD_MAGIC = b"\xd7\x5eR\xb1"
 
-_SEGMENT = struct.Struct("<8sQQQI")  # magic, sequence, position of the first record, length of the file, seed
+# Magic, format as a character ("1", "2", ...), sequence, position of the first record, length of the file, seed.
+_SEGMENT = struct.Struct("<7sBQQQI")
 _CRC = struct.Struct("<I")
 _RECORD = struct.Struct("<IBQQQ")  # length of the payload, kind, durable, entry, term
 _OVERHEAD = len(RECORD_MAGIC) + _CRC.size + _RECORD.size
@@ -371,10 +382,13 @@ class SegmentHeader(NamedTuple):
     position: int
     length: int
     seed: int
+    format: int = FORMAT
 
 
 def pack_header(header: SegmentHeader) -> bytes:
-    fields = _SEGMENT.pack(SEGMENT_MAGIC, *header)
+    fields = _SEGMENT.pack(
+        SEGMENT_MAGIC, ord("0") + header.format, header.sequence, header.position, header.length, header.seed
+    )
     return fields + _CRC.pack(crc32(fields))
 
 
@@ -382,11 +396,11 @@ def read_header(data: bytes) -> SegmentHeader | None:
     """Read the header of a segment. None if it is not valid."""
     if len(data) < SEGMENT_HEADER:
         return None
-    magic, *fields = _SEGMENT.unpack_from(data)
+    magic, character, sequence, position, length, seed = _SEGMENT.unpack_from(data)
     (crc,) = _CRC.unpack_from(data, _SEGMENT.size)
     if magic != SEGMENT_MAGIC or crc != crc32(data[: _SEGMENT.size]):
         return None
-    return SegmentHeader(*fields)
+    return SegmentHeader(sequence, position, length, seed, format=character - ord("0"))
 
 
 def pack_record(record: JournalRecord, seed: int) -> bytes:

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import marshal
 import os
 import struct
 import time
@@ -23,6 +22,7 @@ from typing import ClassVar, NamedTuple, Protocol, Self
 
 from rustray._base.errors import OptionError
 from rustray._base.model.rows import HeadRow
+from rustray._base.wire import disk_format
 from rustray._base.wire.security import join_address, split_address
 from rustray._cluster.consensus.journal import SEGMENT_BYTES, STORE
 from rustray._cluster.consensus.raft import (
@@ -353,13 +353,12 @@ def _unknown_outcome(reason: str) -> dict[str, object]:
     return _error("unknown_outcome", f"{reason}. The command may have been applied or not")
 
 
-# The entries of a command in the raft log: plain values, packed by marshal. A large command is split into fragments.
+# The entries of a command in the raft log: plain values, in `disk_format`. A large command is split into fragments.
 #
 # A head adds the fragments of one command one after the other. So at most one command is incomplete at a time. If
 # another entry follows, the incomplete command is dropped. The fragments of an incomplete command are part of each
 # snapshot.
 
-MARSHAL_VERSION = 4  # creates the same bytes in all supported versions of Python
 FRAGMENT_BYTES = 24 << 10  # PySyncObj's limit for one entry is much larger
 COMMAND_BYTES = 16 << 20
 
@@ -374,7 +373,7 @@ def pack_command(op: str, payload: Mapping[str, object], fragments_id: bytes) ->
 
     `fragments_id` has 16 bytes that no other command uses.
     """
-    data = marshal.dumps((op, dict(payload)), MARSHAL_VERSION)
+    data = disk_format.encode((op, dict(payload)))
     if len(data) <= FRAGMENT_BYTES:
         return [_REGULAR + _WHOLE + data]
     if len(data) > COMMAND_BYTES:
@@ -418,7 +417,7 @@ class Assembly:
 
 
 def _unpack(data: bytes) -> LoggedCommand:
-    return LoggedCommand(*marshal.loads(data))
+    return LoggedCommand(*disk_format.decode(data))
 
 
 def raft_address(address: str) -> str:

@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import fcntl
 import logging
-import marshal
 import os
 import time
 from collections.abc import Callable, Mapping
@@ -33,6 +32,7 @@ from typing import IO, Any, NamedTuple, TypedDict
 
 from rustray._base.errors import ClusterStartError, ClusterStateError
 from rustray._base.system.files import sync_file, sync_folder
+from rustray._base.wire import disk_format
 from rustray._cluster.consensus.journal import Entry, Journal, JournalFull, index_of
 from rustray._cluster.consensus.membership import BLANK, Membership
 
@@ -68,7 +68,7 @@ class LogSnapshot(NamedTuple):
 
 
 def pack_snapshot(snapshot: LogSnapshot) -> bytes:
-    data = marshal.dumps(snapshot._asdict(), 4)
+    data = disk_format.encode(snapshot._asdict())
     return MAGIC + blake2b(data, digest_size=_DIGEST).digest() + data
 
 
@@ -79,7 +79,7 @@ def read_snapshot(path: Path) -> LogSnapshot:
     digest = blake2b(memoryview(data)[start:], digest_size=_DIGEST).digest()
     if data[:start] != MAGIC + digest:
         raise ClusterStateError.damaged(str(path), "its checksum does not match")
-    return LogSnapshot(**marshal.loads(memoryview(data)[start:]))
+    return LogSnapshot(**disk_format.decode(memoryview(data)[start:]))
 
 
 def _open_private(path: str, flags: int) -> int:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import logging
-import marshal
 
 from rustray._base.errors import ActorAlreadyExistsError, InfeasibleError, RustRayError, error_packing
 from rustray._base.model import ids
 from rustray._base.model.ids import ClientNumber, JobNumber
+from rustray._base.wire import disk_format
 from rustray._base.wire.codec import from_plain, to_plain
 from rustray._base.wire.messages import client_node, node_head
 from rustray._base.wire.messages.queries import FoundActor
@@ -58,7 +58,7 @@ class ActorRegistry(Part):
             actor,
             job,
             spec["name"],
-            marshal.dumps(to_plain(spec)),  # type: ignore[arg-type]
+            disk_format.encode(to_plain(spec)),
             self._wall(),
             name=spec["registered"],
             namespace=spec["namespace"],
@@ -305,7 +305,7 @@ class ActorRegistry(Part):
             if record.state == records.DEAD:
                 continue
             try:
-                spec = from_plain(marshal.loads(record.spec), ActorSpec)
+                spec = from_plain(disk_format.decode(record.spec), ActorSpec)
                 if record.arguments:
                     spec["arguments"] = record.arguments
                 self.add(record.id, record.job, spec)

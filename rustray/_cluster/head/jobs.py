@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-import marshal
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from rustray._base.model.ids import JobNumber
 from rustray._base.model.options import job_options
 from rustray._base.model.rows import EstimateRow
+from rustray._base.wire import disk_format
 from rustray._base.wire.codec import from_plain
 from rustray._base.wire.messages import FieldError
 from rustray._base.wire.messages.client_node import MeasuredRunTimes, ProgramImports
@@ -70,7 +70,7 @@ class Jobs(Part):
             client,
             info.get("name", ""),
             info.get("namespace") or "",
-            marshal.dumps(dict(info["environment"])),
+            disk_format.encode(dict(info["environment"])),
             options,
             self._wall(),
         )
@@ -96,7 +96,7 @@ class Jobs(Part):
             return False
         if job not in link.jobs:
             link.jobs.add(job)
-            environment = marshal.loads(record.driver_info)
+            environment = disk_format.decode(record.driver_info)
             link.send(JobInfo(job, record.client, record.namespace, environment, record.end is not None))
             if job in self._imports:
                 link.send(self._imports[job])

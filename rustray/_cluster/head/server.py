@@ -8,14 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import shutil
-from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from rustray._base.errors import ClusterStartError, OptionError, VersionMismatchError
-from rustray._base.system.files import write_private
-from rustray._base.wire.builds import build_of
+from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.wire.messages import Invalid, Message
 from rustray._base.wire.messages.directions import NodeToHead
 from rustray._base.wire.messages.node_head import Join, JoinRefused, StopNode
@@ -48,27 +44,6 @@ CHECK_VOTE_S = 0.5
 """How often a head without a vote checks whether it can vote now."""
 RETRY_S = 0.5
 """If an elected head cannot commit its election, it tries again after this time. Its disk may have space then."""
-STATE_BUILD = build_of(
-    "_cluster/head/commands",
-    "_cluster/head/records",
-    "_cluster/head/state",
-    "_cluster/head/version_commands",
-    "_cluster/head/versions",
-    "_base/wire/messages/specs",
-)
-"""Identifies the code that gives the journal its meaning. Other code may skip or misread its entries."""
-STATE_BUILD_FILE = "state-build"
-
-
-def check_state_build(storage: str) -> None:
-    """Raise VersionMismatchError if other code has written the journal in the folder `storage`."""
-    path = Path(storage, STATE_BUILD_FILE)
-    if os.path.exists(path) and path.read_text() not in ("", STATE_BUILD):  # empty after a power failure
-        raise VersionMismatchError(
-            f"Another build of RustRay has written the journal in {storage}, and this build may misread it. Restart "
-            "the head with that build, or move the folder away to start an empty cluster. To use the journal anyway, "
-            f"back up the folder and delete {path}."
-        )
 
 
 def main() -> None:
@@ -105,7 +80,6 @@ class HeadProcess(Daemon[HeadSettings]):
         self._heads = list(settings.heads) or [reachable_address(bound)]
         self._address = _own_address(bound, self._heads)
         self._storage = settings.storage or registry.head_storage(self._address)
-        check_state_build(self._storage)
         others = [raft_address(head) for head in self._heads if head != self._address]
         host, _port = split_address(bound)
         _host, port = split_address(raft_address(self._address))
@@ -124,8 +98,6 @@ class HeadProcess(Daemon[HeadSettings]):
         )
         try:
             registry.store_token(self._storage, security.token)
-            if not os.path.exists(path := os.path.join(self._storage, STATE_BUILD_FILE)):  # noqa: ASYNC240
-                write_private(path, STATE_BUILD)
             registry.update(
                 self.folder,
                 name=f"head-{self._heads.index(self._address) + 1}",

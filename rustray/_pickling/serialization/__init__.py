@@ -14,6 +14,7 @@ if the original was. Other processes do not see the changes.
 from __future__ import annotations
 
 import pickle
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -210,9 +211,20 @@ def _by_parameter(
         yield repr(name), value
 
 
+def _lacks_part_of_rustray(error: Exception) -> bool:
+    """Only the message has the module of a missing attribute. Its wording depends on the version of Python."""
+    is_missing = isinstance(error, ModuleNotFoundError | AttributeError)
+    return is_missing and re.search(r"module (named )?'rustray[.']", str(error)) is not None
+
+
 def _deserialization_error(error: Exception) -> Exception:
     reason = f"{type(error).__name__}: {error}"
-    if isinstance(error, ModuleNotFoundError):
+    if _lacks_part_of_rustray(error):
+        advice = (
+            "Another version of RustRay has stored it, and it was not deleted. Compute it again, or read it with that "
+            "version and save it to a file."
+        )
+    elif isinstance(error, ModuleNotFoundError):
         advice = (
             f"Module {error.name!r} cannot be imported in this process. Install it in the environment of the workers, "
             "or send it with runtime_env={'py_modules': [...]}."

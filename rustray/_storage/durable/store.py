@@ -32,16 +32,21 @@ import time
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import quote
 
 from rustray._base.errors import DurableStoreError, OutcomeUnknownError
 from rustray._base.model.durable import DurableRecord, Write
 from rustray._base.system.files import allocate, sync_file, sync_folder
+from rustray._base.wire import disk_format
 
 APPLICATION_ID = int.from_bytes(b"RRay")
-FORMAT = 1
+FORMAT = 2
 """The format of all files in the folder. It is the `user_version` of the index."""
+_MARSHAL_FORMAT = 1
+"""It differs only in its records, which `marshal` has written. They stay as they are until their name changes."""
+_MARSHAL_DICT = (b"{", b"\xfb")
+"""The first byte of such a record. No map of MessagePack begins with it."""
 MAX_IN_INDEX = 64 << 10
 """The largest value that is stored in the index, in bytes."""
 RESERVE_BYTES = 1 << 20
@@ -244,12 +249,13 @@ class DurableStore:
                 return False
             if not self._index.revision:
                 self._sync_parents()
+            database.execute(f"PRAGMA user_version = {FORMAT}")
             revision = self._index.revision + 1
             rows = []
             removed = set[bytes]()
             for record in write["records"]:
                 removed |= self._keys(database, record["namespace"], record["name"]) - _own_keys(record)
-                data = marshal.dumps(dict[str, Any](record), 4)
+                data = disk_format.encode(record)
                 row = _row_name(record["namespace"], record["name"]), revision, zlib.crc32(data), data
                 database.execute("REPLACE INTO records VALUES (?, ?, ?, ?)", row)
                 rows.append((record, zlib.crc32(data)))
@@ -361,7 +367,7 @@ class DurableStore:
             if database.execute("PRAGMA application_id").fetchone() != (APPLICATION_ID,):
                 raise ValueError("index.sqlite is not an index of RustRay")
             (found,) = database.execute("PRAGMA user_version").fetchone()
-            if found != FORMAT:
+            if found not in (FORMAT, _MARSHAL_FORMAT):
                 raise DurableStoreError(
                     f"The durable store in {self.folder} has format {found}, but this version of RustRay reads format "
                     f"{FORMAT}. Use the version that has written it, or set RUSTRAY_DATA_DIR to another folder."
@@ -419,7 +425,8 @@ def _row_name(namespace: str, name: str) -> bytes:
 def _unpack(data: bytes, checksum: int) -> DurableRecord:
     if zlib.crc32(data) != checksum:
         raise ValueError("the checksum of a record is wrong")
-    record: DurableRecord = marshal.loads(data)
+    decode = marshal.loads if data.startswith(_MARSHAL_DICT) else disk_format.decode
+    record: DurableRecord = decode(data)
     return record
 
 

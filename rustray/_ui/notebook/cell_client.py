@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from rustray._base.errors import ActorError, RustRayError, TaskError, UnsupportedError
+from rustray._base.errors import ActorError, DeserializationError, RustRayError, TaskError, UnsupportedError
 from rustray._base.model import ids
 from rustray._base.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray._base.wire.messages.queries import ListActorNames, ListNodes
@@ -277,8 +277,16 @@ def earlier_clients(session: Session) -> list[CellClient]:
                     clients.append(client)
     if saved := saved_cells.names(connect.notebook_path()):
         clients.append(_new_client(session))
-        result_of(clients[-1].server.restore.remote(saved))
         for name in saved:
-            saved_cells.delete(name)
+            try:
+                result_of(clients[-1].server.restore.remote(name))
+            except DeserializationError as error:  # it must not block the other cells
+                print(
+                    f"rustray: Some saved cells cannot be loaded, and stay on the disk: {error.reason}. Attach with "
+                    "the version of RustRay and the packages that have saved them, or remove them: "
+                    f"rustray.delete({name!r}, namespace={saved_cells.NAMESPACE!r})"
+                )
+            else:
+                saved_cells.delete(name)
     _earlier[:] = clients
     return clients

@@ -255,11 +255,10 @@ class CellServer:
             record.number = ids.number_of(refs[0].binary())
         return refs
 
-    async def restore(self, names: list[str]) -> None:
-        """Take over the cells that earlier cell servers have saved."""
-        for name in names:
-            for saved in await self._loop.run_in_executor(self._threads, saved_cells.load, name):
-                self._cells[saved.state.cell] = SavedRecord(self._session, saved, self._loop)
+    async def restore(self, name: str) -> None:
+        """Take over the cells that an earlier cell server has saved."""
+        for saved in await self._loop.run_in_executor(self._threads, saved_cells.load, name):
+            self._cells[saved.state.cell] = SavedRecord(self._session, saved, self._loop)
 
     async def delivered(self, cell: str) -> None:
         """Drop the results of a cell, because the kernel has received them."""

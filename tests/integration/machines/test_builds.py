@@ -11,8 +11,6 @@ from pathlib import Path
 import pytest
 
 from rustray._base.wire.builds import BUILD, FOLDER
-from rustray._cluster.deploy import processes
-from rustray.errors import VersionMismatchError
 
 PRELUDE = """
 import pathlib, pytest, rustray
@@ -88,17 +86,21 @@ for address in ("local", "dask://127.0.0.1:1"):
 
 
 @pytest.mark.slow
-def test_head_refuses_the_journal_of_other_commands(copy: Path) -> None:
+def test_a_head_reads_its_journal_unless_the_format_has_changed(copy: Path) -> None:
     storage = copy / "storage"
-    start = f"""
-from rustray._cluster.deploy import processes
-processes.start(processes.HeadSettings(storage={str(storage)!r}, lifeline=True)).stop()
+    program = f"""
+from rustray._cluster.deploy import processes, registry
+head = processes.start(processes.HeadSettings(storage={str(storage)!r}, lifeline=True))
+address = registry.read(head.folder).address
+with rustray.init(address):
+    print(rustray.kv.get("key"))
+    rustray.kv.put("key", b"kept")
+head.stop()
 """
-    run(copy, "edit('kv.py')")
-    run(copy, start)
-    processes.start(processes.HeadSettings(storage=str(storage), lifeline=True)).stop()
-    (storage / "state-build").unlink()
-    run(copy, "edit('head/commands.py')")
-    run(copy, start)
-    with pytest.raises(VersionMismatchError, match="journal.*Restart the head with that build"):
-        processes.start(processes.HeadSettings(storage=str(storage), lifeline=True))
+    assert run(copy, program + "edit('_cluster/head/commands.py')") == "None\n"
+    assert run(copy, program) == "b'kept'\n"
+    before = {path: path.read_bytes() for path in storage.iterdir()}
+    journal = copy / "rustray/_cluster/consensus/journal.py"
+    journal.write_text(journal.read_text().replace("\nFORMAT = ", "\nFORMAT = 1 + "))
+    run(copy, f"with pytest.raises(VersionMismatchError, match='journal.*has format'): exec({program!r})")
+    assert {path: path.read_bytes() for path in storage.iterdir()} == before

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import marshal
 import random
 
 import pytest
 
+from rustray._base.wire import disk_format
 from rustray._cluster.head import commands
 from rustray._cluster.head.commands import Command
 from rustray._cluster.head.records import ALIVE, CREATED, DEAD, REMOVED, RESCHEDULING, TRANSITIONS
@@ -111,7 +111,7 @@ def test_the_same_log_gives_the_same_state(seed: int) -> None:
         seen |= {group.state for group in first.groups.values()}
         assert second.apply(*command) == result
         if n % 100 == 0:
-            second = ClusterState.from_dict(marshal.loads(marshal.dumps(second.to_dict())))
+            second = ClusterState.from_dict(disk_format.decode(disk_format.encode(second.to_dict())))
     assert first.to_dict() == second.to_dict() and first.names == second.names
     assert seen == {*TRANSITIONS, CREATED, RESCHEDULING, REMOVED}, "the log does not cover all states"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import marshal
 import os
 import shutil
 import sqlite3
@@ -62,11 +63,23 @@ def test_a_folder_of_the_user_with_the_same_name_is_not_changed(tmp_path: Path) 
     assert os.listdir(tmp_path) == ["notes"]
 
 
+def test_a_store_of_format_1_is_still_used(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as earlier:
+        earlier.setattr("rustray._storage.durable.store.FORMAT", 1)
+        earlier.setattr("rustray._base.wire.disk_format.encode", marshal.dumps)
+        Cluster(folder).commit({"a": b"1"})
+    assert Cluster(folder).get("a") == b"1"
+    Cluster(folder).commit({"b": b"2"})
+    assert (Cluster(folder).get("a"), Cluster(folder).get("b")) == (b"1", b"2")
+    with contextlib.closing(sqlite3.connect(f"{folder}/index.sqlite")) as database:
+        assert database.execute("PRAGMA user_version").fetchone() == (2,)  # earlier versions now refuse it
+
+
 def test_another_format_is_reported(folder: str) -> None:
     Cluster(folder).commit({"a": b"1"})
     with contextlib.closing(sqlite3.connect(f"{folder}/index.sqlite")) as database:
-        database.execute("PRAGMA user_version = 2")
-    with pytest.raises(DurableStoreError, match="has format 2, but .* reads format 1"):
+        database.execute("PRAGMA user_version = 3")
+    with pytest.raises(DurableStoreError, match="has format 3, but .* reads format 2"):
         Cluster(folder).get("a")
 
 

@@ -1,0 +1,50 @@
+"""A stored value that names a module or class that RustRay no longer has gives a clear error, and stays."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Iterator
+
+import pytest
+
+import rustray
+from rustray._runtime.client.session import current
+from rustray._ui.notebook import cell_client, saved_cells
+from rustray.errors import DeserializationError
+
+
+class Stored:
+    """Its pickle refers to a class by these names."""
+
+    def __init__(self, module: str, name: str) -> None:
+        self._pickle = f"c{module}\n{name}\n.".encode()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return pickle.loads, (self._pickle,)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def cluster(own_durable_store: None) -> Iterator[None]:
+    with rustray.init("local", num_cpus=1):
+        yield
+
+
+@pytest.mark.parametrize(
+    "module", ["rustray.serialization.classes", "rustray.errors.task_error", "rustray.errors"]
+)
+def test_a_durable_value(module: str) -> None:
+    rustray.put(Stored(module, "Gone"), name=module, durable=True)
+    with pytest.raises(DeserializationError, match="Another version of RustRay has stored it"):
+        rustray.get(module)
+    assert module in rustray.names()
+
+
+def test_saved_cells(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    old = Stored("rustray.notebook.saved_cells", "SavedCell")
+    for name, cells in {"old": [old], "new": []}.items():
+        rustray.put(cells, name=name, namespace=saved_cells.NAMESPACE, durable=True)
+    monkeypatch.setattr(saved_cells, "names", lambda notebook: ["old", "new"])
+    monkeypatch.setattr(cell_client, "_earlier", [])
+    cell_client.earlier_clients(current())
+    assert "stay on the disk: ModuleNotFoundError" in capsys.readouterr().out
+    assert rustray.names(namespace=saved_cells.NAMESPACE) == ["old"]
