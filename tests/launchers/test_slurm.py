@@ -44,7 +44,7 @@ def test_jobs_become_nodes_and_end_with_the_cluster(cluster: Cluster, tmp_path: 
     places = rustray.get([place.remote() for _ in range(40)])
     assert len(set(places)) == 2 and not any(has_token for _job, has_token in places)
     eventually(lambda: "waiting for free machines" in "".join(cluster.launches))
-    assert "Starting on slurm" in rustray_command("status")
+    assert "Starting on   slurm" in rustray_command("status")
 
     rustray.shutdown()
     cluster.stop()

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rustray._base.metrics.errors import ErrorGroup
-from rustray._base.text.colours import GREY
-from rustray._cluster.head.commands import NODE_LEFT
+from rustray._base.model.rows import NODE_LEFT
 
 GIB = 2**30
 NOW = 1_000.5
@@ -111,12 +110,6 @@ ANSWERS: dict[str, Any] = {
         )
     ],
     "workers": [load(11, 40, running=[("ab" * 14, "slow", 9.0)], function="slow"), load(12, 900, cpu=None)],
-    "profile": {
-        "time": NOW - 3,
-        "seconds": 4.0,
-        "boxes": [(0, 0.0, 4.0, "fit", GREY), (1, 0.0, 3.0, "step (a.py)", GREY)],
-        "lines": [(3.0, "a.py:7", "x = y @ z")],
-    },
     "levels": [
         {"level": at, "waiting": 4 - at, "running": at, "suspended": at // 3, "quantum_s": quantum}
         for at, quantum in enumerate((0.02, 0.2, 2.0, None))

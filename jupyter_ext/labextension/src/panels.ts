@@ -6,7 +6,6 @@ export const PANELS: readonly (readonly [string, string])[] = [
   ['progress', 'Progress'],
   ['errors', 'Errors'],
   ['workers', 'Workers'],
-  ['profile', 'Profile'],
   ['gpus', 'GPUs'],
   ['queues', 'Queues'],
   ['nodes', 'Nodes'],

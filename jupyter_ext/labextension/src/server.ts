@@ -25,7 +25,7 @@ export function isOverSsh(cluster: ICluster): boolean {
 
 export interface ILaunchOptions {
   nodes: number;
-  /** "slurm", "ssh:HOST,HOST", or a section of launchers.toml. */
+  /** "slurm", "ssh:HOST,HOST", or a launcher in config.toml. */
   on: string;
   /** Options of sbatch or ssh. */
   arguments: string;

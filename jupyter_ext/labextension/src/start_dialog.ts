@@ -99,7 +99,7 @@ class LaunchForm extends Widget implements Dialog.IBodyWidget<ILaunchOptions> {
     this.node.innerHTML = `
       <label>Where
         <input name="on" required value="slurm" autocomplete="off" spellcheck="false">
-        <small>slurm, ssh:HOST,HOST, or a section of launchers.toml</small>
+        <small>slurm, ssh:HOST,HOST, or a launcher in config.toml</small>
       </label>
       <label>Nodes
         <input name="nodes" type="number" min="0" max="100" value="1" required>

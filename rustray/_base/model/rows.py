@@ -33,6 +33,10 @@ class NodeRow(_NodeName):
     socket: NotRequired[str]
 
 
+NODE_LEFT = "it has left the cluster"
+"""The `cause` of a node that was stopped, and has not failed."""
+
+
 class GoneNodeRow(_NodeName):
     removed: float
     cause: str
@@ -146,16 +150,6 @@ class WorkerLoad(TypedDict):
     suspended: bool
     cpu: float | None
     memory: int
-
-
-class ProfileRow(TypedDict):
-    """A `rustray.profile` that has ended at `time`. `seconds` is the time of all its tasks."""
-
-    time: float
-    seconds: float
-    # Depth, start, seconds, name and colour in the flame graph.
-    boxes: list[tuple[int, float, float, str, str]]
-    lines: list[tuple[float, str, str]]  # seconds, place and source of the slowest lines
 
 
 class ActorRow(TypedDict):

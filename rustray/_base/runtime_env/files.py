@@ -6,7 +6,6 @@ processes see a complete copy or none, and two processes can create the same cop
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 import site
@@ -21,6 +20,7 @@ from hashlib import blake2b, file_digest
 
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env.listing import walk
+from rustray._base.system.files import file_lock
 
 MAX_BYTES = 500 * 2**20  # as in Ray
 
@@ -156,8 +156,7 @@ def install_once(packages: Sequence[str], folder: str, report: Callable[[str], N
     failed = f"{target}.failed"
     os.makedirs(folder, mode=0o700, exist_ok=True)
     start = time.time()
-    with open(f"{target}.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with file_lock(f"{target}.lock"):
         if os.path.exists(complete):
             return target
         if os.path.exists(failed) and os.stat(failed).st_mtime >= start:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
+import math
 import os
 import stat
 import struct
@@ -175,25 +176,36 @@ def is_in_memory(path: str) -> bool:
 
 
 @contextlib.contextmanager
-def file_lock(path: str, timeout: float) -> Iterator[None]:
-    """Hold the lock of a file, which is created if necessary. The lock also ends with the process.
+def file_lock(path: str | os.PathLike[str], timeout: float = math.inf) -> Iterator[None]:
+    """Hold the lock of a file during a block. See `take_lock`."""
+    fd = take_lock(path, timeout)
+    try:
+        yield
+    finally:
+        os.close(fd)
+
+
+def take_lock(path: str | os.PathLike[str], timeout: float = math.inf) -> int:
+    """Lock a file, which is created if necessary. The lock ends with the returned descriptor, or with the process.
 
     Raises TimeoutError if another process holds the lock for `timeout` seconds, and OSError if the file is a link.
     """
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    operation = fcntl.LOCK_EX
+    if timeout != math.inf:
+        operation |= fcntl.LOCK_NB
+    deadline = time.monotonic() + timeout
     try:
-        deadline = time.monotonic() + timeout
         while True:
-            try:
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            except BlockingIOError:
-                if time.monotonic() > deadline:
-                    raise TimeoutError(f"{path} has been locked for {timeout:g} s") from None
+            with contextlib.suppress(BlockingIOError):
+                fcntl.flock(fd, operation)
+                return fd
+            if time.monotonic() >= deadline:
+                raise TimeoutError(f"{path} has been locked for {timeout:g} s")
             time.sleep(0.01)
-        yield
-    finally:
+    except BaseException:
         os.close(fd)
+        raise
 
 
 def unbuffer_c_output() -> None:

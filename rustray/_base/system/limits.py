@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import glob
 import math
 import os
 import re
@@ -154,27 +153,6 @@ def _number(text: str) -> int | None:
     """Return a positive number, or None for other text, such as "max" or "-1"."""
     text = text.strip()
     return int(text) if text.isdigit() else None
-
-
-def gpu_type(folder: str = "/proc/driver/nvidia/gpus") -> str:
-    """Return the type of this machine's GPUs for the option `accelerator_type`, such as "A100", or "" if unknown."""
-    for path in glob.glob(f"{folder}/*/information"):
-        with contextlib.suppress(OSError), open(path) as file:
-            # For example "Model:  NVIDIA A100-SXM4-40GB" or "Model:  Tesla V100-SXM2-16GB".
-            if model := re.search(r"Model:.*?\s([A-Z]+[0-9]+[A-Z]*)\b", file.read()):
-                return model[1]
-    return ""
-
-
-def count_gpus() -> int:
-    """Return the number of NVIDIA GPUs that this process may use."""
-    visible = os.environ.get("CUDA_VISIBLE_DEVICES")
-    if visible is not None:
-        return len([device for device in visible.split(",") if device.strip() not in ("", "-1")])
-    try:
-        return len([name for name in os.listdir("/proc/driver/nvidia/gpus") if not name.startswith(".")])
-    except OSError:
-        return 0
 
 
 # The limit of open files. A client needs two descriptors for each worker or actor that it calls, and a node needs

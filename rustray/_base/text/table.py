@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
 from html import escape
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from rich.console import Console, ConsoleOptions, RenderResult
+    from rich.measure import Measurement
+    from rich.text import Text
 
 MAX_SHOWN_ROWS = 50
 MIN_WIDTH = 12
 """The smallest width of a shortened column, in characters. Different ids usually still differ at this width."""
-SEPARATOR = "  "
+GAP = 2
 
 
 class Column(NamedTuple):
@@ -24,10 +31,6 @@ class _TextColumn(NamedTuple):
 
     is_number: bool
     cells: list[str]
-
-    def padded(self) -> list[str]:
-        width = max(map(len, self.cells))
-        return [cell.rjust(width) if self.is_number else cell.ljust(width) for cell in self.cells]
 
 
 class Row(dict[str, Any]):
@@ -68,8 +71,7 @@ class Table(list[Row]):
     def __repr__(self) -> str:
         if not self:
             return self._if_empty
-        columns = [column.padded() for column in _fit(self._text_columns(), _terminal_width())]
-        lines = [SEPARATOR.join(line).rstrip() for line in zip(*columns, strict=True)]
+        lines = _text_lines(self._text_columns())
         return "\n".join(filter(None, (*lines, self._more())))
 
     def _repr_html_(self) -> str:
@@ -93,23 +95,40 @@ def _terminal_width() -> int:
         return 0  # the output is closed, or not a file
 
 
-def _fit(columns: list[_TextColumn], width: int) -> list[_TextColumn]:
-    """Shorten the widest columns until the table has `width` characters. 0 means no limit."""
-    widths = [max(map(len, column.cells)) for column in columns]
-    while width and sum(widths) + len(SEPARATOR) * (len(widths) - 1) > width and max(widths) > MIN_WIDTH:
-        widths[widths.index(max(widths))] -= 1
-    return [
-        column._replace(cells=[_shorten(cell, column_width) for cell in column.cells])
-        for column, column_width in zip(columns, widths, strict=True)
-    ]
+def _text_lines(columns: list[_TextColumn]) -> list[str]:
+    import rich.console
+    import rich.table
+    import rich.text
+
+    grid = rich.table.Table.grid(padding=(0, GAP))
+    narrowest = -GAP
+    for column in columns:
+        grid.add_column(justify="right" if column.is_number else "left")
+        narrowest += GAP + min(MIN_WIDTH, max(map(len, column.cells)))
+    for row in zip(*(column.cells for column in columns), strict=True):
+        grid.add_row(*(_Cell(rich.text.Text(cell)) for cell in row))
+    width = max(narrowest, _terminal_width() or sys.maxsize)
+    output = io.StringIO()
+    rich.console.Console(file=output, width=width, force_terminal=False, force_jupyter=False).print(grid)
+    return [line.rstrip() for line in output.getvalue().splitlines()]
 
 
-def _shorten(text: str, width: int) -> str:
-    """Remove the middle of a string, because both ends of an id are useful."""
-    if len(text) <= width:
-        return text
-    end = (width - 1) * 2 // 3
-    return f"{text[: width - 1 - end]}…{text[-end:]}"
+@dataclass
+class _Cell:
+    """A cell that loses its middle in a narrow column, because both ends of an id are useful."""
+
+    text: Text
+
+    def __rich_measure__(self, console: Console, options: ConsoleOptions) -> Measurement:
+        return self.text.__rich_measure__(console, options)
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        for line in self.text.split():
+            if len(line) > options.max_width:
+                start = options.max_width // 3
+                end = len(line) - (options.max_width - 1 - start)
+                line = line[:start] + "…" + line[end:]
+            yield line
 
 
 def html_table(head: Iterable[str], rows: Iterable[Iterable[str]], numbers: Collection[int] = ()) -> str:

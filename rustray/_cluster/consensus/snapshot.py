@@ -20,7 +20,6 @@ PySyncObj requires the methods with names in mixed case. The state belongs to an
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import time
@@ -31,7 +30,7 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple, TypedDict
 
 from rustray._base.errors import ClusterStartError, ClusterStateError
-from rustray._base.system.files import sync_file, sync_folder
+from rustray._base.system.files import sync_file, sync_folder, take_lock
 from rustray._base.wire import disk_format
 from rustray._cluster.consensus.journal import Entry, Journal, JournalFull, index_of
 from rustray._cluster.consensus.membership import BLANK, Membership
@@ -249,15 +248,14 @@ class HeadFolder:
                     raise ClusterStartError(
                         f"The head would replace {path / name}, which is not its own file. Give it an empty folder."
                     )
-        self._lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._lock = take_lock(path / "lock", timeout=0)
+        except TimeoutError as error:
+            raise ClusterStartError(f"Another head uses {path}. Give each head its own folder.") from error
+        try:
             self.journal = Journal(path, segment_bytes)
             self.snapshot = self._read_snapshot()
             self.membership = self._open_membership(address, others)
-        except BlockingIOError as error:
-            os.close(self._lock)
-            raise ClusterStartError(f"Another head uses {path}. Give each head its own folder.") from error
         except JournalFull as full:
             os.close(self._lock)
             raise ClusterStartError(

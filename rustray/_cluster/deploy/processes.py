@@ -30,7 +30,8 @@ from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import amount, byte_count, mapping_or_none, plain
 from rustray._base.model.resources import check_labels
 from rustray._base.system.files import is_in_memory
-from rustray._base.system.limits import count_gpus, gpu_type, memory, usable_cpus
+from rustray._base.system.gpus import count_gpus, gpu_type
+from rustray._base.system.limits import memory, usable_cpus
 from rustray._base.system.memory import warn_without_memfd
 from rustray._base.system.processes import create_time, this_machine
 from rustray._base.wire.builds import FOLDER, PYTHON

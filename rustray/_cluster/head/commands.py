@@ -43,9 +43,6 @@ REMOVED_NODES_KEPT = 1_000
 DEAD_ACTORS_KEPT = 10_000
 REMOVED_GROUPS_KEPT = 1_000
 
-NODE_LEFT = "it has left the cluster"
-"""The cause when a node was stopped by a command, not by a failure."""
-
 
 class Command(NamedTuple):
     """An entry of the log, as plain values."""

@@ -22,13 +22,13 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from rustray._base.model.ids import NO_NODE, NodeNumber
+from rustray._base.model.rows import NODE_LEFT
 from rustray._base.wire.builds import version_mismatch
 from rustray._base.wire.messages import FieldError, Invalid, Message, node_head
 from rustray._base.wire.messages.directions import Acknowledged, HeadToNode, Reported
 from rustray._base.wire.probes import PROBE_S, Probes, accepts_connections, refuses_connections
 from rustray._cluster.deploy.daemon import Ticks
 from rustray._cluster.head import nodes
-from rustray._cluster.head.commands import NODE_LEFT
 from rustray._cluster.head.commits import Log
 from rustray._cluster.head.control_plane import Head
 from rustray._cluster.head.metrics import History

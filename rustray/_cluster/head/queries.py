@@ -22,7 +22,6 @@ from rustray._base.model.rows import (
     JobRow,
     LinkRow,
     NodeRow,
-    ProfileRow,
     StoreRow,
     TaskCountRow,
     WorkerLoad,
@@ -302,7 +301,6 @@ class RemoteQueries(Part):
         self._events = events
         self._launches = launches
         self._errors = ErrorLog()
-        self._profile: ProfileRow | None = None
         self._classes = classes
         self._actors = actors
         self._run_times = run_times
@@ -322,8 +320,6 @@ class RemoteQueries(Part):
             lambda _, answer: self._begin(GatherLoads(next(self._tokens)), is_complete=False, answer=answer),
         )
         handlers.on(queries.ReportErrors, lambda query, _: self._errors.add(query.groups, self._now()))
-        handlers.on(queries.ReportProfile, lambda query, _: setattr(self, "_profile", query.profile))
-        handlers.on(queries.LastProfile, lambda _, answer: answer(self._profile))
         handlers.on(queries.ListErrors, lambda _, answer: answer(self._errors.groups(self._now())))
         handlers.on(
             queries.CompleteDescription, lambda query, answer: answer(self.complete(query.description))

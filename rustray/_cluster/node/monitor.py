@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import logging
-import subprocess
 import threading
 import time
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 import psutil
 
 from rustray._base.model.rows import GpuRow
+from rustray._base.system.gpus import nvml
 from rustray._base.system.limits import usable_cpus
 from rustray._base.system.processes import cpu_use, this_machine
 from rustray._base.wire.messages.node_head import LinkUsage, UsageSample
@@ -159,55 +159,20 @@ def machine_counters() -> dict[str, float]:
 
 GPU_S = 2.0
 """Seconds between two measurements."""
-COMMAND_S = 5.0
-"""Maximum duration of the command, which may have to start the GPU driver."""
-COMMAND = (
-    "nvidia-smi",
-    "--query-gpu=index,utilization.gpu,memory.used,memory.total",
-    "--format=csv,noheader,nounits",
-)
-
-Measure = Callable[[], list[GpuRow]]
 
 
-def by_library() -> Measure:
-    """Return a function that measures with `pynvml`. Raises an error if the library or the GPU driver is missing."""
-    import pynvml  # type: ignore[import-not-found,import-untyped,unused-ignore]
-
-    pynvml.nvmlInit()
-    handles = [pynvml.nvmlDeviceGetHandleByIndex(index) for index in range(pynvml.nvmlDeviceGetCount())]
-
-    def measure() -> list[GpuRow]:
-        rows = []
-        for index, handle in enumerate(handles):
-            memory = pynvml.nvmlDeviceGetMemoryInfo(handle)
-            utilisation = float(pynvml.nvmlDeviceGetUtilizationRates(handle).gpu)
-            rows.append(_row(index, utilisation, int(memory.used), int(memory.total)))
-        return rows
-
-    return measure
-
-
-def by_command() -> list[GpuRow]:
-    output = subprocess.run(COMMAND, capture_output=True, text=True, timeout=COMMAND_S, check=True).stdout
-    rows = []
-    for line in output.splitlines():
-        index, utilisation, used, total = (float(field) for field in line.split(","))
-        rows.append(_row(int(index), utilisation, int(used) << 20, int(total) << 20))
-    return rows
-
-
-def _row(index: int, utilisation: float, used: int, total: int) -> GpuRow:
-    return {"index": index, "utilisation": utilisation, "memory": used, "memory_total": total}
+def _measure_gpu(library: Any, index: int) -> GpuRow:
+    handle = library.nvmlDeviceGetHandleByIndex(index)
+    memory = library.nvmlDeviceGetMemoryInfo(handle)
+    utilisation = float(library.nvmlDeviceGetUtilizationRates(handle).gpu)
+    return {"index": index, "utilisation": utilisation, "memory": memory.used, "memory_total": memory.total}
 
 
 class GpuUsage:
     """Measures the GPUs in a thread, because a measurement may take long. Without a GPU the thread ends."""
 
-    def __init__(self, library: Callable[[], Measure] = by_library, command: Measure = by_command) -> None:
+    def __init__(self) -> None:
         self.rows: list[GpuRow] = []
-        self._library = library
-        self._command = command
         self._stopped = threading.Event()
 
     def start(self) -> None:
@@ -221,21 +186,14 @@ class GpuUsage:
         self._stopped.set()
 
     def _run(self) -> None:
-        measure = self._first_measurement()
-        while measure is not None and self.rows and not self._stopped.wait(GPU_S):
+        with nvml() as library:
+            if library is None:
+                return
             try:
-                self.rows = measure()
-            except Exception:  # the library has its own types of errors
-                log.exception("the GPUs can no longer be measured")
+                count = library.nvmlDeviceGetCount()
+                while count and not self._stopped.is_set():
+                    self.rows = [_measure_gpu(library, index) for index in range(count)]
+                    self._stopped.wait(GPU_S)
+            except library.NVMLError as error:
+                log.warning("GPUs are not measured: %s", error)
                 self.rows = []
-
-    def _first_measurement(self) -> Measure | None:
-        for find in (self._library, lambda: self._command):
-            try:
-                measure = find()
-                self.rows = measure()
-            except Exception as error:  # the library has its own types of errors
-                log.debug("no GPUs found: %s", error)
-                continue
-            return measure
-        return None

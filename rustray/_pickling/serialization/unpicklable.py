@@ -14,6 +14,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from rustray._base.errors import SerializationError
+from rustray._base.errors.short_values import short
 from rustray._base.errors.task_error import without_rustray
 from rustray._pickling.integrations import NotSendable
 from rustray._pickling.serialization.global_names import global_names
@@ -126,14 +127,14 @@ def _parts(value: object) -> Iterator[tuple[str, object]]:
     else:
         if isinstance(value, dict):
             for key, item in islice(value.items(), _MAX_TRIALS):
-                yield f"[{_short(key)}]", item
-                yield f" key {_short(key)}", key
+                yield f"[{short(key)}]", item
+                yield f" key {short(key)}", key
         elif isinstance(value, (list, tuple)):
             for index, item in enumerate(islice(value, _MAX_TRIALS)):
                 yield f"[{index}]", item
         elif isinstance(value, (set, frozenset)):
             for item in islice(value, _MAX_TRIALS):
-                yield f" member {_short(item)}", item
+                yield f" member {short(item)}", item
         if isinstance(value, BaseException):
             yield ".args", value.args
         yield from _attributes(value)
@@ -167,11 +168,3 @@ def _function_children(function: types.FunctionType) -> Iterator[tuple[str, obje
     for name, item in (function.__kwdefaults__ or {}).items():
         yield f" default of {name!r} of {function_name}", item
     yield from ((f".{name}", item) for name, item in function.__dict__.items())
-
-
-def _short(value: object) -> str:
-    try:
-        text = repr(value)
-    except Exception:  # from the user's __repr__
-        text = f"<{type(value).__name__}>"
-    return text if len(text) <= 60 else text[:57] + "..."

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar, Unpack, overload
 
 from rustray._base.errors import OptionError, RustRayError, SessionError
+from rustray._base.errors.short_values import short
 from rustray._base.model import ids, option_checks
 from rustray._base.model.option_checks import type_text
 from rustray._base.model.options import ActorOptions, NumReturns, TaskOptions
@@ -223,7 +224,7 @@ def get(
         if isinstance(refs, str):
             return named_values.get(refs, version, timeout, namespace)
         raise OptionError(
-            f"get() takes an ObjectRef or a list of them, not {type_text(refs)}: {_short(refs)}."
+            f"get() takes an ObjectRef or a list of them, not {type_text(refs)}: {short(refs)}."
         )
     _check_refs(refs, session, "get")
     return _values(session, refs, timeout)
@@ -246,14 +247,9 @@ def _values(session: Session, refs: Sequence[ObjectRef], timeout: float | None) 
 def _check_refs(refs: Sequence[object], session: Session, call: str) -> None:
     for ref in refs:
         if type(ref) is not ObjectRef:
-            raise TypeError(f"{call}() takes ObjectRefs, but one of them is {type_text(ref)}: {_short(ref)}.")
+            raise TypeError(f"{call}() takes ObjectRefs, but one of them is {type_text(ref)}: {short(ref)}.")
         if ref._table is not session.objects:
             raise SessionError.shut_down(f"{call}()")
-
-
-def _short(value: object) -> str:
-    text = repr(value)
-    return text if len(text) < 80 else text[:77] + "..."
 
 
 def put(

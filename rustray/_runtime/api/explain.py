@@ -13,14 +13,17 @@ from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import is_id, is_internal_code, node_of, task_id
 from rustray._base.model.option_checks import suggestion, type_text
 from rustray._base.text import short_duration
+from rustray._base.text.cluster import request_text
 from rustray._base.wire.messages.queries import (
     CompleteDescription,
     CountTasks,
+    ExplainClass,
     ExplainTask,
     InspectWorker,
     ListCodeNames,
     ListErrors,
     ListGroups,
+    ListWaiting,
     ListWorkerLoads,
     Querier,
 )
@@ -181,6 +184,8 @@ class Explainer:
             if load["actor"] and name == load["function"] and not load["running"]
         ]
         related = self.of_ids([*ids, *own, *actors[:SHOWN]])
+        if name and not own:
+            related += self._requests_of(name)
         if related or counts:
             text = ", ".join(f"{count:,} × {what}" for what, count in counts.items())
             return Explanation.of_several(
@@ -195,6 +200,16 @@ class Explainer:
         text = f"No task{name and f' of {name}'} is running or waiting."
         text += f" The last error was {short_duration(errors[0].age_s)} ago:" if errors else ""
         return Explanation.of_several("done", text, [Explanation(group.examples[0]) for group in errors[:1]])
+
+    def _requests_of(self, name: str) -> list[Explanation]:
+        """Explain why the tasks of other processes wait for workers. Only their owners know the single tasks."""
+        explanations = []
+        requests = [row for row in self._query(ListWaiting()) if _matches(row["class"], name)]
+        for request in requests[:SHOWN]:
+            facts = self._query(ExplainClass(request["key"], request["client"]))
+            state = "infeasible" if request["infeasible"] else "waiting for a lease"
+            explanations.append(Explanation.of_several(state, request_text(request, facts), []))
+        return explanations
 
     def _follow(self, facts: Description, path: dict[str, Explanation]) -> Explanation:
         """Explain a task and the tasks that block it. The tasks in `path` cannot continue before this one has ended."""

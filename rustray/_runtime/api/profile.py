@@ -6,7 +6,6 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from rustray._base.wire.messages.queries import ReportProfile
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.console.output import output_of
@@ -41,8 +40,6 @@ def profile(*, show: bool = True) -> Iterator[Profile]:
             yield result
     finally:
         del profiles[number]
-        if session.ended is None:
-            session.requests.notify_head(ReportProfile(result._row()))
         if show and kernel_shell() is not None:
             from IPython.display import display
 

@@ -6,19 +6,22 @@ import json
 import os
 import time
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from html import escape
-from typing import Any
+from typing import Any, TypeVar
 
 from rustray._base.errors import UnsupportedError
 from rustray._base.metrics.task_events import RUNNING, Event, chrome_trace
 from rustray._base.model.ids import WORKSPACE_PREFIX
-from rustray._base.model.resources import is_shown
+from rustray._base.model.resources import NODE_ID, is_shown
 from rustray._base.model.rows import EstimateRow, NodeRow, Sample, numbers
 from rustray._base.text import amounts, byte_size, duration, launch_lines
-from rustray._base.text.table import html_table
+from rustray._base.text.cluster import recently_gone, removed_line, waiting_lines
+from rustray._base.text.table import Column, Table, html_table
 from rustray._base.wire.messages import queries
 from rustray._runtime.client.session import current
+
+T = TypeVar("T")
 
 TIMELINE_FILE = "timeline.json"
 """The default file of the commands that write a trace."""
@@ -32,12 +35,19 @@ class NodeStatus:
     ----------
     resources
         {name: (reserved, total)}. Memory is in bytes.
+    state
+        "alive", "draining" or "lost". The command also lists gateways.
     """
 
     name: str
     hostname: str
     alive: bool
     resources: dict[str, tuple[float, float]]
+    state: str
+    number: int
+    address: str
+    pid: int | None
+    labels: dict[str, str]
 
 
 @dataclass(frozen=True)
@@ -90,6 +100,10 @@ class ClusterStatus:
         Why nodes on other machines have not started yet, such as Slurm's reason for a pending job.
     workspaces
         For each workspace of the cluster, its name, its resources and its namespace.
+    heads
+        The state of each head by its address: "leader", "follower" or "unreachable".
+    waiting, removed
+        A line for each function whose tasks wait, and for each node that has recently left or failed.
     """
 
     nodes: tuple[NodeStatus, ...]
@@ -105,6 +119,9 @@ class ClusterStatus:
     stops: str = ""
     launches: Sequence[str] = ()
     workspaces: Sequence[str] = ()
+    heads: dict[str, str] = field(default_factory=dict)
+    waiting: Sequence[str] = ()
+    removed: Sequence[str] = ()
 
     def facts(self) -> list[tuple[str, str]]:
         workers = f"{self.workers}" if self.busy is None else f"{self.busy} busy of {self.workers}"
@@ -118,33 +135,36 @@ class ClusterStatus:
                 ("Memory", f"{byte_size(self.memory)} of {byte_size(self.memory_total)}"),
                 ("Tasks", f"{self.tasks_per_s:,.0f}/s"),
             ]
+        if self.heads:
+            rows.append(("Heads", ", ".join(f"{address} ({state})" for address, state in self.heads.items())))
+        rows += [("Removed", line) for line in self.removed]
+        rows += [("Waiting", line) for line in self.waiting]
         rows += [("Starting on", line) for line in self.launches]
         rows += [("Workspace", line) for line in self.workspaces]
-        return rows + [("Stops", self.stops)] * bool(self.stops)
+        if self.stops:
+            rows.append(("Stops", self.stops))
+        return rows
+
+    def _node_table(self) -> Table:
+        resources = {name: "–" for node in self.nodes for name, _used in _amounts(node)}
+        rows = []
+        for node in self.nodes:
+            labels = ", ".join(f"{key}={value}" for key, value in node.labels.items() if key != NODE_ID)
+            row = {"Node": node.name, "No.": node.number, "Host": node.hostname, "State": node.state}
+            rows.append(row | resources | dict(_amounts(node)) | {"Labels": labels})
+        return Table(rows, {name: Column(name) for row in rows for name in row}, "The cluster has no nodes.")
 
     def __repr__(self) -> str:
-        lines = []
-        for node in self.nodes:
-            state = "" if node.alive else "  (lost)"
-            lines.append(f"{node.name}  {node.hostname}{state}")
-            lines += [f"  {name:<18}{used}" for name, used in _amounts(node)]
-        lines.append("cluster")
-        lines += [f"  {name:<18}{value}" for name, value in self.facts()]
+        lines = [repr(self._node_table()), ""]
+        lines += [f"{name:<14}{value}" for name, value in self.facts()]
         if self.functions:
-            lines.append("recent functions, with expected run time and memory")
+            lines.append("Recent functions, with expected run time and memory")
             lines += [f"  {function.name:<18}{function}" for function in self.functions]
         return "\n".join(lines)
 
     def _repr_html_(self) -> str:
-        amounts = [dict(_amounts(node)) for node in self.nodes]
-        names = list(dict.fromkeys(name for row in amounts for name in row))
-        rows = [
-            [node.name + ("" if node.alive else " (lost)"), node.hostname]
-            + [row.get(name, "–") for name in names]
-            for node, row in zip(self.nodes, amounts, strict=True)
-        ]
         facts = " · ".join(f"{escape(name)} <b>{escape(value)}</b>" for name, value in self.facts())
-        html = f"<div>{facts}</div>{html_table(('Node', 'Host', *names), rows)}"
+        html = f"<div>{facts}</div>{self._node_table()._repr_html_()}"
         if self.functions:
             rows = [[function.name, str(function)] for function in self.functions]
             html += html_table(("Recent function", "Expected"), rows)
@@ -156,25 +176,37 @@ def status() -> ClusterStatus:
     return query_status(current().requests.query)
 
 
-def query_status(query: queries.Querier) -> ClusterStatus:
-    nodes = query(queries.ListNodes())
+def query_status(query: queries.Querier, *, gateways: bool = False) -> ClusterStatus:
+    nodes = query(queries.ListNodes(gateways=gateways))
     workers = query(queries.ListWorkers())
     store = query(queries.StoreStats())
     samples = query(queries.ClusterSamples())
     functions = query(queries.ListEstimates())
+    now = time.time()
+    # The head of an embedded server has no address.
+    heads = {
+        head["address"]: head["state"] for head in _rows(query, queries.ListHeads()) if ":" in head["address"]
+    }
     return replace(
         cluster_status(nodes, workers, store, samples, functions),
         stops=str(query(queries.GetIdleState())),
         launches=launch_lines(query(queries.ListLaunches())),
         workspaces=_workspaces(query),
+        heads=heads,
+        waiting=waiting_lines(_rows(query, queries.ListWaiting()), _rows(query, queries.CountTasks())),
+        removed=[removed_line(row, now) for row in recently_gone(query(queries.ListGoneNodes()), now)],
     )
 
 
-def _workspaces(query: queries.Querier) -> list[str]:
+def _rows(query: queries.Querier, question: queries.Query[list[T]]) -> list[T]:
     try:
-        groups = query(queries.ListGroups(None))
+        return query(question)
     except UnsupportedError:  # Ray and Dask
         return []
+
+
+def _workspaces(query: queries.Querier) -> list[str]:
+    groups = _rows(query, queries.ListGroups(None))
     return [
         f"{group['name'].removeprefix(WORKSPACE_PREFIX)}: {len(group['bundles'])} × {amounts(group['bundles'][0])}"
         f"{'' if group['state'] == 'CREATED' else ', waiting'} (namespace {group['namespace']})"
@@ -214,7 +246,25 @@ def _node(row: NodeRow) -> NodeStatus:
     total = row["resources"]
     free = row["available"]
     amounts = {name: (amount - free.get(name, 0.0), amount) for name, amount in sorted(total.items())}
-    return NodeStatus(row["name"], row.get("hostname", ""), row.get("alive", True), amounts)
+    return NodeStatus(
+        name=row["name"],
+        hostname=row.get("hostname", ""),
+        alive=row["alive"],
+        resources=amounts,
+        state=_state(row),
+        number=row.get("number", 0),
+        address=row.get("address", ""),
+        pid=row.get("pid"),
+        labels=dict(row.get("labels", {})),
+    )
+
+
+def _state(node: NodeRow) -> str:
+    if node.get("gateway"):
+        return "gateway, disconnected" if node.get("disconnected") else "gateway"
+    if not node["alive"]:
+        return "lost"
+    return "draining" if node.get("draining") else "alive"
 
 
 def _amounts(node: NodeStatus) -> list[tuple[str, str]]:

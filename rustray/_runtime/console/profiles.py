@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from html import escape
-from time import time as now
 from typing import NamedTuple
 
 from rustray._base.errors.task_error import SourceLine, is_own_file
-from rustray._base.model.rows import ProfileRow
 from rustray._base.text import colours, counted, duration
 from rustray._base.text.code import line_text
 from rustray._base.text.file_names import short_file
@@ -88,11 +86,6 @@ class Profile:
     def boxes(self, min_share: float = MIN_SHARE) -> list[Box]:
         """Return the flame graph. Each box is followed by the functions that it calls, the slowest first."""
         return list(_boxes(self._stacks.copy(), 0, 0.0, min_share * self.seconds))
-
-    def _row(self) -> ProfileRow:
-        """Return what the dashboard shows."""
-        boxes = [(box.depth, box.start, box.seconds, _label(box), box.colour) for box in self.boxes()]
-        return ProfileRow(time=now(), seconds=self.seconds, boxes=boxes, lines=[*self.lines()[:SHOWN_LINES]])
 
     def _title(self) -> str:
         if not self._stacks:

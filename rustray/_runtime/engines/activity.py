@@ -15,7 +15,7 @@ from rustray._base.metrics.errors import ErrorLog
 from rustray._base.metrics.functions import FunctionMetrics, Owned
 from rustray._base.metrics.task_events import FAILED, Event, RunningTask, TaskEvents
 from rustray._base.model.ids import NodeNumber
-from rustray._base.model.rows import FunctionRow, ProfileRow, Sample
+from rustray._base.model.rows import FunctionRow, Sample
 from rustray._base.wire.messages import queries
 from rustray._runtime.client import clock
 
@@ -44,7 +44,6 @@ class Activity:
     _events: TaskEvents = field(default_factory=TaskEvents)
     _runs: defaultdict[str, FunctionMetrics] = field(default_factory=lambda: defaultdict(FunctionMetrics))
     _errors: ErrorLog = field(default_factory=ErrorLog)
-    _profile: ProfileRow | None = None
     _ended: Counter[int] = field(default_factory=Counter)
     """The number of finished tasks in each second."""
     _maps: list[Owned] = field(default_factory=list)
@@ -87,11 +86,6 @@ class Activity:
             case queries.ReportErrors():
                 self._errors.add(query.groups, self.clock())
                 return True
-            case queries.ReportProfile():
-                self._profile = query.profile
-                return True
-            case queries.LastProfile():
-                return self._profile or {}
             case queries.ListErrors():
                 return self._errors.groups(self.clock())
             case queries.StoreStats():

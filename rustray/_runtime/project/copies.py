@@ -7,7 +7,6 @@ A file that was not sent is a broken link. So `glob` lists it and `open` fails, 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import pickle
 import shutil
@@ -20,6 +19,7 @@ from importlib.util import cache_from_source
 from pathlib import Path
 
 from rustray._base.runtime_env.listing import is_never_synced
+from rustray._base.system.files import file_lock
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import files
 from rustray._runtime.project.file_server import Contents, FileServerClient, ProjectFileServer, Version
@@ -56,8 +56,7 @@ class Copy:
     def _locked(self) -> Iterator[None]:
         for folder in (self._folder.parent, self._folder, self.top, self._folder / "unsent"):
             os.makedirs(folder, 0o700, exist_ok=True)
-        with open(self._folder / "lock", "w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+        with file_lock(self._folder / "lock"):
             with contextlib.suppress(FileNotFoundError):
                 self.record = pickle.loads((self._folder / "record").read_bytes())
             try:
@@ -270,8 +269,7 @@ class Copy:
         for folder in self._folder.parent.glob("*"):
             with contextlib.suppress(OSError):  # its file server is running, or another worker is faster
                 if time.time() - folder.stat().st_mtime > UNUSED_S:
-                    with open(folder / "keeper.lock", "w") as claim:
-                        fcntl.flock(claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    with file_lock(folder / "keeper.lock", timeout=0):
                         Copy(folder.name, self._server)._clear()
 
     def _clear(self) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
-import fcntl
 import itertools
 import os
 import pickle
@@ -21,7 +20,7 @@ from rustray._base.errors import ActorError, SessionError
 from rustray._base.model.ids import FILE_SERVER_PREFIX
 from rustray._base.model.options import ActorOptions
 from rustray._base.model.strategies import NodeAffinitySchedulingStrategy
-from rustray._base.system.files import write_private
+from rustray._base.system.files import take_lock, write_private
 from rustray._base.wire.messages.queries import ListJobs
 from rustray._pickling.serialization import serialize_code
 from rustray._runtime.api.actors import ActorClass, ActorHandle, create_actor
@@ -93,12 +92,13 @@ class ProjectFileServer:
         for slot in itertools.count():  # another cluster may have a file server for this project
             self._folder = Path(projects_folder(), f"{project}-{slot}")
             self._folder.mkdir(0o700, exist_ok=True)
-            self._claim = open(self._folder / "keeper.lock", "w")  # noqa: SIM115
-            with contextlib.suppress(BlockingIOError):
-                fcntl.flock(self._claim, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                if (index := _take_index(self._folder)) is not None:
-                    self._index = index
-                    break
+            try:
+                self._claim = os.fdopen(take_lock(self._folder / "keeper.lock", timeout=0))
+            except TimeoutError:
+                continue
+            if (index := _take_index(self._folder)) is not None:
+                self._index = index
+                break
             self._claim.close()
         self._contents = self._folder / "contents"
         self._contents.mkdir(exist_ok=True)

@@ -6,10 +6,18 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from heapq import nlargest
 
-from rustray._base.model.rows import HeadRow, LinkRow, NodeRow, NodeSample, ObjectRow, Sample, StoreRow
+from rustray._base.model.rows import (
+    NODE_LEFT,
+    HeadRow,
+    LinkRow,
+    NodeRow,
+    NodeSample,
+    ObjectRow,
+    Sample,
+    StoreRow,
+)
 from rustray._base.text import byte_size, duration
 from rustray._base.text.colours import BLUE, DASHED, FAILED, GREEN, GREY, ORANGE, PURPLE, SKY, TRACK
-from rustray._cluster.head.commands import NODE_LEFT
 from rustray._ui.dashboard.columns import (
     BYTES,
     UNKNOWN,

@@ -1,4 +1,4 @@
-"""The tables of the panels that show what is wrong: errors, workers and the profile. Also the details for a click."""
+"""The tables of the panels that show what is wrong: errors and workers. Also the details for a click."""
 
 from __future__ import annotations
 
@@ -8,16 +8,15 @@ from html import escape
 from rustray._base.errors import RustRayError
 from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.model.ids import is_id, is_internal_code
-from rustray._base.model.rows import ProfileRow, WorkerLoad
-from rustray._base.text import byte_size, duration, short_duration
-from rustray._base.text.colours import FAILED, GREEN, ORANGE, RUNNING, SUSPENDED, WAITING
+from rustray._base.model.rows import WorkerLoad
+from rustray._base.text import byte_size, short_duration
+from rustray._base.text.colours import FAILED, GREEN, RUNNING, SUSPENDED, WAITING
 from rustray._base.wire.messages.queries import ListErrors, Querier
 from rustray._runtime.api.explain import Explainer
 from rustray._runtime.api.explanation import Explanation
 from rustray._ui.dashboard.columns import (
     UNKNOWN,
     PanelTable,
-    columns,
     count_value,
     legend,
     note,
@@ -32,7 +31,6 @@ from rustray._ui.dashboard.readers import Answers
 
 ROWS = 12
 TITLE_PX = 22
-FLAME_PX = 20
 COMPUTES_PERCENT = 20
 
 
@@ -110,35 +108,6 @@ def _worker_row(worker: WorkerLoad, has_nodes: bool) -> tuple[float, str, str, s
     else:
         colour = WAITING
     return worker["memory"], colour, name, details, target
-
-
-def profile_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "profile"."""
-    last = answers["profile"]
-    profile = last or ProfileRow(time=now, seconds=0.0, boxes=[], lines=[])
-    total = profile["seconds"]
-    boxes = profile["boxes"]
-    depth = 1 + max((box[0] for box in boxes), default=0)
-    lines = [
-        (seconds, ORANGE, f"{place}  {source}", f"{seconds / total:.0%} · {duration(seconds)}", "")
-        for seconds, place, source in profile["lines"]
-    ]
-    age = f"ended {short_duration(max(0.0, now - profile['time']))} ago" if boxes else ""
-    return {
-        "boxes": columns(
-            ("y", "left", "right", "color", "name", "whole_name", "took"),
-            (
-                (y, start / total, (start + seconds) / total, colour, name, name, duration(seconds))
-                for y, start, seconds, name, colour in boxes
-            ),
-        ),
-        **ranked_bars("", lines, total),
-        "values": values(("seconds", "Time of all tasks", duration(total) if boxes else UNKNOWN, age, total)),
-        "note": note(
-            "" if boxes else "No profile yet. Use %%remote --profile, or: with rustray.profile(): …"
-        ),
-        "set": plot_rows("flames", depth, TITLE_PX, FLAME_PX) | plot_rows("bars", len(lines), TITLE_PX),
-    }
 
 
 def details_html(query: Querier, target: str) -> str:

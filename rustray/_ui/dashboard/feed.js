@@ -166,15 +166,11 @@ class Panel {
     }
   }
 
-  // The details at the right of a row have priority over the name at the left. A name in a box has the width of the box.
+  // The details at the right of a row have priority over the name at the left.
   shortenNames(source, data) {
     const width = this.rowPlots.find((plot) => plot.tags[0].rows === source)?.inner_width;
     if (!width) return data;
-    const fit = (name, row) => {
-      if (data.details) return shorten(name, width - textWidth(data.details[row]) - 12, Boolean(data.whole_name));
-      const space = width * (data.right[row] - data.left[row]) - 8;
-      return space < 40 ? "" : shorten(name, space, true);
-    };
+    const fit = (name, row) => shorten(name, width - textWidth(data.details[row]) - 12, Boolean(data.whole_name));
     return { ...data, name: data.name.map(fit) };
   }
 

@@ -16,7 +16,6 @@ from rustray._base.text.colours import Colours
 from rustray._base.wire.messages.queries import (
     ClusterSamples,
     GetResources,
-    LastProfile,
     ListErrors,
     ListFunctionMetrics,
     ListGoneNodes,
@@ -41,7 +40,7 @@ from rustray._ui.dashboard.cluster_tables import (
     summary_table,
 )
 from rustray._ui.dashboard.columns import SPAN_S, PanelTable
-from rustray._ui.dashboard.diagnosis_tables import errors_table, profile_table, workers_table
+from rustray._ui.dashboard.diagnosis_tables import errors_table, workers_table
 from rustray._ui.dashboard.readers import (
     AnswerReader,
     Answers,
@@ -68,12 +67,11 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
     "jobs": ListJobs,
     "errors": ListErrors,
     "workers": ListWorkerLoads,
-    "profile": LastProfile,
     "peaks": lambda: ListFunctionMetrics(histograms=False),
 }
 """The queries by the names under which panels find their answers."""
 
-INTERVALS_S = {"objects": 2.0, "profile": 2.0} | dict.fromkeys(
+INTERVALS_S = {"objects": 2.0} | dict.fromkeys(
     ("nodes", "gone_nodes", "network", "resources", "jobs", "errors", "workers", "peaks"), 1.0
 )
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""
@@ -153,7 +151,6 @@ PANELS = {
         Panel("progress", "Progress", ("function_metrics",), progress_table),
         Panel("errors", "Errors", ("errors",), errors_table),
         Panel("workers", "Workers", ("workers", "peaks"), workers_table),
-        Panel("profile", "Profile", ("profile",), profile_table),
         Panel("gpus", "GPUs", ("node_metrics",), gpus_table),
         Panel("queues", "Queues", ("metrics", "levels"), queues_table),
         Panel("nodes", "Nodes", ("nodes", "node_metrics", "gone_nodes"), nodes_table),

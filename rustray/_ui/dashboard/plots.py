@@ -404,34 +404,6 @@ def workers_plot(sources: Sources) -> LayoutDOM:
     return side_by_side([workers, bar_rows("Peak memory by function", "peaks", sources, "peak")], 340, 2)
 
 
-def profile_plot(sources: Sources) -> LayoutDOM:
-    """Draw a flame graph, and the hottest lines."""
-    boxes = sources["boxes"]
-    flames = bare_plot(
-        "Width is time. Your code is orange, and libraries are blue.",
-        name="flames",
-        x_range=Range1d(start=0, end=1),
-        y_range=Range1d(start=0.5, end=-0.5, name="flames_y"),
-        tags=[{"rows": boxes.name}],
-    )
-    drawn = flames.hbar(
-        "y", 0.92, "right", "left", source=boxes, color="color", line_color=GREY, line_width=0.5
-    )
-    flames.text(
-        "left",
-        "y",
-        "name",
-        source=boxes,
-        x_offset=4,
-        text_baseline="middle",
-        text_color="black",
-        text_font=value(FONT),
-        text_font_size="12px",
-    )
-    add_tooltip(flames, drawn, [("", "@whole_name"), ("", "@took")])
-    return side_by_side([flames, bar_rows("Hottest lines of your code", "bars", sources, "")], 340, 1)
-
-
 PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
     "resources": resources_plot,
     "tasks": tasks_plot,
@@ -440,7 +412,6 @@ PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
         "The newest first. Click an error for its details.", "bars", sources, ""
     ),
     "workers": workers_plot,
-    "profile": profile_plot,
     "gpus": lambda sources: bar_rows("", "bars", sources, ""),
     "queues": queues_plot,
     "nodes": nodes_plot,

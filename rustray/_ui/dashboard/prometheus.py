@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 from operator import itemgetter
 from typing import cast
+
+from prometheus_client import CollectorRegistry, Metric, generate_latest
+from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
 
 from rustray._base.model.rows import HistogramRow, LinkRow
 from rustray._base.wire.messages import queries
@@ -20,7 +26,6 @@ LINKS = 1000
 ALL = "(all)"
 EVERY_BOUND = 2
 """Export every second bound of a histogram: Prometheus estimates quantiles well enough from two bounds per decade."""
-_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n"})
 
 
 def render(query: queries.Querier) -> str:
@@ -38,11 +43,17 @@ def render(query: queries.Querier) -> str:
     latest = {node: rows[-1] for node, rows in query(queries.NodeSamples(since)).items() if rows}
     answers["node_metrics"] = [{"node": node, **row} for node, row in latest.items()]
     answers["gpus"] = [{"node": node, **gpu} for node, row in latest.items() for gpu in row["gpus"]]
-    lines: list[str] = []
-    for metric in METRICS:
-        lines += _lines(metric, answers[metric.source])
-    # Names and tags may have lone surrogates, which cannot be encoded.
-    return "\n".join(lines).encode("utf-8", "replace").decode() + "\n"
+    registry = CollectorRegistry()
+    registry.register(_Answers(answers))
+    return generate_latest(registry).decode()
+
+
+class _Answers(Collector):
+    def __init__(self, rows: Mapping[str, Sequence[Row]]) -> None:
+        self._rows = rows
+
+    def collect(self) -> list[Metric]:
+        return [_family(metric, self._rows[metric.source]) for metric in METRICS]
 
 
 def _links(rows: list[LinkRow]) -> list[LinkRow]:
@@ -66,38 +77,24 @@ def _links(rows: list[LinkRow]) -> list[LinkRow]:
     ]
 
 
-def _lines(metric: ExportedMetric, rows: Iterable[Row]) -> list[str]:
-    lines = [f"# HELP {metric.name} {metric.help}", f"# TYPE {metric.name} {metric.kind}"]
+def _family(metric: ExportedMetric, rows: Iterable[Row]) -> Metric:
+    family = Metric(metric.name.removesuffix("_total"), metric.help, metric.kind)
     for row in rows:
-        labels = {label: row[key] for label, key in metric.labels.items()}
+        # Names may have lone surrogates, which cannot be encoded.
+        labels = {
+            label: str(row[key]).encode(errors="replace").decode() for label, key in metric.labels.items()
+        }
         value = metric.value(row)
         if isinstance(value, dict):
-            lines += _histogram(metric.name, labels, value)
+            counts = list(accumulate(value["counts"]))
+            buckets = list(zip(value["bounds"], counts[:-1], strict=True))[::EVERY_BOUND]
+            for bound, count in (*buckets, (math.inf, counts[-1])):
+                family.add_sample(f"{metric.name}_bucket", labels | {"le": floatToGoString(bound)}, count)
+            family.add_sample(f"{metric.name}_sum", labels, value["sum"])
+            family.add_sample(f"{metric.name}_count", labels, counts[-1])
         elif value is not None:
-            lines.append(f"{metric.name}{_labels(labels)} {_number(value)}")
-    return lines
-
-
-def _histogram(name: str, labels: Mapping[str, object], histogram: HistogramRow) -> list[str]:
-    lines = []
-    seen = 0
-    bounds = (*histogram["bounds"], float("inf"))
-    for index, (bound, count) in enumerate(zip(bounds, histogram["counts"], strict=True)):
-        seen += count
-        if index % EVERY_BOUND == 0 or index == len(bounds) - 1:
-            lines.append(f"{name}_bucket{_labels({**labels, 'le': _number(bound)})} {seen}")
-    lines.append(f"{name}_sum{_labels(labels)} {_number(histogram['sum'])}")
-    lines.append(f"{name}_count{_labels(labels)} {seen}")
-    return lines
-
-
-def _labels(labels: Mapping[str, object]) -> str:
-    text = ",".join(f'{name}="{str(value).translate(_ESCAPES)}"' for name, value in labels.items())
-    return f"{{{text}}}" if text else ""
-
-
-def _number(value: float) -> str:
-    return {"inf": "+Inf", "-inf": "-Inf", "nan": "NaN"}.get(repr(value), repr(value))
+            family.add_sample(metric.name, labels, value)
+    return family
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,6 @@ from rustray._base.model.rows import (
     MapRow,
     NodeRow,
     NodeSample,
-    ProfileRow,
     Sample,
     StoreRow,
     WorkerLoad,
@@ -54,7 +53,6 @@ class Answers(TypedDict, total=False):
     jobs: list[JobRow]
     errors: list[ErrorGroup]
     workers: list[WorkerLoad]
-    profile: ProfileRow | None
     peaks: list[FunctionRow]
 
 

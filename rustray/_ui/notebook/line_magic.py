@@ -73,7 +73,6 @@ RUSTRAY.add_command(
     "attach",
     attach,
     "Show the background and unfinished cells of this notebook's earlier kernels, and get their results.",
-    python="rustray._ui.notebook.attach.attach()",
 )
 RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python="rustray.status()")
 

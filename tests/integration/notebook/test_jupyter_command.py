@@ -66,7 +66,7 @@ def test_a_cluster_from_start_to_stop(tmp_path: Path) -> None:
     assert (row["name"], row["state"], row["nodes"]) == ("work", "running", 2) and "token" not in row
     assert "1 node" in jupyter_rustray("scale", "1")
     status = json.loads(jupyter_rustray("status", "work", "--json"))
-    assert [node["resources"]["CPU"] for node in status["nodes"]] == [2]  # as configured
+    assert [node["resources"]["CPU"][1] for node in status["nodes"]] == [2]  # as configured
     assert status["token_file"] == rustray.clusters.find("work").token_file
     assert jupyter_rustray("logs", "--process", "head-1", "-n", "1").startswith("==> head-1")
 

@@ -55,11 +55,12 @@ class TestCommandLine:
         assert "1 CPU, 2 disk" in joined
 
         status = json.loads(rustray_command("status", "--json"))
-        (head,) = status["heads"]
-        assert (head["address"], head["state"], status["epoch"]) == (address, "leader", 1)
-        assert head["pid"] in [process.pid for process in registry.processes() if process.role == "head"]
+        assert status["heads"] == {address: "leader"}
+        assert status["head_pids"][address] in [
+            process.pid for process in registry.processes() if process.role == "head"
+        ]
         assert status["token_file"] == str(path)
-        assert [node["resources"]["CPU"] for node in status["nodes"]] == [2, 1]
+        assert [node["resources"]["CPU"][1] for node in status["nodes"]] == [2, 1]
         assert [node["number"] for node in status["nodes"]] == [1, 2]
         labels = status["nodes"][0]["labels"]
         assert (labels["zone"], labels["disk"]) == ("a", "ssd")

@@ -7,14 +7,13 @@ import ctypes
 import os
 import re
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 import rustray
-from rustray._base.wire.messages.queries import LastProfile, ListErrors, ListTaskEvents, ListWorkerLoads
+from rustray._base.wire.messages.queries import ListErrors, ListTaskEvents, ListWorkerLoads
 from rustray._runtime.api import progress
 from rustray._runtime.api.explanation import Explanation
 from rustray._runtime.client.session import current
@@ -209,14 +208,6 @@ def test_a_progress_bar_names_its_straggler(gate: Gate, monkeypatch: pytest.Monk
     gate.open()
     rustray.get(ref)
     eventually(lambda: "1 of 1 done" in shown[-1])
-
-
-@pytest.mark.slow
-def test_the_dashboard_gets_the_last_profile() -> None:
-    with rustray.profile(show=False) as profile:
-        rustray.get(rustray.remote(lambda: time.sleep(0.3)).remote())
-    last = eventually(lambda: current().requests.query(LastProfile()))
-    assert last is not None and last["seconds"] == profile.seconds and last["lines"] == profile.lines()
 
 
 def test_errors_are_grouped_with_an_example_after_their_refs_are_gone() -> None:

@@ -36,7 +36,6 @@ from rustray._base.model.rows import (
     LinkRow,
     NodeRow,
     NodeSample,
-    ProfileRow,
     StoreRow,
     TaskCountRow,
     WaitingRow,
@@ -602,16 +601,6 @@ class ReportErrors(HeadQuery[None]):
 
 class ListErrors(HeadQuery[list[ErrorGroup]]):
     """The recent errors of tasks, the newest group first. Each group has only its latest example."""
-
-
-class ReportProfile(HeadQuery[None]):
-    """A profile has ended. The leader keeps the last one for the dashboard."""
-
-    profile: ProfileRow
-
-
-class LastProfile(HeadQuery[ProfileRow | None]):
-    """The last profile of any program, or None."""
 
 
 class ListCodeNames(HeadQuery[list[str]]):

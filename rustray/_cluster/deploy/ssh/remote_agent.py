@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import json
 import os
 import signal
 import socket
 import sys
 from functools import partial
+from pathlib import Path
 
 from rustray._base.errors import ClusterStartError, RustRayError
+from rustray._base.system.files import take_lock
 from rustray._base.text import short_duration
 from rustray._base.wire.messages.queries import SetIdleLimit
 from rustray._base.wire.security import CA_FILE, Security, join_address, split_address
@@ -144,13 +145,12 @@ def _replace_earlier(path: str) -> None:
 
     Each remote agent locks the file and writes its pid into it. So the pid in a locked file is still valid.
     """
-    lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+        lock = take_lock(path, timeout=0)
+    except TimeoutError:
         with contextlib.suppress(ProcessLookupError, ValueError):  # it has just ended, or just started
-            os.kill(int(os.pread(lock, 20, 0)), signal.SIGKILL)
-        fcntl.flock(lock, fcntl.LOCK_EX)
+            os.kill(int(Path(path).read_bytes()), signal.SIGKILL)
+        lock = take_lock(path)
     os.pwrite(lock, b"%20d" % os.getpid(), 0)
 
 

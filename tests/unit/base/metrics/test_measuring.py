@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,12 +14,10 @@ from rustray._base.metrics.functions import Owned, Ran
 from rustray._base.metrics.histogram import SECONDS
 from rustray._base.metrics.task_events import BUDGET, Event, RunningTask
 from rustray._base.wire.messages.client_node import TasksOwned, TasksRan
-from rustray._cluster.node import monitor
 from rustray._cluster.node.metrics import HELD, MetricsCollector
-from rustray._cluster.node.monitor import GpuUsage, Rates
+from rustray._cluster.node.monitor import Rates
 from rustray._runtime.client.records import Running, TaskMetrics
 from rustray._runtime.worker.metrics import EVENTS, FUNCTIONS, LONG_S, RunMetrics
-from tests.support import eventually
 from tests.support.metrics import owned, ran
 
 # -- rates
@@ -40,73 +35,6 @@ def test_reset_counter_has_no_rate() -> None:
     rates.take(1.0, {"in": 100})
     assert rates.take(2.0, {"in": 5}) == {"in_per_s": 0.0}
     assert rates.take(2.0, {"in": 9}) == {"in_per_s": 0.0}, "no time has passed"
-
-
-# -- GPUs
-
-
-class Library:
-    """The used functions of pynvml, with two GPUs."""
-
-    def nvmlInit(self) -> None: ...
-    def nvmlDeviceGetCount(self) -> int:
-        return 2
-
-    def nvmlDeviceGetHandleByIndex(self, index: int) -> int:
-        return index
-
-    def nvmlDeviceGetMemoryInfo(self, handle: int) -> Any:
-        return SimpleNamespace(used=handle + 1, total=80 << 30)
-
-    def nvmlDeviceGetUtilizationRates(self, handle: int) -> Any:
-        return SimpleNamespace(gpu=50 * handle)
-
-
-def test_gpus_are_measured_with_the_library(monkeypatch: pytest.MonkeyPatch) -> None:
-    module = ModuleType("pynvml")
-    module.__dict__.update(
-        {name: getattr(Library(), name) for name in dir(Library) if name.startswith("nvml")}
-    )
-    monkeypatch.setitem(sys.modules, "pynvml", module)
-    assert monitor.by_library()() == [
-        {"index": 0, "utilisation": 0.0, "memory": 1, "memory_total": 80 << 30},
-        {"index": 1, "utilisation": 50.0, "memory": 2, "memory_total": 80 << 30},
-    ]
-
-
-def test_gpus_are_measured_with_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    result = SimpleNamespace(stdout="0, 37, 1024, 81559\n1, 0, 0, 81559\n")
-    monkeypatch.setattr(subprocess, "run", lambda *_args, **_more: result)
-    first, second = monitor.by_command()
-    assert first == {"index": 0, "utilisation": 37.0, "memory": 1 << 30, "memory_total": 81559 << 20}
-    assert second["index"] == 1
-
-
-def nothing_there() -> Any:
-    raise ImportError("no such library")
-
-
-def test_gpus_are_not_searched_again_without_library_and_command() -> None:
-    usage = GpuUsage(nothing_there, lambda: (_ for _ in ()).throw(FileNotFoundError("nvidia-smi")))
-    usage.start()
-    eventually(lambda: not any(thread.name == "rustray-gpus" for thread in threading.enumerate()))
-    assert usage.rows == []
-
-
-def test_command_is_used_if_the_library_has_no_driver(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(monitor, "GPU_S", 0.01)
-    looks: list[int] = []
-
-    def command() -> list[dict[str, Any]]:
-        looks.append(1)
-        if len(looks) > 3:
-            raise subprocess.TimeoutExpired("nvidia-smi", 5)
-        return [{"index": 0, "utilisation": float(len(looks)), "memory": 0, "memory_total": 1}]
-
-    usage = GpuUsage(nothing_there, command)
-    usage.start()
-    eventually(lambda: len(looks) > 3 and usage.rows == [])
-    usage.stop()
 
 
 # -- a node

@@ -68,11 +68,11 @@ def test_values_have_base_units_and_labels() -> None:
     samples = rendered()
     assert samples["rustray_cluster_cpu_ratio"] == "0.5"
     assert samples["rustray_cluster_success_ratio"] == "0.75"
-    assert samples['rustray_node_gpu_ratio{node="n1",gpu="0"}'] == "0.25"
-    assert samples['rustray_level_waiting_leases{level="0"}'] == "1"
+    assert samples['rustray_node_gpu_ratio{gpu="0",node="n1"}'] == "0.25"
+    assert samples['rustray_level_waiting_leases{level="0"}'] == "1.0"
     assert (
-        samples['rustray_head_leader{head="h:1"}'] == "1"
-        and samples['rustray_head_follower{head="h:1"}'] == "0"
+        samples['rustray_head_leader{head="h:1"}'] == "1.0"
+        and samples['rustray_head_follower{head="h:1"}'] == "0.0"
     )
     assert samples['rustray_network_round_trip_seconds{source="h:1",target="n1"}'] == "0.001"
     assert not any(name.startswith("rustray_network_bytes") for name in samples), (
@@ -83,12 +83,12 @@ def test_values_have_base_units_and_labels() -> None:
 def test_histograms_are_cumulative_and_labels_escaped() -> None:
     samples = rendered()
     label = 'function="odd \\"name\\"\\n"'
-    buckets = [(k, int(v)) for k, v in samples.items() if k.startswith("rustray_task_run_seconds_bucket")]
+    buckets = [(k, float(v)) for k, v in samples.items() if k.startswith("rustray_task_run_seconds_bucket")]
     assert [count for _name, count in buckets] == sorted(count for _name, count in buckets)
     assert buckets[-1] == (f'rustray_task_run_seconds_bucket{{{label},le="+Inf"}}', 3)
-    assert samples[f"rustray_task_run_seconds_count{{{label}}}"] == "3"
+    assert samples[f"rustray_task_run_seconds_count{{{label}}}"] == "3.0"
     assert samples[f"rustray_task_run_seconds_sum{{{label}}}"] == "1.5"
-    assert samples[f"rustray_task_failed_total{{{label}}}"] == "1"
+    assert samples[f"rustray_task_failed_total{{{label}}}"] == "1.0"
 
 
 def test_names_with_invalid_characters_are_encoded() -> None:

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from rustray._base.system.files import is_in_memory
-from rustray._base.system.limits import gpu_type
 from rustray._cluster.deploy import processes, registry
 from rustray.errors import ClusterStartError, OptionError
 
@@ -54,18 +53,3 @@ def test_a_file_is_not_a_folder_for_spilled_objects(tmp_path: Path) -> None:
     file.touch()
     with pytest.raises(OptionError, match="object_spilling_directory"):
         processes.check_spilling_directory(str(file))
-
-
-@pytest.mark.parametrize(
-    ("model", "kind"),
-    [
-        ("NVIDIA A100-SXM4-40GB", "A100"),
-        ("Tesla V100-SXM2-16GB", "V100"),
-        ("NVIDIA A10G", "A10G"),
-        ("NVIDIA GeForce RTX 3090", ""),
-    ],
-)
-def test_the_type_of_the_gpus(tmp_path: Path, model: str, kind: str) -> None:
-    (tmp_path / "0000:01:00.0").mkdir()
-    (tmp_path / "0000:01:00.0" / "information").write_text(f"Model: \t\t {model}\nIRQ:   \t\t 57\n")
-    assert gpu_type(str(tmp_path)) == kind

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from rustray._base.text import duration
 from rustray._runtime.api.status import cluster_status
 from tests.support.dashboard_rows import GIB, sample
 
@@ -24,7 +25,7 @@ def test_status_as_text() -> None:
     text = repr(
         cluster_status([NODE], WORKERS, STORE, [sample(cpu=1.0), sample(workers=2, busy=1, store=3 * 2**20)])
     )
-    assert "node-1  box<1>\n  CPU               2.5 of 4 in use\ncluster" in text
+    assert "node-1    0  box<1>  alive  2.5 of 4 in use" in text
     assert "1 busy of 2" in text
     assert "3 MiB of 1.0 GiB" in text
     assert "62 %" in text
@@ -39,9 +40,9 @@ def test_samples_replace_the_numbers_of_the_queried_node(nodes: list[Any]) -> No
 
 def test_status_without_a_sample_omits_unknown_numbers() -> None:
     text = repr(cluster_status([{**NODE, "alive": False}], WORKERS, STORE, []))
-    assert "(lost)" in text
+    assert "  lost  " in text
     assert "CPU load" not in text
-    assert "Workers           2" in text and "busy" not in text
+    assert "Workers       2" in text and "busy" not in text
 
 
 def test_html_status_is_escaped_and_has_a_row_per_node() -> None:
@@ -51,3 +52,8 @@ def test_html_status_is_escaped_and_has_a_row_per_node() -> None:
     assert html.count("<tr>") == 3
     assert "2.0 GiB of 8.0 GiB" in html
     assert ">–</td>" in html
+
+
+@pytest.mark.parametrize(("seconds", "text"), [(0.9994, "999 ms"), (0.9996, "1 s"), (0.0009996, "1 ms")])
+def test_a_duration_below_the_next_unit(seconds: float, text: str) -> None:
+    assert duration(seconds) == text

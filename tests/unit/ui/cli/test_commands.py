@@ -7,7 +7,8 @@ import sys
 
 import pytest
 
-from rustray._cluster.head.commands import NODE_LEFT
+from rustray._base.model.rows import NODE_LEFT
+from rustray._base.text.cluster import recently_gone
 from rustray._ui.cli import main, shell_parser, status
 from rustray.errors import OptionError
 from tests.support.registry import register
@@ -59,7 +60,7 @@ def test_status_shows_stopped_nodes_for_a_minute_and_dead_ones_longer() -> None:
             ("died long ago", 901.0, "it was silent for 3 s"),
         )
     ]
-    assert [row["name"] for row in status.recently_gone(rows, 1000.0)] == ["left", "died"]
+    assert [row["name"] for row in recently_gone(rows, 1000.0)] == ["left", "died"]
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux has names of processes")

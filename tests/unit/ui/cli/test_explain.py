@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
+from rustray._base.text.cluster import request_text, waiting_lines
 from rustray._base.wire.messages.client_node import AddClass
 from rustray._base.wire.messages.queries import ListCodeNames
-from rustray._ui.cli.status import describe, not_waiting, waiting_lines
+from rustray._runtime.api.explain import Explainer
+from rustray.errors import OptionError
 from tests.support.explained_facts import KEY, SPEC
 from tests.support.head import DRIVER, Bench, ask_head
 
@@ -20,8 +22,8 @@ ROW: dict[str, Any] = {"class": "f", "job": 1, "state": "waiting", "held": 0, "w
     [
         ({"missing": {"CPU": 1.0}}, "f (job 1) has 0 of 2 requested workers. It is waiting for 1 CPU."),
         (
-            {"tasks": 3, "missing": {}, "ahead": 1, "first_ahead": [{"class": "g"}]},
-            "f (job 1) has 3 waiting tasks and 0 of 2 requested workers. It is waiting for a free "
+            {"missing": {}, "ahead": 1, "first_ahead": [{"class": "g"}]},
+            "f (job 1) has 0 of 2 requested workers. It is waiting for a free "
             "worker. Requests ahead of it: 1 (g).",
         ),
         (
@@ -32,7 +34,7 @@ ROW: dict[str, Any] = {"class": "f", "job": 1, "state": "waiting", "held": 0, "w
     ],
 )
 def test_the_text_of_a_request(facts: dict[str, Any], text: str) -> None:
-    assert describe({**ROW, **facts}) == text
+    assert request_text(ROW, {**ROW, **facts}) == text
 
 
 def test_a_finished_function_differs_from_an_unknown_name() -> None:
@@ -42,9 +44,10 @@ def test_a_finished_function_differs_from_an_unknown_name() -> None:
     (answer,) = ask_head(bench.head, ListCodeNames())
     names = answer.value
     assert names == ["Counter", "f"]
-    assert not_waiting("f", names).startswith("No task of 'f' is waiting")
-    assert not_waiting("g", names).startswith("No running job has a function or an actor named 'g'")
-    assert not_waiting("trian", ["train", "test"]).endswith("Did you mean 'train'?")
+    explainer = Explainer(lambda query: names if isinstance(query, ListCodeNames) else [])
+    assert explainer.of_name("f").text == "No task of f is running or waiting."
+    with pytest.raises(OptionError, match="Did you mean 'Counter'"):
+        explainer.of_name("Countre")
 
 
 def test_waiting_tasks_in_status() -> None:
@@ -55,9 +58,9 @@ def test_waiting_tasks_in_status() -> None:
         {"function": "g", "state": "waiting", "node": "", "count": 1},
     ]
     assert waiting_lines(slots, tasks) == [
-        "Waiting: 58 tasks of f; job 3: 2 of 60 slots",
-        "Waiting: 1 task of g",
+        "58 tasks of f; job 3: 2 of 60 slots",
+        "1 task of g",
     ]
     assert waiting_lines(slots, tasks[1:2]) == []
     never = {**slots[0], "class": "h", "infeasible": True}
-    assert waiting_lines([never], []) == ["Waiting: h; job 3: no node has the resources"]
+    assert waiting_lines([never], []) == ["h; job 3: no node has the resources"]

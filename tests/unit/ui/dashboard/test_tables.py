@@ -286,9 +286,7 @@ def test_the_largest_worker_and_the_function_with_most_memory_come_first() -> No
     assert (table["peak_rows"]["name"], table["peak_rows"]["details"]) == (["quick"], ["1.0 GiB"])
 
 
-def test_profile_and_gpus_show_shares() -> None:
-    assert TABLES["profile"]["boxes"]["right"] == [1.0, 0.75]
-    assert TABLES["profile"]["rows"]["details"] == ["75% · 3 s"]
+def test_gpus_show_shares() -> None:
     assert TABLES["gpus"]["parts"]["right"] == [0.8, 1.0, 0.75, 1.0]
 
 

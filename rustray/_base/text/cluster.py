@@ -1,0 +1,58 @@
+"""Lines about waiting tasks and removed nodes, for `status` and `explain`."""
+
+from __future__ import annotations
+
+from rustray._base.model.descriptions import DemandFacts
+from rustray._base.model.ids import is_internal_code
+from rustray._base.model.rows import NODE_LEFT, GoneNodeRow, TaskCountRow, WaitingRow
+from rustray._base.text import counted, demand_text, infeasible_text, short_duration
+
+SHOW_DEAD_S = 900.0  # how long dead nodes are shown, in seconds
+SHOW_LEFT_S = 60.0  # the same for stopped nodes
+
+
+def recently_gone(rows: list[GoneNodeRow], now: float) -> list[GoneNodeRow]:
+    """Return the removed nodes that are still shown. Stopped nodes are shown for a shorter time than dead ones."""
+    return [
+        row
+        for row in rows
+        if now - row["removed"] < (SHOW_LEFT_S if row["cause"] == NODE_LEFT else SHOW_DEAD_S)
+    ]
+
+
+def removed_line(row: GoneNodeRow, now: float) -> str:
+    where = f" on {row['hostname']}" if row["hostname"] else ""
+    return f"{short_duration(now - row['removed'])} ago: {row['name']}, no. {row['number']}{where}: {row['cause']}"
+
+
+def waiting_lines(slots: list[WaitingRow], tasks: list[TaskCountRow]) -> list[str]:
+    """Return a line for each waiting function, from the answers to the queries "waiting" and "tasks"."""
+    counts = {row["function"]: row["count"] for row in tasks if row["state"] == "waiting"}
+    all_started = {row["function"] for row in tasks} - counts.keys()
+    requests: dict[str, list[str]] = {}
+    for row in slots:
+        if row["class"] not in all_started:
+            if row["infeasible"]:
+                state = "no node has the resources"
+            else:
+                state = f"{row['held']} of {row['wanted']} slots"
+            requests.setdefault(row["class"], []).append(f"job {row['job']}: {state}")
+    lines = []
+    for name in dict.fromkeys((*requests, *counts)):
+        if not is_internal_code(name):
+            what = f"{counted(counts[name], 'task')} of {name}" if name in counts else name
+            lines.append("; ".join((what, *requests.get(name, ()))))
+    return lines
+
+
+def request_text(request: WaitingRow, facts: DemandFacts) -> str:
+    """Describe the waiting tasks of one function in one job."""
+    wanted = counted(request["wanted"], "requested worker")
+    text = f"{request['class']} (job {request['job']}) has {request['held']} of {wanted}"
+    if facts["state"] == "infeasible":
+        return f"{text}, because {infeasible_text(facts)}."
+    text += f". It is waiting for {demand_text(facts)}."
+    if facts.get("ahead"):
+        first = ", ".join(sorted({str(other["class"]) for other in facts["first_ahead"]}))
+        text += f" Requests ahead of it: {facts['ahead']} ({first})."
+    return text

@@ -1,0 +1,37 @@
+"""The questions for `rustray.clusters.Contact.query`: see docs/metrics.md. Their answers may change in any version."""
+
+from rustray._base.wire.messages.queries import (
+    ClusterSamples,
+    CountTasks,
+    ListActors,
+    ListEstimates,
+    ListFunctionMetrics,
+    ListHeads,
+    ListJobs,
+    ListLevels,
+    ListLinks,
+    ListNodes,
+    ListObjects,
+    ListTaskEvents,
+    ListWaiting,
+    ListWorkers,
+    NodeSamples,
+)
+
+__all__ = [
+    "ClusterSamples",
+    "CountTasks",
+    "ListActors",
+    "ListEstimates",
+    "ListFunctionMetrics",
+    "ListHeads",
+    "ListJobs",
+    "ListLevels",
+    "ListLinks",
+    "ListNodes",
+    "ListObjects",
+    "ListTaskEvents",
+    "ListWaiting",
+    "ListWorkers",
+    "NodeSamples",
+]
