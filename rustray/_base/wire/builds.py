@@ -25,6 +25,8 @@ _BY_RELATIVE_PATH = {path.removeprefix(FOLDER): crc for path, crc in _AT_IMPORT.
 BUILD = f"{zlib.crc32(repr(_BY_RELATIVE_PATH).encode()):08x}"
 PYTHON = f"{sys.version_info[0]}.{sys.version_info[1]}"
 """Pickled functions contain bytecode, which works only with the same minor version of Python."""
+INSTALLATION = f"{os.path.realpath(sys.prefix)} {sys.version}"
+"""Equal for the interpreters of one environment, such as its `python` and `python3`."""
 VERSIONS = (BUILD, PYTHON)
 
 

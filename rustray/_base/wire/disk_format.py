@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import DecodeError, msgpack
 
-_CONTAINERS = {1: tuple, 2: set, 3: frozenset}
+_CONTAINERS: dict[int, type] = {1: tuple, 2: set, 3: frozenset}
 _CODES = {kind: code for code, kind in _CONTAINERS.items()}
 _LARGE_INTEGER = 4
 _STRING_WITH_SURROGATES = 5  # from file names and environment variables that are not UTF-8

@@ -16,6 +16,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._base.runtime_env.variables import for_other_machines
 from rustray._base.system.files import module_path
 from rustray._base.system.processes import file_system_view, variables_at_start
+from rustray._base.wire.builds import INSTALLATION
 from rustray._base.wire.messages.specs import Environment, JobSpec
 from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._pickling.integrations.settings import call_settings
@@ -24,6 +25,7 @@ from rustray._pickling.serialization.snapshot import Taken
 from rustray._runtime.client import process_context
 from rustray._runtime.client import session as this_process
 from rustray._runtime.client.functions import signature_of
+from rustray._runtime.client.notebook_identity import NOTEBOOK_VARIABLE, notebook_id
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Target, num_returns_of, returns_of
 from rustray._runtime.client.scheduling_classes import (
@@ -31,6 +33,7 @@ from rustray._runtime.client.scheduling_classes import (
     scheduling_class,
 )
 from rustray._runtime.client.session import Session
+from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.client.snapshots import Watched
 from rustray._runtime.client.tasks import TaskTemplate
 
@@ -165,8 +168,9 @@ class RemoteFunction:
         settings = call_settings.watch()
         limit = self._options.max_concurrency
         content = code_hash(self._function)
+        packed = with_setup(session, code.packed)
         target = scheduling_class(
-            session, code.packed, self._name, self._options, content, limit=limit, recipes=code.recipes
+            session, packed, self._name, self._options, content, limit=limit, recipes=code.recipes
         )
         self._template.limit = session.tasks.limit_of(self._function, limit)
         self._target = settings, target
@@ -234,6 +238,10 @@ def driver_environment() -> JobSpec:
         "warnings": runtime_envs.warning_filters(),
         "view": file_system_view(),
     }
+    if sys.executable:  # a program that embeds Python may have none
+        environment["interpreter"] = {"executable": sys.executable, "installation": INSTALLATION}
+    if notebook := notebook_id():
+        variables[NOTEBOOK_VARIABLE] = notebook
     return {"environment": environment, "variables": variables | logs.variables()}
 
 

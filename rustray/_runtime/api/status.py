@@ -137,6 +137,13 @@ class ClusterStatus:
             ]
         if self.heads:
             rows.append(("Heads", ", ".join(f"{address} ({state})" for address, state in self.heads.items())))
+        if "unreachable" in self.heads.values():
+            rows.append(
+                (
+                    "To repair",
+                    "repeat the 'rustray start' of the unreachable head, or use the sidebar's button",
+                )
+            )
         rows += [("Removed", line) for line in self.removed]
         rows += [("Waiting", line) for line in self.waiting]
         rows += [("Starting on", line) for line in self.launches]
@@ -249,7 +256,7 @@ def _node(row: NodeRow) -> NodeStatus:
     return NodeStatus(
         name=row["name"],
         hostname=row.get("hostname", ""),
-        alive=row["alive"],
+        alive=row.get("alive", True),
         resources=amounts,
         state=_state(row),
         number=row.get("number", 0),
@@ -262,7 +269,7 @@ def _node(row: NodeRow) -> NodeStatus:
 def _state(node: NodeRow) -> str:
     if node.get("gateway"):
         return "gateway, disconnected" if node.get("disconnected") else "gateway"
-    if not node["alive"]:
+    if not node.get("alive", True):
         return "lost"
     return "draining" if node.get("draining") else "alive"
 

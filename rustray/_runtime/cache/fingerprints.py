@@ -18,6 +18,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations import Settings, class_name
 from rustray._runtime.cache.parts import PartHasher
 from rustray._runtime.cache.paths import TREE, Paths
+from rustray._runtime.cache.setup_keys import add_setup
 from rustray._runtime.cache.values import ValueHasher
 from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.client.session import current_or_none
@@ -25,6 +26,8 @@ from rustray._runtime.client.session import current_or_none
 KEY_BYTES = 20
 MAX_NAME = 1000
 """A longer text is hashed."""
+RECORD_FORMAT = 2
+"""Increase it between releases if cached pickles no longer load, for example after a class has moved."""
 _WITHOUT_EFFECT = frozenset({"logging", "warnings"})
 """Imports change these settings, and values do not depend on them."""
 _WITHOUT_DEFAULTS = frozenset({"altair", "bokeh.io.state", "plotly.io", "rdkit.Chem", "xarray"})
@@ -112,6 +115,7 @@ class Fingerprint:
             hasher.add_plain(title, value)
         hasher.finish()
         _add_process_context(hasher, options, subject.settings)
+        add_setup(hasher, with_versions=options.cache)
         self.digest = hasher.finish()[:KEY_BYTES]
         self.parts = hasher.parts
         self.variables = hasher.variables
@@ -145,7 +149,9 @@ def differences(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[s
 
 def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Mapping[str, Settings]) -> None:
     hasher.add_plain("the version of Python", (sys.version, os.uname().machine), is_code=True)
-    hasher.add_plain("the version of RustRay", sys.modules["rustray"].__version__, is_code=True)
+    hasher.add_plain(
+        "the version of RustRay", (sys.modules["rustray"].__version__, RECORD_FORMAT), is_code=True
+    )
     hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type), is_code=True)
     hasher.add_plain("the working directory", os.getcwd())
     unused = _WITHOUT_EFFECT | {

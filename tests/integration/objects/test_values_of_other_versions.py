@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import pickle
 from collections.abc import Iterator
 
 import pytest
 
 import rustray
+from rustray._runtime.cache import fingerprints
 from rustray._runtime.client.session import current
 from rustray._ui.notebook import cell_client, saved_cells
 from rustray.errors import DeserializationError
@@ -48,3 +50,15 @@ def test_saved_cells(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixt
     cell_client.earlier_clients(current())
     assert "stay on the disk: ModuleNotFoundError" in capsys.readouterr().out
     assert rustray.names(namespace=saved_cells.NAMESPACE) == ["old"]
+
+
+def test_cached_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    def run() -> bytes:
+        return rustray.map(lambda size: os.urandom(size), [16], cache=True)[0]
+
+    with monkeypatch.context() as earlier:
+        earlier.setattr(fingerprints, "RECORD_FORMAT", 1)
+        old = run()
+    assert run() != old
+    monkeypatch.setattr(fingerprints, "RECORD_FORMAT", 1)
+    assert run() == old
