@@ -92,7 +92,7 @@ def test_a_head_reads_its_journal_unless_the_format_has_changed(copy: Path) -> N
 from rustray._cluster.deploy import processes, registry
 head = processes.start(processes.HeadSettings(storage={str(storage)!r}, lifeline=True))
 address = registry.read(head.folder).address
-with rustray.init(address):
+with rustray.init(address, namespace="kept"):
     print(rustray.kv.get("key"))
     rustray.kv.put("key", b"kept")
 head.stop()

@@ -65,9 +65,10 @@ def test_a_folder_of_the_user_with_the_same_name_is_not_changed(tmp_path: Path) 
 
 def test_a_store_of_format_1_is_still_used(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as earlier:
-        earlier.setattr("rustray._storage.durable.store.FORMAT", 1)
         earlier.setattr("rustray._base.wire.disk_format.encode", marshal.dumps)
         Cluster(folder).commit({"a": b"1"})
+    with contextlib.closing(sqlite3.connect(f"{folder}/index.sqlite")) as database:
+        database.execute("PRAGMA user_version = 1")
     assert Cluster(folder).get("a") == b"1"
     Cluster(folder).commit({"b": b"2"})
     assert (Cluster(folder).get("a"), Cluster(folder).get("b")) == (b"1", b"2")
