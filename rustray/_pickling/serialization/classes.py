@@ -52,6 +52,7 @@ from rustray._pickling.serialization.class_states import (
     take_snapshot,
 )
 from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.local import homes
 
 Versions = dict[str, int]
 """How often the value of each attribute has changed in the process that has defined the class."""
@@ -161,13 +162,30 @@ def pin(updates: list[Update]) -> None:
             received.is_pinned = cls in pinned
 
 
+def hand_over(cls: type) -> None:
+    """Treat a class of this process as if another process had defined it. That process calls `adopt`."""
+    with _lock:
+        if (entry := _defined.pop(cls, None)) is not None:
+            versions = {name: version for name, (version, _digest) in entry.attributes.items()}
+            empty = frozenset(vars(cls).keys() - state_of(cls).keys())
+            _received[cls] = _Received(entry.revision, versions, is_ordered=False, empty=empty)
+
+
+def adopt(cls: type) -> None:
+    """Treat a received class as if this process had defined it, so that later copies do not change it."""
+    with _lock:
+        _received.pop(cls, None)
+
+
 def received_classes() -> list[type]:
     """Return the classes of the program's `__main__` that have arrived in this worker."""
     return [cls for cls in by_identity.values() if cls.__module__ == "__main__"]
 
 
 def is_pickled_by_value(cls: type) -> bool:
-    if modules.home_of(cls) is None and modules.find(cls.__module__):
+    if (home := homes.home_of(cls)) is not None:
+        return home.is_copied
+    if modules.find(cls.__module__):
         # The worker's import of this local module gives another class, even if the name is the same.
         return True
     return cls.__module__ != "builtins" and not is_pickled_by_name(cls)

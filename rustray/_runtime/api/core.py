@@ -278,7 +278,7 @@ def put(
     expect
         Store the value only if this version is the newest. With 0, store it only if the name does not exist.
     durable
-        Also write the value to disk before `put` returns. It outlives the cluster: see docs/objects.md.
+        Also write the value to disk before `put` returns. It outlives the cluster: see docs/named-values.md.
     replicas
         The number of nodes that keep a copy. A named value exists as long as one of these nodes is running. By default,
         `durable` and `replicas` are the same as for the newest version of this name.
@@ -312,7 +312,6 @@ def put(
         )
     session = auto_init()
     session.check_open()
-    session.code.modules.check_new()
     if replicas is None or (replicas := option_checks.count(least=1)("replicas", replicas)) == 1:
         return session.writer.put(value)
     ref = session.writer.put_pickled(
