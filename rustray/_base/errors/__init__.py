@@ -93,6 +93,13 @@ class MapError(RustRayError):
         self.results = results
 
 
+class ResumeError(RustRayError):
+    """`resume=True` cannot tell whether the saved values of a map are still valid. The message names the cause.
+
+    No saved value is lost. `resume="force"` keeps them, and a map without `resume` computes them again.
+    """
+
+
 class WorkerCrashedError(RustRayError):
     """The worker process ended while it was running the task.
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+from typing import NamedTuple
 import contextlib
 import errno
 import fcntl
@@ -23,14 +25,32 @@ def is_virtual(path: str) -> bool:
     return f"{path}/".startswith(("/proc/", "/sys/", "/dev/")) and not path.startswith("/dev/shm/")
 
 
-def read_counter() -> tuple[int, int]:
-    """Return how many bytes this process has read, and how many of them this call has read. (0, 0) means unknown."""
+class IoCounters(NamedTuple):
+    read: int
+    written: int
+
+
+def io_counters() -> IoCounters | None:
+    """Return the bytes of all calls of `read` and `write` in this process, or None on systems without /proc."""
     try:
         with open("/proc/self/io", "rb", buffering=0) as file:
-            text = file.read(1000)
+            words = file.read(1000).split()
     except OSError:
-        return 0, 0
-    return int(text.split()[1]) + len(text), len(text)
+        return None
+    return IoCounters(read=int(words[1]), written=int(words[3]))
+
+
+def has_open_stream() -> bool:
+    """Return whether this process has a TCP connection or an open font. It needs /proc."""
+    targets = set()
+    for descriptor in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(OSError):
+            targets.add(os.readlink(f"/proc/self/fd/{descriptor}"))
+    for protocol in "tcp", "tcp6":
+        with contextlib.suppress(OSError), open(f"/proc/self/net/{protocol}") as connections:
+            if any(f"socket:[{line.split()[9]}]" in targets for line in connections):
+                return True
+    return any(target.endswith((".otf", ".ttf")) for target in targets)
 
 
 # Files with secrets: tokens, keys and connection files. No other code writes such files.
@@ -162,16 +182,36 @@ def path_of(fd: int) -> str:
     return os.readlink(f"/proc/self/fd/{fd}")
 
 
+class _Mount(NamedTuple):
+    device: int
+    kind: str
+    options: set[str]
+
+
+def _mounts() -> list[_Mount]:
+    try:
+        with open("/proc/self/mountinfo", errors="replace") as mounts:
+            lines = [line.split() for line in mounts]
+    except OSError:
+        return []
+    return [
+        _Mount(os.makedev(*map(int, line[2].split(":"))), line[line.index("-") + 1], set(line[5].split(",")))
+        for line in lines
+    ]
+
+
 def is_in_memory(path: str) -> bool:
     """Return whether the files of a folder are in memory (tmpfs). Always False on systems without /proc."""
     device = os.stat(path).st_dev
-    number = f"{os.major(device)}:{os.minor(device)}"
-    try:
-        with open("/proc/self/mountinfo") as mounts:
-            lines = [line.split() for line in mounts]
-    except OSError:
-        return False
-    return any(line[2] == number and line[line.index("-") + 1] in ("tmpfs", "ramfs") for line in lines)
+    return any(mount.device == device and mount.kind in ("tmpfs", "ramfs") for mount in _mounts())
+
+
+@functools.cache
+def devices_with_access_times() -> frozenset[int]:
+    """Return the local file systems on which the first read after a change always sets the file's access time."""
+    mounts = _mounts()
+    local = {mount.device for mount in mounts if mount.kind in ("ext4", "tmpfs", "xfs")}
+    return frozenset(local - {mount.device for mount in mounts if mount.options & {"noatime", "ro"}})
 
 
 @contextlib.contextmanager

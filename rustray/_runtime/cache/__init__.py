@@ -1,14 +1,19 @@
-"""Saved results, for the cache and for `resume`. A heuristic may cause a miss or a note, but never a hit.
+"""Saved results, for the cache and for `resume`. docs/cache.md has the rules for users.
 
-`fingerprints` identifies a run and its inputs. `observer` records in a worker what each element reads and writes.
-`files` adds the paths that values name, and checks all of them later. `runs` keeps the unfinished runs.
-`maps/reuse.py` puts these together. docs/cache.md has the rules for users.
+- Code and values: `fingerprints` identifies a run and its inputs, with `parts`, `values`, `bytecode` and `modules`.
+- Files, in a worker: `events` go to the `element_files` of the running element. The `observer` reports their `stamps`.
+  `holders` finds the files that stay in memory, and `loading` has the files of `per_worker`.
+- Files, in the driver: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
+  `listings`. `verdicts` later compares all of them with the present state.
+- On disk: `baselines`, the unfinished `runs`, and the command in `results`.
+
+`maps/reuse.py` and `maps/saving.py` put these together.
 """
 
 import time
 
 STARTED = time.time()
-"""When the program has imported RustRay. No worker of the program has imported a module before that."""
+"""When the driver has imported RustRay. No worker of the driver has imported a module before that."""
 
 LIVE_VALUES = {
     "_load_ref": "an ObjectRef",
@@ -19,4 +24,4 @@ LIVE_VALUES = {
 
 
 class Uncacheable(Exception):
-    """The result must be computed, and must not be saved. The text is the reason, as a part of a sentence."""
+    """The result must be computed, and must not be saved. The message is the reason, as a part of a sentence."""

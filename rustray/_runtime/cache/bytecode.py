@@ -23,15 +23,15 @@ class CodeFacts(NamedTuple):
     ----------
     digests: the hash of the whole code, followed by the hash of each function and class inside it.
     names: the names of variables and attributes that it may read.
-    words: all constant texts. They may name attributes or environment variables.
-    texts: the constants that may be paths, or parts of paths.
+    words: all constant strings. They may name attributes or environment variables.
+    strings: the constants that may be paths, or parts of paths.
     imports: the modules that it may import. Relative names begin with dots.
     """
 
     digests: list[bytes]
     names: set[str]
     words: set[str]
-    texts: list[str]
+    strings: list[str]
     imports: list[str]
 
 
@@ -62,17 +62,17 @@ def read_code(code: CodeType) -> CodeFacts:
             facts.digests.extend(inner.digests)
             facts.names.update(inner.names)
             facts.words.update(inner.words)
-            facts.texts.extend(inner.texts)
+            facts.strings.extend(inner.strings)
             facts.imports.extend(inner.imports)
             value = inner.digests[0]
         elif step.opcode in dis.hasconst:
-            texts = _texts(value)
-            facts.words.update(texts)
+            strings = _strings(value)
+            facts.words.update(strings)
             if after.opname in _BEFORE_KEYS or after.argrepr == "[]":
-                texts = [text for text in texts if not text.isidentifier()]
+                strings = [string for string in strings if not string.isidentifier()]
             elif steps[index - 1].opname.startswith("FORMAT") or after.opname == "BINARY_OP":
-                texts = [text.lstrip("/") for text in texts]  # f"{folder}/run" does not mean "/run"
-            facts.texts.extend(text for text in texts if text.strip("./~"))
+                strings = [string.lstrip("/") for string in strings]  # f"{folder}/run" does not mean "/run"
+            facts.strings.extend(string for string in strings if string.strip("./~"))
         lines.append((_RENAMED.get(step.opname, step.opname), stable_repr(value)))
     facts.digests.insert(0, sha256(ascii(lines).encode()).digest())
     return facts
@@ -85,7 +85,7 @@ def stable_repr(value: object) -> str:
     return f"({', '.join(map(stable_repr, value))})" if type(value) is tuple else repr(value)
 
 
-def _texts(constant: object) -> list[str]:
+def _strings(constant: object) -> list[str]:
     if isinstance(constant, tuple | frozenset):
-        return sorted(text for item in constant for text in _texts(item))
+        return sorted(string for item in constant for string in _strings(item))
     return [constant] if isinstance(constant, str) else []

@@ -17,14 +17,18 @@ from rustray._base import runtime_env
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations import Settings, class_name
 from rustray._runtime.cache.parts import PartHasher
-from rustray._runtime.cache.paths import TREE, Paths
+from msgspec.structs import replace
+from rustray._runtime.cache.dependencies import Dependencies
+from rustray._runtime.cache.stamps import Paths, Use
+from rustray._runtime.cache.values import NOT_HASHED, OUTSIDE
+from rustray._runtime.cache.verdicts import SAME, State, Verdict
 from rustray._runtime.cache.values import ValueHasher
 from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.client.session import current_or_none
 
 KEY_BYTES = 20
 MAX_NAME = 1000
-"""A longer text is hashed."""
+"""A longer string is hashed."""
 _WITHOUT_EFFECT = frozenset({"logging", "warnings"})
 """Imports change these settings, and values do not depend on them."""
 _WITHOUT_DEFAULTS = frozenset({"altair", "bokeh.io.state", "plotly.io", "rdkit.Chem", "xarray"})
@@ -52,6 +56,7 @@ class Subject:
     settings: Mapping[str, Settings] = field(default_factory=dict)
     is_named: bool = False
     is_resumable: bool = True
+    depends_on: Dependencies | None = None
 
 
 class Key(Struct, frozen=True, gc=False):
@@ -59,14 +64,14 @@ class Key(Struct, frozen=True, gc=False):
 
     Attributes
     ----------
-    name: a number or a short text itself, or else a hash in which code has only its name. code: the hash of that code.
-    texts, identities: see `ValueHasher`.
+    name: a number or a short string itself, or else a hash in which code has only its name. code: the hash of that code.
+    strings, identities: see `ValueHasher`.
     doubt: the reason why the cache cannot have its result, or "".
     """
 
     name: Any
     code: bytes = b""
-    texts: Collection[str] = ()
+    strings: Collection[str] = ()
     identities: Mapping[bytes, bytes] | None = None
     doubt: str = ""
 
@@ -74,12 +79,12 @@ class Key(Struct, frozen=True, gc=False):
 class Fingerprint:
     """All that the results of some code depend on, except its inputs and its files.
 
-    Create it in the program, while the variables are as in the snapshot. `streams` has the seed of each
+    Create it in the driver, while the variables are as in the snapshot. `streams` has the seed of each
     generator by its id. The versions of packages are slow to find, so only the option `cache` adds them.
 
     Attributes
     ----------
-    parts, variables, libraries, texts, identities: see `PartHasher`. digest: the hash of all parts.
+    parts, variables, strings, identities: see `PartHasher`. digest: the hash of all parts.
     doubt: the reason why the cache cannot be used, or "".
     """
 
@@ -99,22 +104,32 @@ class Fingerprint:
             )
         for title, value in subject.values.items():
             hasher.add_plain(title, value)
+        self._declared = subject.depends_on
+        declared_paths = self._declared.paths if self._declared else None
+        hasher.add_plain("the option depends_on", declared_paths, is_code=True)
         hasher.finish()
         _add_process_context(hasher, options, subject.settings)
         self.digest = hasher.finish()[:KEY_BYTES]
         self.parts = hasher.parts
         self.variables = hasher.variables
-        self.libraries = hasher.libraries
-        self.texts = hasher.texts
+        self.strings = hasher.strings if declared_paths is None else declared_paths
         self.identities = hasher.identities
         self.doubt = hasher.doubt
-        self._inputs = _InputHasher(options.cache, self.libraries)
+        self._inputs = _InputHasher(options.cache)
 
     def key(self, value: Any) -> Key:
+        """Describe an input. The paths from `depends_on` replace its strings."""
+        key = self.key_of_value(value)
+        if self._declared is None:
+            return key
+        paths = self._declared.paths_of(value)
+        return replace(key, strings=paths, code=sha256(key.code + ascii(paths).encode()).digest())
+
+    def key_of_value(self, value: Any) -> Key:
         if type(value) in NUMBERS:
             return Key(value)
         if type(value) is str and len(value) <= MAX_NAME:
-            return Key(value, texts=(value,))
+            return Key(value, strings=(value,))
         if (
             class_name(type(value)) == "numpy.ndarray"
             and value.dtype.kind in "biufc"
@@ -127,9 +142,34 @@ class Fingerprint:
 
 def differences(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[str]:
     """Return the parts that both have, and that differ, such as ["`load` has changed"]."""
+    return list(dict.fromkeys(f"{_title(name)} has changed" for name in _differing(before, now)))
+
+
+def compare_variables(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> Verdict:
+    """Compare the variables of an earlier run with the present ones, for `resume`."""
+    changes = []
+    doubts = []
+    for name in _differing(before, now):
+        if NOT_HASHED in (before[name][OUTSIDE], now[name][OUTSIDE]):
+            doubts.append(f"{_title(name)} cannot be compared")
+        elif before[name][OUTSIDE] == now[name][OUTSIDE]:
+            doubts.append(f"{_title(name)} differs inside an object of a library")
+        else:
+            changes.append(f"{_title(name)} has changed")
+    for state, causes in (State.CHANGED, changes), (State.IN_DOUBT, doubts):
+        if causes:
+            return Verdict(state, ", ".join(list(dict.fromkeys(causes))[:3]))
+    return SAME
+
+
+def _differing(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[str]:
+    """The names of the user's own functions and variables come first."""
     names = [name for name in now if before.get(name, now[name]) != now[name]]
-    names.sort(key=lambda name: not name.startswith("`"))
-    return list(dict.fromkeys(name.partition("\n")[0] + " has changed" for name in names))
+    return sorted(names, key=lambda name: not name.startswith("`"))
+
+
+def _title(name: str) -> str:
+    return name.partition("\n")[0]
 
 
 def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Mapping[str, Settings]) -> None:
@@ -141,7 +181,7 @@ def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Map
         name for name in _WITHOUT_DEFAULTS if name.split(".")[0] not in hasher.libraries
     }
     hasher.add_setting(
-        "a setting of a library", {name: one for name, one in settings.items() if one and name not in unused}
+        "a setting of a library", {name: values for name, values in settings.items() if values and name not in unused}
     )
     session = current_or_none()
     info: Mapping[str, Any] = session.info if session else {}
@@ -162,29 +202,28 @@ def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Map
     ]
     hasher.add_setting("the runtime_env of init()", (job.get("packages"), copies, engine), is_code=True)
     for path in filter(None, (engine.get("working_dir"), *engine.get("py_modules", ()))):
-        stamp = Paths("", is_copy=False).stamp((TREE, str(path)))
+        stamp = Paths().stamp((Use.TREE, str(path)))
         hasher.add_plain(f"the folder {path}", stamp.value, is_code=True)
         if stamp.changed > info["engine_env"][1]:
             hasher.doubt = f"{path} has changed since init() sent it to the cluster"
 
 
 class _InputHasher(ValueHasher):
-    """Hashes inputs. The code in them, such as their class, is hashed only once. It adds to `libraries`."""
+    """Hashes inputs. The code in them, such as their class, is hashed only once."""
 
-    def __init__(self, with_versions: bool, libraries: set[str]) -> None:
+    def __init__(self, with_versions: bool) -> None:
         super().__init__({})
         self._with_versions = with_versions
-        self._libraries = libraries
         self._code: dict[int, tuple[bytes, bytes, PartHasher]] = {}
 
     def key(self, value: object, identities: dict[bytes, bytes]) -> Key:
-        self.texts = set()
+        self.strings = set()
         self.identities = identities
         self.doubt = ""
         self._seen = {}
         self._code_digests = b""
         name = self.digest("the input", value)
-        return Key(name, self._code_digests, self.texts, self.identities, self.doubt)
+        return Key(name, self._code_digests, self.strings, self.identities, self.doubt)
 
     def _add_code(self, value: FunctionType | type | ModuleType) -> None:
         if id(value) not in self._code:
@@ -193,9 +232,8 @@ class _InputHasher(ValueHasher):
             whole = hasher.finish()
             variables = sha256(ascii(sorted(hasher.variables.items())).encode()).digest()
             self._code[id(value)] = whole, variables, hasher
-            self._libraries |= hasher.libraries
         whole, variables, hasher = self._code[id(value)]
         self._write("code", variables, *map(self._substitute, hasher.identities))
         self._code_digests = sha256(self._code_digests + whole).digest()
-        self.texts |= hasher.texts
+        self.strings |= hasher.strings
         self.doubt = self.doubt or hasher.doubt

@@ -1,74 +1,74 @@
-"""The files on which a value of `rustray.per_worker` depends. They are found in the same way as those of an element.
+"""The files on which a value of `rustray.per_worker` depends. Its loading is a run with one element.
 
-The first loading often fills a cache of downloads. So a path that the loading has written gets its stamp afterwards.
-A file that each loading writes again, such as a lock, does not count. Two workers would make each other load for ever.
+The first loading often fills a cache of downloads, so a file that it has created is an input. A file that each loading
+writes again, such as a lock, does not count. Otherwise two workers would make each other load for ever.
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Collection
-from typing import Any, TypeVar
+from typing import Generic, TypeVar
 
-from rustray._runtime.cache.observer import Observer, judge, observer_of_thread
-from rustray._runtime.cache.paths import (
-    EXPANDED,
-    NAMED,
-    READ,
-    TREE,
-    WRITTEN,
-    Paths,
-    Search,
-    Stamps,
-    unchanged,
-)
+from rustray._runtime.cache.events import observations
+from rustray._runtime.cache.holders import Holder
+from rustray._runtime.cache.observer import BatchFiles, Observer
+from rustray._runtime.cache.run_files import Element, RunFiles, look_now, present_state
+from rustray._runtime.cache.stamps import FOLDER, IGNORED, Paths, Stamps, Use
+from rustray._runtime.cache.verdicts import SAME, Judge, Listing
 
 T = TypeVar("T")
 
 
-class _LoadObserver(Observer):
-    """`written` has the paths that the loading has written, and whether each was a file before."""
+class LoadedValue(Generic[T]):
+    """Calls `load`, and keeps its `value`. `strings` are the possible paths in the recipe."""
 
-    def __init__(self) -> None:
-        super().__init__(is_copy=False, waits=True)
-        self.written: dict[str, bool] = {}
+    def __init__(self, load: Callable[[], T], strings: Collection[str]) -> None:
+        batch = BatchFiles(Observer(is_copy=False, waits=True))
+        with batch.element(lambda: 0):
+            self.value = load()
+        report = batch.report([0])
+        stamps = {}
+        if report.own:
+            stamps = _as_inputs(report.own[0], created=batch.elements[0].created)
+        files = RunFiles(strings, is_declared=False)
+        files.add_report(report._replace(kept=None))
+        files.ownership.add(0, report.own.get(0, {}), has_run=True)
+        element = Element(owner=0, stamps=stamps | report.loaded, strings=())
+        (self._evidence,) = look_now(files.add_elements([element]), Paths())
+        look_now(files.update(is_last=True), Paths())
+        self._baseline = files.baseline
+        # A folder with too many files must not cause a loading at each call.
+        for folder, listing in self._baseline.listings.items():
+            self._baseline.listings[folder] = listing or Listing({})
+        self._holder = Holder(self.value)
 
-    def _add(self, use: str, name: Any, is_new: bool = False) -> None:
-        if use == WRITTEN and not isinstance(name, int):
-            path = self._paths.short(os.fsdecode(name))
-            # Unlike an element, a loading depends on the files that it has created.
-            is_new &= self.written.setdefault(path, os.path.isfile(name))
-            if is_new:
-                self._own.get(0, {}).pop((READ, path), None)
-        super()._add(use, name, is_new)
+    def is_valid(self) -> bool:
+        entries = self._baseline.entries() | self._evidence.stamps.keys()
+        present = present_state(Paths(), entries, self._baseline.growing_folders())
+        if Judge(self._baseline, present).verdict(self._evidence, present.stamps) is not SAME:
+            return False
+        # Only a map observes what the value reads later, and only its observer has comparable stamps.
+        later = self._holder.files
+        return all(observation.observer.paths.stamps(later) == later for observation in observations()[:1])
 
+    def use(self) -> None:
+        """Let the files count for the map, or for the other loading, that has asked for the value."""
+        for observation in observations():
+            observation.observer.watch(self._holder, self._evidence.stamps)
 
-def observed_load(load: Callable[[], T], texts: Collection[str], libraries: set[str]) -> tuple[T, Stamps]:
-    """Return a value and its files. `texts` and `libraries` are described at `PartHasher`."""
-    paths = Paths("", is_copy=False)
-    observer = _LoadObserver()
-    with observer.observing(int, instead_of=observer_of_thread()):
-        value = load()
-        reads = observer.reads()
-    stamps = reads.own.get(0, {}) | reads.common
-    _is_seen, has_trees = judge(stamps.copy(), libraries)
-    (named,) = paths.find([Search(texts, has_trees, is_input=False)])
-    stamps = unchanged(named, {(NAMED, path) for _use, path in stamps}, reads.since) | stamps
-    written = [_as_folder(path) for path in observer.written]
-    outdated = [one for one in stamps if any(path.startswith(_as_folder(one[1])) for path in written)]
-    for use, path in outdated:
-        entries = [(use, path)]
-        # A folder with too many files has a text in place of its stamp.
-        if use == TREE and isinstance(paths.stamp((use, path)).value, bytes):
-            del stamps[use, path]
-            files = (
-                os.path.join(folder, name) for folder, _folders, names in os.walk(path) for name in names
-            )
-            entries = [(NAMED, one) for one in map(paths.short, files) if not observer.written.get(one)]
-            entries.append((EXPANDED, path))
-        stamps.update(zip(entries, paths.check(entries), strict=True))
-    return value, stamps
+    def release(self) -> None:
+        self._holder.release()
 
 
-def _as_folder(path: str) -> str:
-    return os.path.join(os.path.abspath(path), "")
+def _as_inputs(stamps: Stamps, created: set[str]) -> Stamps:
+    inputs: Stamps = {}
+    for (use, path), stamp in stamps.items():
+        if use is Use.UPDATED:
+            inputs[Use.PASSED, path] = stamp
+        elif use is not Use.WRITTEN:
+            inputs[use, path] = stamp
+        elif path in created or stamp == FOLDER:
+            inputs[Use.READ, path] = stamp
+        else:
+            inputs[Use.APPENDED, path] = IGNORED
+    return inputs

@@ -1,307 +1,250 @@
-"""Records the files that the elements of a map read, list and write. It uses Python's audit events in workers.
+"""Observes the files of a map's elements in a worker. The stamps return to the driver with the results.
 
-1. A file gets its stamp before it is opened. So a change during the element causes a miss later.
-2. An element may load a file into the worker's copy of the variables. Such files count for all later elements.
-3. Compiled code and other programs raise no events. On Linux, the number of bytes that the process has read shows
-   whether the opened files explain all reads. `judge` decides what follows from this.
-4. An event of any thread counts for all running elements of the process, because an element may start threads.
+An element may load a file into a variable, a memoised function or a `per_worker` value. Later elements then use the
+content without opening the file. Such a file is *kept*, and counts for all elements of the run.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 import sys
-import threading
 import time
-from collections.abc import Callable, Iterator
-from types import FrameType
-from typing import Any, NamedTuple
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import islice
+from types import CodeType, FrameType
+from typing import NamedTuple
 
-from rustray._base.system.files import is_virtual, read_counter
-from rustray._pickling.integrations.links import READ_LINK, audit_links
-from rustray._runtime.cache.paths import EXISTS, FINE_TICK_S, LINK, READ, TREE, WRITTEN, Paths, Stamps
+from rustray._base.system.files import has_open_stream, io_counters
+from rustray._runtime.cache import events
+from rustray._runtime.cache.element_files import ElementFiles
+from rustray._runtime.cache.holders import Holder, Memo
+from rustray._runtime.cache.stamps import FINE_TICK_S, FOLDER, UNKNOWN, WRITES, Paths, Stamps, Use
 
-PROGRAM = "unseen", "a program"
-BYTES = "unseen", "bytes"
-"""These entries stand for reads that nobody has seen: of a started program, and of this process."""
-MAX_INHERITED = 1000
-_SLACK = 64
+QUICK_S = 0.05
+SLOW_SHARE = 20
+"""A quick search for kept files follows each batch. A slower one takes at most one part in `SLOW_SHARE` of the time."""
+_REPEATED = 200
+"""A report repeats this many kept files, because the driver gets no report from a task that is retried."""
+_WRITE_SLACK = 64
 """The threads of a worker wake each other with a few bytes."""
-_STARTS = frozenset({"os.exec", "os.fork", "os.forkpty", "os.posix_spawn", "os.system", "subprocess.Popen"})
-_EVENTS = _STARTS | {
-    READ_LINK,
-    "open",
-    "os.listdir",
-    "os.mkdir",
-    "os.rename",
-    "os.scandir",
-    "sqlite3.connect",
-}
-_STANDARD = os.path.dirname(os.__file__) + os.sep
-_READERS_OF_CODE = frozenset({"importlib", "linecache", "rustray", "tokenize", "zipimport"})
-# The event of SQLite shows only the first file of a connection, and not those of ATTACH.
-_INDIRECT = frozenset({"concurrent", "ctypes", "dbm", "importlib", "multiprocessing", "shelve", "sqlite3"})
-_SEEN = sys.stdlib_module_names - _INDIRECT | {"numpy", "PIL"}
-"""These libraries open all files with Python."""
-_COUNTED = _SEEN | {"concurrent", "matplotlib", "pandas", "scipy", "sklearn", "xarray", "zarr"}
-"""If these libraries open a file in another way, the number of read bytes shows it."""
-_HIDDEN = frozenset(
-    {"ctypes", "duckdb", "joblib", "lmdb", "multiprocessing", "polars", "pyarrow", "rustray", "safetensors"}
-)
-"""These libraries may map files into memory, or let other processes read them. No counter shows that."""
-
-_observers: list[Observer] = []
+_READ_SLACK = 512
 
 
-class Reads(NamedTuple):
+class KeptFiles(NamedTuple):
+    """The kept files of one `observer`: the `newest` ones of `total`, and the files that are still `undecided`."""
+
+    observer: bytes
+    total: int
+    newest: Stamps
+    undecided: Stamps
+
+
+class FileReport(NamedTuple):
     """What the elements of a batch have done with files.
 
     Attributes
     ----------
-    since: a file that has not changed since this time is as all elements have seen it.
-    common: counts for all elements. own: by the position in the batch.
-    is_cumulative: whether the reads of an element also count for the later ones.
+    batch
+        A random identity of the batch.
+    since
+        The time at which the worker has begun the map.
+    own
+        The files of each element, by its position in the batch. The elements of a group share one dict.
+    loaded
+        The files from which the worker has loaded variables and `per_worker` values.
+    refused
+        The reasons why the values at some positions must not be saved.
+    has_unseen_reads, has_unseen_writes
+        Whether the process has read or written bytes that the files from Python's `open` do not explain.
     """
 
+    batch: bytes
     since: float
-    common: Stamps
     own: dict[int, Stamps]
-    is_cumulative: bool
-
-
-def inherit(earlier: Stamps, stamps: Stamps) -> Stamps:
-    """Add the reads of an element to those that count for later elements. The first stamp of a file stays."""
-    merged = {entry: stamp for entry, stamp in stamps.items() if entry[0] != WRITTEN} | earlier
-    if len(merged) > MAX_INHERITED:
-        return {
-            (READ, ""): f"earlier elements may have loaded more than {MAX_INHERITED:,} files into variables"
-        }
-    return merged
-
-
-def judge(stamps: Stamps, libraries: set[str]) -> tuple[bool, bool]:
-    """Remove the marks of unseen reads. Return `Evidence.is_seen`, and whether folders count with their files."""
-    has_program = stamps.pop(PROGRAM, None) is not None
-    has_bytes = stamps.pop(BYTES, None) is not None and not libraries <= _SEEN
-    is_seen = not (has_program or has_bytes or libraries & _HIDDEN)
-    return is_seen, not (is_seen and libraries <= _COUNTED)
+    loaded: Stamps
+    refused: dict[int, str]
+    kept: KeptFiles | None = None
+    has_unseen_reads: bool = False
+    has_unseen_writes: bool = False
 
 
 class Observer:
-    """Observes one copy of the variables of a map. `is_copy` is described at `Paths`.
+    """Observes one worker's copy of a map. `is_copy` is described at `Paths`.
 
-    With `waits`, it lets the clock of files move on. Then even a file that was written just now counts as older.
+    With `waits`, it lets the clock of files move on. Then each later write has a time after `since`.
     """
 
-    def __init__(self, is_copy: bool, waits: bool) -> None:
-        _install()
-        self._paths = Paths("", is_copy)
+    def __init__(self, *, is_copy: bool, waits: bool) -> None:
+        self.paths = Paths(is_copy=is_copy)
+        self.since = time.time()
         if waits:
             time.sleep(FINE_TICK_S)
-        self._since = time.time() - FINE_TICK_S
-        self._loaded: Stamps = {}
-        self._perhaps_loaded: Stamps = {}
-        self._depended_on: list[Stamps] = []
-        self.is_muted = False
-
-    @contextlib.contextmanager
-    def observing(self, position: Callable[[], int], instead_of: Observer | None = None) -> Iterator[None]:
-        """Observe a batch. `position` gives the element that runs. The other observer only counts bytes meanwhile."""
-        self.thread = threading.get_ident()
-        self._position = position
-        self._own: dict[int, Stamps] = {}
-        self._created: set[tuple[int, str]] = set()
-        self.expected = _bytes_read()
-        _observers.append(self)
-        if instead_of is not None:
-            instead_of.is_muted = True
-        try:
-            yield
-        finally:
-            _observers.remove(self)
-            if instead_of is not None:
-                instead_of.is_muted = False
+        self.loaded: Stamps = {}
+        self.memos: dict[CodeType | None, Memo] = {}
+        self._id = os.urandom(8)
+        self._holders: set[Holder] = set()
+        self._kept: Stamps = {}
+        self._reported = 0
+        self._undecided: Stamps = {}
+        self._next_search = 0.0
 
     @contextlib.contextmanager
     def loading(self) -> Iterator[None]:
         """Observe the loading of variables."""
-        with self.observing(int):
+        batch = BatchFiles(self)
+        with batch.element(lambda: 0):
             yield
-        self._loaded = inherit(self._loaded, self._own.get(0, {}))
+        if batch.elements:
+            self.loaded = _inputs([batch.elements[0].stamps(has_unseen_writes=False)]) | self.loaded
 
-    def depend_on(self, files: Stamps) -> None:
-        """Let the files of a value from `per_worker` count from now on. An element may keep the value in a variable."""
-        if files not in self._depended_on:
-            self._depended_on.append(files)
-            # This observer may have other stamps for the same files. So it takes its own, and then checks the others.
-            stamps = {entry: self._paths.stamp(entry).value for entry in files}
-            if not are_unchanged(files):
-                stamps[READ, ""] = "a file of per_worker has changed during the run"
-            self._loaded = stamps | self._loaded
+    def watch(self, holder: Holder, loaded: Stamps) -> None:
+        """Let the files of a holder count from now on. It was created from the files `loaded`."""
+        if holder in self._holders:
+            return
+        self._holders.add(holder)
+        if isinstance(holder, Memo):
+            self.memos[holder.code] = holder
+        self.keep(holder.files)
+        # In a copy of the folder, this observer has other stamps than the loading. It checks those after its own.
+        stamps = self.paths.stamps(loaded)
+        for entry, stamp in Paths().stamps(loaded).items():
+            if entry[0] is Use.APPENDED:
+                stamps[entry] = loaded[entry]
+            elif stamp != loaded[entry]:
+                stamps[entry] = UNKNOWN
+        self.loaded = stamps | self.loaded
+
+    def keep(self, stamps: Stamps, holder: Holder | None = None) -> None:
+        for entry, stamp in stamps.items():
+            self._kept.setdefault(entry, stamp)
+            if holder is not None:
+                holder.files.setdefault(entry, stamp)
+
+    def kept_files(self, read: Stamps, has_changed: Callable[[], bool] | None) -> KeptFiles | None:
+        """Decide whether the files that were `read` are kept. `has_changed` is described at `BatchFiles.report`."""
+        undecided = read | self._undecided
+        if has_changed is not None:
+            if undecided and time.perf_counter() >= self._next_search:
+                self._search(undecided, has_changed)
+                undecided = {}
+            self._undecided = undecided
+        if not (self._kept or undecided or read or self._next_search):
+            return None
+        kept = self._kept.copy()
+        newest = dict(islice(reversed(kept.items()), len(kept) - self._reported + _REPEATED))
+        if has_changed is not None:
+            self._reported = len(kept)
+        return KeptFiles(self._id, len(kept), newest, undecided)
+
+    def _search(self, read: Stamps, has_changed: Callable[[], bool]) -> None:
+        began = time.thread_time()
+        if has_changed():
+            self.keep(read)
+        for holder in list(self._holders):
+            if holder.has_changed():
+                self.keep(read, holder)
+        if (seconds := time.thread_time() - began) > QUICK_S:
+            self._next_search = time.perf_counter() + SLOW_SHARE * seconds
+
+
+class BatchFiles:
+    """The files of one batch. `elements` has them by position."""
+
+    def __init__(self, observer: Observer) -> None:
+        self.observer = observer
+        self.elements: dict[int, ElementFiles] = {}
+        self._id = os.urandom(8)
+        self._refused: dict[int, str] = {}
+        self._counters = io_counters()
+        self._modules = len(sys.modules)
+
+    def element(self, position: Callable[[], int]) -> contextlib.AbstractContextManager[None]:
+        """Observe this thread or coroutine. `position` gives the element that it runs at the moment."""
+        return events.observing(Observation(self, position))
 
     def end_group(self, positions: range, reason: str) -> None:
         """One call has computed these elements, so all have the files of the first. With a `reason`, none is saved."""
-        stamps = self._own.get(positions.start, {})
         if reason:
-            stamps[READ, ""] = reason
-        if stamps:
-            self._own |= dict.fromkeys(positions, stamps)
+            self._refused |= dict.fromkeys(positions, reason)
+        if positions.start in self.elements:
+            self.elements |= dict.fromkeys(positions, self.elements[positions.start])
 
-    def reads(self) -> Reads:
-        """Return the reads so far. Another thread may call it while an element runs."""
-        common = self._perhaps_loaded | self._loaded
-        read = _bytes_read()
-        if not read or abs(read - self.expected) > _SLACK:
-            common[BYTES] = b""
-        own = {
-            # A temporary file is not a result.
-            position: {
-                entry: stamp
-                for entry, stamp in stamps.copy().items()
-                if entry[0] != WRITTEN or self._paths.stamp(entry).value
-            }
-            for position, stamps in self._own.copy().items()
-        }
-        return Reads(self._since, common, own, is_cumulative=True)
+    def report(self, positions: Collection[int], has_changed: Callable[[], bool] | None = None) -> FileReport:
+        """Return the files of these finished elements.
 
-    def end_batch(self, has_changed: Callable[[], bool | None]) -> Reads:
-        """Return the reads of the batch, while it is still observed.
-
-        `has_changed` tells whether the variables have changed since its last answer. None means that it is unknown.
+        `has_changed` tells whether the variables have changed since its last call. Without it, another thread may
+        call this method while an element runs.
         """
-        reads = self.reads()
-        new: Stamps = {BYTES: b""} if BYTES in reads.common else {}
-        new = functools.reduce(inherit, reads.own.values(), new | self._perhaps_loaded)
-        changed = has_changed() if new else False
-        self._perhaps_loaded = new if changed is None else {}
-        if changed:
-            self._loaded = inherit(self._loaded, new)
-        return reads._replace(is_cumulative=changed is not False)
+        elements = self.elements.copy()
+        has_unseen_reads, has_unseen_writes = self._unseen(set(elements.values()))
+        finished = {position: files for position, files in elements.items() if position in positions}
+        stamps = {files: files.stamps(has_unseen_writes) for files in set(finished.values())}
+        return FileReport(
+            batch=self._id,
+            since=self.observer.since,
+            own={position: stamps[files] for position, files in finished.items()},
+            loaded=self.observer.loaded,
+            refused=self._refused.copy(),
+            kept=self.observer.kept_files(_inputs(stamps.values()), has_changed),
+            has_unseen_reads=has_unseen_reads,
+            has_unseen_writes=has_unseen_writes,
+        )
 
-    def add(self, event: str, args: tuple[Any, ...]) -> None:
-        if event in _STARTS:
-            self._own.setdefault(self._position(), {})[PROGRAM] = b""
-        elif event == "open":
-            flags = args[2]
-            is_new = bool(flags & (os.O_TRUNC | os.O_EXCL))
-            if flags & os.O_ACCMODE != os.O_WRONLY and not is_new:
-                # The event does not show `dir_fd`. So with the descriptor of a folder, any file in it may be read.
-                is_folder = flags & os.O_ACCMODE == os.O_RDONLY and os.path.isdir(args[0])
-                self._add(TREE if is_folder else READ, args[0])
-            if flags & os.O_ACCMODE != os.O_RDONLY:
-                # `tempfile` opens a file under the name of its folder.
-                self._add(WRITTEN, args[0], is_new and not os.path.isdir(args[0]))
-        elif event == READ_LINK:
-            self._add(LINK, args[0])
-        elif event == "os.mkdir":
-            self._add(WRITTEN, args[0], is_new=not os.path.exists(args[0]))
-        elif event == "os.rename":
-            self._add(WRITTEN, args[1], is_new=True)
-        elif event == "sqlite3.connect":
-            self._add(READ, os.fsdecode(args[0]).removeprefix("file:").partition("?")[0])
-        else:
-            self._add(READ, args[0] or ".")
+    def _unseen(self, elements: set[ElementFiles]) -> tuple[bool, bool]:
+        """Return `has_unseen_reads`, which only decides about a note, and `has_unseen_writes`."""
+        if any(files.has_program for files in elements):
+            return True, True
+        counters = io_counters()
+        if counters is None or self._counters is None:
+            return False, True
+        written = counters.written - self._counters.written
+        if written > _WRITE_SLACK:
+            written -= sum(files.size_of(Use.WRITTEN) for files in elements)
+        read = counters.read - self._counters.read - _READ_SLACK
+        for files in elements:
+            if read > 0:
+                read -= 2 * files.size_of(Use.READ)  # a reader may go back
+        # Imports, fonts and TLS connections are read too.
+        has_unseen_reads = read > 0 and len(sys.modules) == self._modules and not has_open_stream()
+        return has_unseen_reads, abs(written) > _WRITE_SLACK
 
-    def _add(self, use: str, name: Any, is_new: bool = False) -> None:
-        if isinstance(name, int):  # the descriptor of a file that is open already
-            return
-        whole = os.fsdecode(name)
-        if not os.path.isabs(whole):
-            whole = os.path.join(os.getcwd(), whole)
-        if is_virtual(whole) or _is_installed(whole):
-            return
+
+class Observation:
+    """Receives the events of a thread or a coroutine that runs elements."""
+
+    def __init__(self, batch: BatchFiles, position: Callable[[], int]) -> None:
+        self.observer = batch.observer
+        self._elements = batch.elements
+        self._position = position
+
+    def files(self) -> ElementFiles:
         position = self._position()
-        path = self._paths.short(whole)
-        stamps = self._own.setdefault(position, {})
-        if is_new:
-            self._created.add((position, path))
-        if use == WRITTEN:
-            stamps[use, path] = EXISTS
-        elif (use, path) not in stamps and (position, path) not in self._created:
-            stamp = self._paths.stamp((use, path))
-            # Two writes within one tick of the clock get the same time.
-            left = stamp.changed + FINE_TICK_S - time.time()
-            if 0 < left <= FINE_TICK_S:
-                time.sleep(left)
-            stamps[use, path] = stamp.value if left <= FINE_TICK_S else f"{path} has changed only just now"
+        if position not in self._elements:
+            self._elements.setdefault(position, ElementFiles(self.observer.paths, self.observer.since))
+        return self._elements[position]
+
+    def add(self, use: Use, path: str, caller: FrameType | None) -> None:
+        stamps = self.files().add(use, path)
+        if use is Use.READ and FOLDER in stamps.values():
+            # An event does not show `dir_fd`. So with the descriptor of a folder, any file in it may be read.
+            stamps = self.files().add(Use.TREE, path)
+        memos = self.observer.memos
+        if not (memos and stamps):
+            return
+        if events.current_observation() is None:  # any of the functions may have started this thread
+            for memo in memos.values():
+                self.observer.keep(stamps, memo)
+        while caller is not None:
+            if caller.f_code in memos:
+                self.observer.keep(stamps, memos[caller.f_code])
+            caller = caller.f_back
 
 
-def observer_of_thread() -> Observer | None:
-    """Return the observer of the batch or the loading that this thread runs."""
-    return next((one for one in _observers[::-1] if one.thread == threading.get_ident()), None)
-
-
-def depend_on(files: Stamps) -> None:
-    """Call `Observer.depend_on`. A thread without an observer may work for any running element."""
-    own = observer_of_thread()
-    for observer in [own] if own else _observers.copy():
-        observer.depend_on(files)
-
-
-def are_unchanged(files: Stamps) -> bool:
-    paths = Paths("", is_copy=False)
-    return all(paths.stamp(entry).value == files[entry] for entry in files.keys() - {PROGRAM, BYTES})
-
-
-@functools.cache
-def _install() -> None:
-    """A hook cannot be removed, and it slows some libraries down. So only a map or a loading installs it."""
-    sys.addaudithook(_on_event)
-    audit_links()
-
-
-def _on_event(event: str, args: tuple[Any, ...]) -> None:
-    if event not in _EVENTS or not _observers:
-        return
-    size = 0
-    if event == "open" and not isinstance(args[0], int) and args[2] & os.O_ACCMODE == os.O_RDONLY:
-        with contextlib.suppress(OSError, TypeError, ValueError):
-            size = os.stat(args[0]).st_size
-    caller = sys._getframe().f_back
-    is_ignored = _reads_code(caller.f_back if caller and event == READ_LINK else caller)
-    for observer in _observers.copy():
-        observer.expected += size
-        if not (is_ignored or observer.is_muted):
-            # The call itself raises the right error for a wrong argument.
-            with contextlib.suppress(OSError, TypeError, ValueError):
-                observer.add(event, args)
-
-
-def _reads_code(frame: FrameType | None) -> bool:
-    """Return whether the event comes from RustRay, from the search for code, or from the import of a library."""
-    module = str(frame and frame.f_globals.get("__name__"))
-    if module.partition(".")[0] in _READERS_OF_CODE and not module.startswith(
-        "rustray._pickling.integrations."
-    ):
-        return not module.startswith("importlib.resources") and not _is_data_of_package(frame)
-    while frame is not None and frame.f_code.co_name != "<module>":
-        frame = frame.f_back
-    if frame is None or frame.f_back is None:
-        return False
-    is_import = frame.f_back.f_code.co_name == "_call_with_frames_removed"
-    return is_import and _is_installed(frame.f_code.co_filename)
-
-
-def _is_data_of_package(frame: FrameType | None) -> bool:
-    """`pkgutil.get_data` and `linecache.getline` read data with the functions that otherwise read code."""
-    for _ in range(4):
-        if frame is None or frame.f_globals.get("__name__") == "pkgutil":
-            return frame is not None
-        if frame.f_globals.get("__name__") == "linecache":
-            return not str(frame.f_locals.get("filename")).endswith((".py", ">"))
-        frame = frame.f_back
-    return False
-
-
-def _is_installed(path: str) -> bool:
-    return path.startswith(_STANDARD) or "/site-packages/" in path or "/dist-packages/" in path
-
-
-def _bytes_read() -> int:
-    """Return how many bytes this process has read, or 0 if it is unknown. It includes this very read."""
-    total, own = read_counter()
-    for observer in _observers:
-        observer.expected += own
-    return total
+def _inputs(elements: Iterable[Stamps]) -> Stamps:
+    inputs: Stamps = {}
+    for stamps in elements:
+        for entry, stamp in stamps.items():
+            if entry[0] is Use.UPDATED or entry[0] not in WRITES:
+                inputs.setdefault(entry, stamp)
+    return inputs

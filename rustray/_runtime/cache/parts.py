@@ -6,6 +6,7 @@ can name it. A part is either code or a variable. Defaults, closures and the dat
 
 from __future__ import annotations
 
+from types import MethodType
 import contextlib
 import functools
 import importlib.util
@@ -35,8 +36,6 @@ _IGNORED = GENERATED | {"__doc__", "__static_attributes__"}
 _IMMUTABLE = 1 << 8
 """The flag of compiled classes (Py_TPFLAGS_IMMUTABLETYPE)."""
 _ADDRESS = re.compile(r" at 0x\w+")
-_DYNAMIC = frozenset({"__import__", "eval", "exec"})
-_SUBMITTERS = "rustray._runtime.api.", "rustray._runtime.maps."
 
 
 class _Body:
@@ -88,7 +87,7 @@ class PartHasher(ValueHasher):
         self._set(title, sha256(ascii(value).encode()).digest(), is_code)
 
     def add_setting(self, title: str, value: object, is_code: bool = False) -> None:
-        """Add a part whose texts are not paths, and whose classes the code does not use."""
+        """Add a part whose strings are not paths, and whose classes the code does not use."""
         hasher = PartHasher(with_versions=False, streams={})
         hasher.add(title, value)
         self._set(title, hasher.finish(), is_code)
@@ -105,11 +104,11 @@ class PartHasher(ValueHasher):
             # These are the variables of the snapshot. Functions and classes add their own attributes.
             new = self._bindings.variables[self._bound :]
             self._bound += len(new)
-            for one in new:
-                is_global = isinstance(one.owner, dict | ModuleType) and one.owner is not sys.modules
+            for variable in new:
+                is_global = isinstance(variable.owner, dict | ModuleType) and variable.owner is not sys.modules
                 # A missing name in a cell may be the fault that the user fixes. In a module, code may test for it.
-                if is_global and (one.value is not ABSENT or isinstance(one.owner, ModuleType)):
-                    self._add_global(namespace_of(one.owner), str(one.key))
+                if is_global and (variable.value is not ABSENT or isinstance(variable.owner, ModuleType)):
+                    self._add_global(namespace_of(variable.owner), str(variable.key))
             if not self._waiting:
                 # A new attribute may replace a default of `getattr`, or the attribute of a base class.
                 for owner in self._bindings.namespaces:
@@ -135,10 +134,9 @@ class PartHasher(ValueHasher):
             value = _Body(functools.partial(self._add_module, value))
         return self.add(f"`{name}`\n{variables.get('__name__', '__main__')}", value, (id(variables), name))
 
-    def _add_attribute(self, owner: Any, name: str, value: object) -> None:
-        self._write(
-            name, self.add(f"`{name}`\nof {owner.__qualname__}", value, (id(owner), "attribute", name))
-        )
+    def _add_attribute(self, owner: Any, name: str, value: object, is_code: bool = False) -> None:
+        title = f"`{name}`\nof {owner.__qualname__}"
+        self._write(name, self.add(title, value, (id(owner), "attribute", name), is_code))
 
     def _add_object(self, value: Any, kind: type) -> None:
         if kind is _Body:
@@ -149,23 +147,35 @@ class PartHasher(ValueHasher):
             self._write("cell", None)
             with contextlib.suppress(ValueError):  # the variable has no value yet
                 self._add(value.cell_contents)
+        elif kind is MethodType and self._is_installed_classmethod(value):
+            # Its function cannot be imported by name, and would lead to the variables of the library.
+            self._add((value.__self__, value.__name__))
+        elif callable(value) and isinstance(wrapped := getattr(value, "__dict__", {}).get("__wrapped__"), FunctionType):
+            # A decorator has returned this object.
+            state = _Body(functools.partial(super()._add_object, value, kind))
+            self._write(self.add(f"`{wrapped.__name__}`\ndecorator", state, id(value), is_code=True))
+            self._add(wrapped)
         else:
             super()._add_object(value, kind)
 
-    def _note_text(self, text: str) -> None:
-        super()._note_text(text)
-        self._note_environment(text)
+    def _is_installed_classmethod(self, method: MethodType) -> bool:
+        cls = method.__self__
+        if not isinstance(cls, type) or getattr(cls, getattr(method, "__name__", ""), None) != method:
+            return False
+        return not self._use_module(str(method.__module__))
 
-    def _note_environment(self, text: str) -> None:
-        if text.isidentifier() and text in os.environ:
-            self.add(f"the environment variable {text}", os.environ[text])
+    def _note_string(self, string: str) -> None:
+        super()._note_string(string)
+        self._note_environment(string)
+
+    def _note_environment(self, string: str) -> None:
+        if string.isidentifier() and string in os.environ:
+            self.add(f"the environment variable {string}", os.environ[string])
 
     def _add_module(self, module: ModuleType) -> None:
         self._write("module", module.__name__)
         self._use_module(module.__name__)
         self._use_loaded(module.__name__)
-        if module.__name__ == "rustray":
-            self.libraries.add("rustray")
 
     def _add_code(self, value: FunctionType | type | ModuleType) -> None:
         self._bindings.add(value)
@@ -176,8 +186,6 @@ class PartHasher(ValueHasher):
         if (not self._use_module(module) and is_importable(value)) or is_compiled:
             self._write("installed", module, value.__qualname__)
             self._use_loaded(module)
-            if module.startswith(_SUBMITTERS):
-                self.libraries.add("rustray")
         else:
             add: Any = self._add_class if isinstance(value, type) else self._add_function
             title = f"`{value.__qualname__.rpartition('<locals>.')[2]}`"
@@ -203,8 +211,10 @@ class PartHasher(ValueHasher):
         )
         cells = zip(code.co_freevars, function.__closure__ or (), strict=True)
         attributes = ((f"{function.__name__}.{name}", value) for name, value in vars(function).items())
+        # The state of a decorator, such as the statistics of a retry, belongs to the code.
+        is_wrapper = "__wrapped__" in vars(function)
         for name, value in (*defaults, *(function.__kwdefaults__ or {}).items(), *cells, *attributes):
-            self._add_attribute(function, name, value)
+            self._add_attribute(function, name, value, is_code=is_wrapper)
         with contextlib.suppress(NameError, AttributeError):  # the name exists only for type checkers
             self._add(inspect.get_annotations(function))
         module = str(variables.get("__name__"))
@@ -233,8 +243,6 @@ class PartHasher(ValueHasher):
         self._note_constants(facts)
         for name in _imported(facts, variables.get("__package__") or ""):
             self._use_module(name)
-            if name == "rustray":
-                self.libraries.add(name)
 
     def _note_constants(self, facts: CodeFacts) -> None:
         """Note the environment variables and the paths that code names."""
@@ -242,10 +250,8 @@ class PartHasher(ValueHasher):
             # `resume` must also see that a variable was not set.
             if word.isidentifier() and (word.isupper() or word in os.environ):
                 self.add(f"the environment variable {word}", os.environ.get(word))
-        for text in facts.texts:
-            self._note_text(text)
-        if not _DYNAMIC.isdisjoint(facts.names):
-            self.libraries.add("importlib")
+        for string in facts.strings:
+            self._note_string(string)
 
     def _use_module(self, name: str) -> bool:
         """Add the parts for a module and for the modules that it imports. Return whether it is a local module."""
@@ -259,23 +265,21 @@ class PartHasher(ValueHasher):
 
     def _use_package(self, name: str) -> bool:
         is_own = modules.is_own(name)
-        if not is_own and name != "rustray":
+        if not is_own:
             self.libraries.add(name)
         if not self._with_versions:
             return is_own
         versions = modules.package_versions(name)
-        self.parts |= {f"the version of {package}": each for package, each in (versions or {}).items()}
+        self.parts |= {f"the version of {package}": digest for package, digest in (versions or {}).items()}
         return versions is None
 
     def _use_file(self, name: str, file: str, package: str) -> None:
         if not file.endswith(".py"):
-            self.libraries.add(name)
-            return self._note_text(file)
+            return self._note_string(file)
         try:
             facts = modules.read_module(name, file)
         except Uncacheable as reason:  # `resume` does not compare code
             self.doubt = str(reason)
-            self.libraries.add(name)
             return
         self.parts[f"the module {name}"] = facts.digests[0]
         if name not in sys.modules:  # its variables are not known here

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from rustray._base.text import byte_size, clock, counted, short_duration
 from rustray._base.text.command_line import Parser
 from rustray._base.text.table import Column, Table
-from rustray._runtime.cache.files import LISTS
+from rustray._runtime.cache import baselines
 from rustray._storage.durable import store_folder
 from rustray._storage.durable.results import ResultTable
 
@@ -24,10 +24,13 @@ def command(action: str, names: Sequence[str]) -> Table:
     rows = [
         row._asdict()
         for row in table.summary()
-        if row.function != LISTS and (not names or row.function.partition(" (unfinished run ")[0] in names)
+        if row.function != baselines.NAME and (not names or row.function.partition(" (unfinished run ")[0] in names)
     ]
     if action == "clear":
-        table.clear([row["function"] for row in rows] + ([] if names else [LISTS]))
+        functions = [row["function"] for row in rows]
+        if not names:  # nothing records which function a baseline belongs to
+            functions.append(baselines.NAME)
+        table.clear(functions)
         return Table([], {}, f"Removed {counted(sum(row['entries'] for row in rows), 'result')}.")
     columns = {
         "function": Column("function"),

@@ -32,7 +32,7 @@ def runs_folder(store: str, identity: str) -> str:
     main = vars(sys.modules["__main__"])
     script = main.get("__file__") and os.path.abspath(main["__file__"])
     program = script or main.get("__vsc_ipynb_file__") or os.environ.get("JPY_SESSION_NAME") or _PROCESS
-    return os.path.join(store, "runs", sha256(ascii((program, identity)).encode()).hexdigest()[:32])
+    return os.path.join(store, "runs-2", sha256(ascii((program, identity)).encode()).hexdigest()[:32])
 
 
 class Run:
@@ -87,8 +87,10 @@ class Run:
 
 def unfinished(store: str, folder: str) -> list[Run]:
     """Return the runs in a folder, the newest first."""
+    if not os.path.isdir(folder):
+        return []
     runs = []
-    for name in sorted(os.listdir(folder), reverse=True) if os.path.isdir(folder) else ():
+    for name in sorted(os.listdir(folder), reverse=True):
         path = os.path.join(folder, name)
         # Another process may be writing the file, or may have removed it.
         with contextlib.suppress(OSError, EOFError, TypeError, ValueError), open(path, "rb") as file:

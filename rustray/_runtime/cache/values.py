@@ -1,12 +1,16 @@
 """Hashes values so that the hash is the same in every process.
 
-A pickle is not stable enough: it depends on the order of sets, on which equal texts are the same object, and on random
+A pickle is not stable enough: it depends on the order of sets, on which equal strings are the same object, and on random
 identities of classes. So `ValueHasher` visits the parts itself, with the reducers of the pickler. It therefore sees
 exactly the state that a task receives. Subclasses decide what to do with code.
 """
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Sequence
+from rustray._runtime.cache import modules
+from collections import deque
 import marshal
 import os
 import pickle
@@ -32,8 +36,16 @@ from rustray._runtime.client.session import Session, current_or_none
 
 _ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis)})
 _MARSHAL = 2  # later formats depend on reference counts
-_FEW_TEXTS = 20
+_FEW_STRINGS = 20
 _MAX_PATH = 4096
+_MAX_DEPTH = 30
+"""A deeper object waits in a queue. So a long chain of linked objects does not overflow the stack."""
+OUTSIDE = slice(16)
+"""This half of a hash leaves out the inside of libraries' objects, which may change when they are only used."""
+NOT_HASHED = bytes(16)
+"""The outside of a value that cannot be hashed."""
+_DATA = "numpy.", "pandas.", "polars.", "pyarrow.", "scipy.sparse.", "torch.Tensor", "xarray."
+"""The inside of these classes is the user's data. After a change in it, resume computes without asking."""
 _WITHOUT_STATE = frozenset(
     {
         *("_thread.lock", "_thread.RLock", "os._Environ"),
@@ -41,10 +53,10 @@ _WITHOUT_STATE = frozenset(
     }
 )
 _KNOWN_BY_NAME = frozenset({"ParamSpec", "TypeAliasType", "TypeVar", "TypeVarTuple", "sentinel"})
-_ARROW_TEXTS = frozenset({"pyarrow.lib.LargeStringArray", "pyarrow.lib.StringArray"})
-_POLARS_TEXTS = frozenset({"Categorical", "Enum", "String"})
+_ARROW_STRINGS = frozenset({"pyarrow.lib.LargeStringArray", "pyarrow.lib.StringArray"})
+_POLARS_STRINGS = frozenset({"Categorical", "Enum", "String"})
 _sessions: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
-"""A random text for each session, because each new cluster uses the same ids for refs again."""
+"""A random string for each session, because each new cluster uses the same ids for refs again."""
 
 
 class ValueHasher(ABC):
@@ -52,14 +64,14 @@ class ValueHasher(ABC):
 
     Attributes
     ----------
-    texts: the texts in the values that may be paths.
+    strings: the strings in the values that may be paths.
     identities: pickles contain a random identity for each marker and for each class that is sent with its code. This
         maps each identity to a substitute that is the same in every process. It is replaced, and never changed.
     doubt: the reason why the cache cannot rely on a hash, or "".
     """
 
     def __init__(self, streams: Mapping[int, object]) -> None:
-        self.texts: set[str] = set()
+        self.strings: set[str] = set()
         self.identities: dict[bytes, bytes] = {}
         self.doubt = ""
         self._streams = streams
@@ -72,14 +84,26 @@ class ValueHasher(ABC):
         self._name = name
         self._count = 0
         self._hash = sha256()
+        self._depth = 0
+        self._deep: deque[object] = deque()
+        self._inside: list[object] | None = []
         try:
             with collecting():  # otherwise the session would keep a ref forever
                 self._add(value)
+                outside = self._finish()
+                self._deep += self._inside
+                self._inside = None
+                return outside + self._finish()
         except Exception as error:  # reducers run the code of users and libraries
             reason = f"{self._title} cannot be hashed ({type(error).__name__}: {error})"
             self.doubt = str(error) if isinstance(error, Uncacheable) else reason
-            return uuid.uuid4().bytes
-        return self._hash.digest()
+            return NOT_HASHED + uuid.uuid4().bytes
+
+    def _finish(self) -> bytes:
+        while self._deep:
+            value = self._deep.popleft()
+            self._add_object(value, type(value))
+        return self._hash.digest()[OUTSIDE]
 
     @property
     def _title(self) -> str:
@@ -96,7 +120,7 @@ class ValueHasher(ABC):
         if kind in _ATOMS:
             self._write(value)
             if kind is str:
-                self._note_text(value)
+                self._note_string(value)
         elif kind is tuple:
             self._add_items("tuple", value)
         elif kind is frozenset:
@@ -110,27 +134,43 @@ class ValueHasher(ABC):
             self._write("marker", self._substitute(reduce_marker(value)[1][0]))
         elif kind.__module__.startswith("pathlib") and isinstance(value, PurePath):
             self._write("path", str(value), kind.__name__)
-            self._note_text(str(value))
+            self._note_string(str(value))
         elif id(value) in self._seen:
             self._write("same", *self._seen[id(value)][1:])
         else:
             self._count += 1
             self._seen[id(value)] = value, self._name, self._count
-            self._add_object(value, kind)
+            if self._inside is not None and _is_opaque(kind) and id(value) not in self._streams:
+                self._write("library", class_name(kind))
+                self._inside.append(value)
+            elif self._depth >= _MAX_DEPTH:
+                self._write("deep", None)
+                self._deep.append(value)
+            else:
+                self._depth += 1
+                self._add_object(value, kind)
+                self._depth -= 1
 
     def _add_items(self, label: str, items: list[Any] | tuple[Any, ...]) -> None:
         kinds = set(map(type, items))
         if kinds <= _ATOMS:
             self._write(label, items)
-            for item in items if str in kinds else ():
-                # A plain word as a key names an attribute or a column. Among many texts, "." is a token.
-                if type(item) is str and not (label == "keys" and item.isidentifier()):
-                    if len(items) <= _FEW_TEXTS or item.strip("./~"):
-                        self._note_text(item)
+            if str in kinds:
+                self._note_strings(items, are_keys=label == "keys")
         else:
             self._write(label, len(items))
             for item in items:
                 self._add(item)
+
+    def _note_strings(self, items: Sequence[object], are_keys: bool) -> None:
+        is_few = len(items) <= _FEW_STRINGS
+        for item in items:
+            # A plain word as a key names an attribute or a column.
+            if type(item) is not str or (are_keys and item.isidentifier()):
+                continue
+            # Among many strings, "." is a token.
+            if is_few or item.strip("./~"):
+                self._note_string(item)
 
     def _add_object(self, value: Any, kind: type) -> None:
         name = class_name(kind)
@@ -151,14 +191,14 @@ class ValueHasher(ABC):
             self._write(name, None)
         elif kind.__name__ in _KNOWN_BY_NAME and kind.__module__ in ("typing", "builtins"):
             self._write(name, repr(value))  # their pickles have random identities
-        elif name in _ARROW_TEXTS:  # a column of pandas may have paths
+        elif name in _ARROW_STRINGS:  # a column of pandas may have paths
             self._add_items(name, value.to_pylist())
         else:
             self._add_reduced(value, kind)
             if issubclass(kind, os.PathLike):
-                self._note_text(os.fsdecode(value))
-            for texts in _hidden_texts(value, name):
-                self._add_items("texts", texts)
+                self._note_string(os.fsdecode(value))
+            for strings in _hidden_strings(value, name):
+                self._add_items("strings", strings)
 
     def _add_reduced(self, value: Any, kind: type) -> None:
         reduced = self._pickler.reducer_override(value)
@@ -195,9 +235,22 @@ class ValueHasher(ABC):
             self.identities = {**self.identities, identity: substitute}
         return self.identities[identity]
 
-    def _note_text(self, text: str) -> None:
-        if len(text) <= _MAX_PATH:
-            self.texts.add(text)
+    def _note_string(self, string: str) -> None:
+        if len(string) <= _MAX_PATH:
+            self.strings.add(string)
+
+
+def _is_opaque(kind: type) -> bool:
+    """Return whether a difference inside an object of this class need not be a change that the user has made."""
+    return kind is not list and kind is not dict and _is_opaque_name(class_name(kind))
+
+
+@functools.cache
+def _is_opaque_name(name: str) -> bool:
+    top = name.partition(".")[0]
+    if top == "rustray":  # a new cluster has new refs for the same values
+        return name.endswith((".ObjectRef", ".ActorHandle"))
+    return not (name.startswith(_DATA) or top in sys.stdlib_module_names or modules.is_own(top))
 
 
 def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
@@ -219,16 +272,16 @@ def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
     return None
 
 
-def _hidden_texts(value: Any, name: str) -> list[list[Any]]:
-    """Return the columns of texts that the pickle of a value contains only as bytes. They may have paths."""
+def _hidden_strings(value: Any, name: str) -> list[list[Any]]:
+    """Return the columns of strings that the pickle of a value contains only as bytes. They may have paths."""
     if isinstance(value, str):
         return [["".join(value)]]
     if name.startswith("polars.") and name.endswith((".DataFrame", ".Series")):
         columns = [value] if name.endswith(".Series") else value.get_columns()
-        return [each.to_list() for each in columns if type(each.dtype).__name__ in _POLARS_TEXTS]
+        return [column.to_list() for column in columns if type(column.dtype).__name__ in _POLARS_STRINGS]
     if (numpy := imported("numpy")) and isinstance(value, numpy.ndarray | numpy.void):
         columns = [value[field] for field in value.dtype.names] if value.dtype.names else [value]
         return [
-            each.ravel().tolist() for each in columns if hasattr(each, "dtype") and each.dtype.kind in "UT"
+            column.ravel().tolist() for column in columns if hasattr(column, "dtype") and column.dtype.kind in "UT"
         ]
     return []

@@ -12,12 +12,20 @@ from msgspec import Struct
 
 from rustray._base.text import byte_size
 from rustray._runtime.cache import LIVE_VALUES
-from rustray._runtime.cache.files import Evidence, Files
+from collections.abc import Collection
+from msgspec.structs import astuple
+from rustray._runtime.cache.run_files import RunFiles
+from rustray._runtime.cache.stamps import Use
+from rustray._runtime.cache.verdicts import Evidence
+from rustray._runtime.maps.file_access import FileAccess
+from rustray._runtime.maps.records import decode
+from rustray._runtime.maps.stamping import Stamped, Stamper
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.maps.records import Item, Outcome, Piece
 from rustray._storage.durable.results import CacheEntry, ResultTable, size_limit
 
 _LIVE = re.compile("|".join(map(re.escape, LIVE_VALUES)).encode())
+_USES = {str(use): use for use in Use}
 
 
 class Record(Struct, frozen=True, gc=False):
@@ -35,8 +43,15 @@ class Records(NamedTuple):
     indices: Sequence[int]
     values: Sequence[object]
     seconds: Sequence[float]
-    files: Sequence[Any]
+    files: Sequence[Evidence]
     drawn: Mapping[int, Sequence[int]]
+
+    @classmethod
+    def of(cls, rows: Mapping[int, Record]) -> Records:
+        if not rows:
+            return cls(indices=(), values=(), seconds=(), files=(), drawn={})
+        values, seconds, files, drawn = zip(*map(astuple, rows.values()), strict=True)
+        return cls(list(rows), values, seconds, files, dict(zip(rows, drawn, strict=True)))
 
     def rows(self) -> list[Record]:
         drawn = [self.drawn.get(index, ()) for index in self.indices]
@@ -44,7 +59,7 @@ class Records(NamedTuple):
 
 
 def with_identities(value: object, identities: Mapping[bytes, bytes], is_saved: bool) -> object:
-    """Return a value as it is saved, or a saved value with the program's present classes. See `ValueHasher`."""
+    """Return a value as it is saved, or a saved value with the driver's present classes. See `ValueHasher`."""
     if type(value) is not Item:
         return value
     data = bytes(value.pickle)
@@ -58,51 +73,69 @@ class Recorder:
     """Makes the records of a run. Another process of the machine can use a copy.
 
     The methods raise DurableStoreError. The caller should then report this, and continue without saving.
+    `folder` is the driver's working directory. `strings` and `is_declared` are described at `RunFiles`.
     """
 
     store: str
+    folder: str
     name: str
     digest: bytes
     parts: Mapping[str, bytes]
     identities: Mapping[bytes, bytes]
-    files: Files
+    strings: Collection[str]
+    is_declared: bool
 
-    def records(self, piece: Piece, outcome: Outcome, keys: Sequence[Key]) -> tuple[Records, set[str]]:
-        """Return the records of a piece, and the reasons why other values cannot be saved.
+    def stamper(self, access: FileAccess) -> Stamper:
+        files = RunFiles(self.strings, is_declared=self.is_declared, folder=self.folder)
+        return Stamper(files, self.store, access)
 
-        `keys` may be empty if the inputs are numbers.
-        """
-        assert outcome.reads is not None
+    def records(self, stamped: Stamped) -> tuple[Records, set[str]]:
+        """Return the records of a piece, and the reasons why other values cannot be saved."""
+        piece, report, keys = stamped.finished
+        if report is None:
+            return Records.of({}), set()
+        # A large outcome is read again here. The user may have changed the values from the first read.
+        outcome = decode(piece.outcome)
         part = slice(piece.offset, piece.offset + len(piece.indices))
         values = outcome.values[part]
-        files = self.files.collect(outcome.reads, range(part.start, part.stop), [key.texts for key in keys])
+        refused = {position - piece.offset: reason for position, reason in report.refused.items()}
+        if not outcome.is_plain:
+            refused |= self._prepare(values, keys)
+        records = Records(piece.indices, values, outcome.seconds[part], stamped.evidence, outcome.drawn)
+        if not (piece.errors or refused):
+            return records, set()
+        rows = {}
+        reasons = set()
+        for at, (index, row) in enumerate(zip(piece.indices, records.rows(), strict=True)):
+            if index in piece.errors:
+                continue
+            if at in refused:
+                reasons.add(refused[at])
+            else:
+                rows[index] = row
+        return Records.of(rows), reasons
+
+    def _prepare(self, values: list[object], keys: Sequence[Key]) -> dict[int, str]:
+        """Give the values the form in which they are saved. Return the reasons why some cannot be saved."""
         limit = size_limit().entry
-        for at, value in () if outcome.is_plain else enumerate(values):
+        refused = {}
+        for at, value in enumerate(values):
             if type(value) is not Item:
                 continue
             if value.size > limit:
-                files[at] = f"the result is larger than {byte_size(limit)}"
+                refused[at] = f"the result is larger than {byte_size(limit)}"
             elif live := _LIVE.search(value.pickle):  # the owner of a large result does not know its refs
-                files[at] = f"the result contains {LIVE_VALUES[live[0].decode()]}"
+                refused[at] = f"the result contains {LIVE_VALUES[live[0].decode()]}"
             else:
-                values[at] = with_identities(
-                    value, (keys and keys[at].identities) or self.identities, is_saved=True
-                )
-        columns: list[Sequence[Any]] = [piece.indices, values, outcome.seconds[part], files]
-        reasons = set()
-        if piece.errors or str in set(map(type, files)):
-            pairs = [(at, one) for at, one in enumerate(files) if piece.indices[at] not in piece.errors]
-            reasons = {one for _at, one in pairs if isinstance(one, str)}
-            kept = [at for at, one in pairs if not isinstance(one, str)]
-            columns = [[column[at] for at in kept] for column in columns]
-        return Records(columns[0], columns[1], columns[2], columns[3], outcome.drawn), reasons
+                of_input = keys[at].identities if keys else None
+                values[at] = with_identities(value, of_input or self.identities, is_saved=True)
+        return refused
 
-    def save(self, records: Sequence[Records], addresses: Mapping[int, bytes]) -> None:
+    def save(self, records: Records, addresses: Mapping[int, bytes]) -> None:
         """Save records in the cache. `addresses` has the key in the table for each index that may be saved."""
         entries = [
-            CacheEntry(addresses[index], pickle.dumps((row.value, *row.files, row.drawn), 5), row.seconds)
-            for some in records
-            for index, row in zip(some.indices, some.rows(), strict=True)
+            CacheEntry(addresses[index], pickle.dumps((row.value, _plain(row.files), row.drawn), 5), row.seconds)
+            for index, row in zip(records.indices, records.rows(), strict=True)
             if index in addresses
         ]
         if entries:
@@ -116,12 +149,23 @@ class Recorder:
         """Return the records that the cache has, by index. Their files are not checked yet."""
         entries = ResultTable(self.store).load(self.digest, list(addresses.values()))
         records = {}
-        files = Evidence({}, b"", is_seen=True)
+        previous = None
         for index, address in addresses.items():
             if (entry := entries.get(address)) is not None:
-                value, stamps, shared, is_seen, drawn = pickle.loads(entry.data)
-                # Most elements have the same files, and can share one object.
-                if files.stamps != stamps or files.shared != shared or files.is_seen != is_seen:
-                    files = Evidence(stamps, shared, is_seen)
+                value, plain, drawn = pickle.loads(entry.data)
+                # Elements without files can share one object.
+                if plain != previous:
+                    previous = plain
+                    files = _evidence(*plain)
                 records[index] = Record(value, entry.seconds, files, drawn)
         return records
+
+
+def _plain(evidence: Evidence) -> tuple[object, ...]:
+    """Each record has its own pickle, in which the name of a class would take most of the time and space."""
+    stamps = [(str(use), path, stamp) for (use, path), stamp in evidence.stamps.items()]
+    return stamps, evidence.folders, evidence.baseline, evidence.version
+
+
+def _evidence(stamps: list[tuple[str, str, bytes]], *others: Any) -> Evidence:
+    return Evidence({(_USES[use], path): stamp for use, path, stamp in stamps}, *others)

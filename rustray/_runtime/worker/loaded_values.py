@@ -26,10 +26,9 @@ from rustray._base.model.option_checks import type_text
 from rustray._base.wire.messages.client_node import ValuesLoaded
 from rustray._pickling.integrations.random_numbers import keeping_global_numbers
 from rustray._pickling.serialization.changes import Watch
-from rustray._runtime.cache.loading import observed_load
-from rustray._runtime.cache.observer import are_unchanged, depend_on, observer_of_thread
+from rustray._runtime.cache.loading import LoadedValue
+from rustray._runtime.cache.events import current_observation
 from rustray._runtime.cache.parts import PartHasher
-from rustray._runtime.cache.paths import Stamps
 from rustray._runtime.client.records import Running
 from rustray._runtime.client.session import current_or_none
 from rustray._runtime.worker.channel import running
@@ -46,17 +45,15 @@ class _Content(NamedTuple):
 
     digest: bytes
     classes: frozenset[object]
-    texts: set[str]
-    libraries: set[str]
+    strings: set[str]
 
 
 @dataclass(eq=False)
 class _Loaded:
     """A value. `task` has used it last. `variables` are the results of `_environment` before and after the loading."""
 
-    value: Any
+    source: LoadedValue[Any]
     content: _Content
-    files: Stamps
     variables: list[dict[str, str]]
     task: Running | None = None
 
@@ -83,7 +80,7 @@ def per_worker(factory: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) ->
     Example
     -------
     model = rustray.per_worker(SentenceTransformer, "sentence-transformers/all-MiniLM-L6-v2")
-    vectors = rustray.map(lambda texts: model().encode(texts), sentences, batch_size=64)
+    vectors = rustray.map(lambda strings: model().encode(strings), sentences, batch_size=64)
     """
     if not callable(factory):
         raise OptionError(
@@ -111,7 +108,8 @@ class PerWorker(Generic[T]):
 
     def __call__(self) -> T:
         task = running.get()
-        scope = observer_of_thread() or task
+        observation = current_observation()
+        scope = observation.observer if observation else task
         loaded = _loaded.get(self._label)
         if scope is None or scope is not self._scope or loaded is None or loaded.content is not self._content:
             # This variable would keep an outdated value during the loading.
@@ -119,7 +117,7 @@ class PerWorker(Generic[T]):
             with task.clock.paused() if task and task.clock else contextlib.nullcontext(), _lock:
                 loaded = self._find(task)
                 self._scope = scope
-        return loaded.value  # type: ignore[no-any-return]
+        return loaded.source.value  # type: ignore[no-any-return]
 
     def _find(self, task: Running | None) -> _Loaded:
         content = self._read(task)
@@ -131,7 +129,7 @@ class PerWorker(Generic[T]):
             self._load(task, content)
         loaded = _loaded[self._label]
         loaded.task = task
-        depend_on(loaded.files)
+        loaded.source.use()
         # Equal contents become one object, so that `__call__` can compare them quickly.
         self._content = loaded.content
         return loaded
@@ -144,7 +142,7 @@ class PerWorker(Generic[T]):
             hasher.add("the recipe", self.recipe)
             digest = hasher.finish()
             digest = uuid.uuid4().bytes if hasher.doubt else digest
-            self._content = _Content(digest, hasher.classes(), hasher.texts, hasher.libraries)
+            self._content = _Content(digest, hasher.classes(), hasher.strings)
             if not is_copy:
                 self._watch = Watch(self.recipe)
             if not self._senders_labels:
@@ -159,12 +157,12 @@ class PerWorker(Generic[T]):
         try:
             # The random numbers of an element must not depend on whether its worker had the value.
             with keeping_global_numbers() if task else contextlib.nullcontext():
-                value, files = observed_load(self.recipe, content.texts, content.libraries)
+                source = LoadedValue(self.recipe, content.strings)
         except Exception as error:
             # See `maps.batch`. Some errors allow no attribute, but all have a dict.
             vars(error)["_has_failed_to_load"] = True
             raise
-        _loaded[self._label] = _Loaded(value, content, files, [before, _environment(content)])
+        _loaded[self._label] = _Loaded(source, content, [before, _environment(content)])
         if self._watch is not None:
             # Changes that the factory has made are no reason to run it again.
             self._watch = Watch(self.recipe)
@@ -198,19 +196,20 @@ def _existing() -> list[PerWorker[Any]]:
 def _is_valid(loaded: _Loaded | None, content: _Content) -> bool:
     if loaded is None or loaded.content[:2] != content[:2]:
         return False
-    return _environment(content) in loaded.variables and are_unchanged(loaded.files)
+    return _environment(content) in loaded.variables and loaded.source.is_valid()
 
 
 def _environment(content: _Content) -> dict[str, str]:
     """Return the environment variables that the recipe names. Imports set many others, which are no reason to load."""
-    return {name: value for name, value in os.environ.items() if name in content.texts}
+    return {name: value for name, value in os.environ.items() if name in content.strings}
 
 
 def free_values(labels: set[bytes] | None = None) -> None:
     """Free some values, or all values."""
     labels = set(_loaded) if labels is None else labels
     for label in labels:
-        _loaded.pop(label, None)
+        if label in _loaded:
+            _loaded.pop(label).source.release()
     if labels:
         # The modules of a model refer to each other, and the next model may need their memory.
         gc.collect()

@@ -1,0 +1,71 @@
+"""Reports the calls of some functions of `os` that have no audit event."""
+
+from __future__ import annotations
+
+import functools
+import glob
+import os
+import sys
+from collections.abc import Callable
+from types import FrameType
+from typing import Any
+
+Listener = Callable[[str, tuple[Any, ...], FrameType | None], None]
+"""Gets the name of the function, such as "os.stat", a tuple with the path, and the frame of the caller."""
+
+
+class _Reported:
+    """Replaces a built-in function. A Python function would become a method if a class has it as an attribute."""
+
+    def __init__(self, function: Callable[..., Any], listener: Listener) -> None:
+        functools.update_wrapper(self, function)
+        self.__module__ = "os"  # pickle looks the function up there
+        self._function = function
+        self._event = f"os.{function.__name__}"
+        self._listener = listener
+
+    def __call__(self, path: Any, *args: Any, **options: Any) -> Any:
+        if options.get("dir_fd") is None:
+            self._listener(self._event, (path,), sys._getframe().f_back)
+        return self._function(path, *args, **options)
+
+    def __reduce__(self) -> str:
+        return self._function.__name__
+
+
+def report_file_events(listener: Listener) -> None:
+    for name in "access", "lstat", "readlink", "stat":
+        original = getattr(os, name)
+        reported = _Reported(original, listener)
+        setattr(os, name, reported)
+        for functions in (
+            os.supports_dir_fd,
+            os.supports_effective_ids,
+            os.supports_fd,
+            os.supports_follow_symlinks,
+        ):
+            if original in functions:
+                functions.add(reported)
+    # In Python 3.13, `Path.glob` has its own reference to the function.
+    globber: Any = getattr(glob, "_StringGlobber", None)
+    if hasattr(globber, "lstat"):
+        globber.lstat = os.lstat
+    _report_conversions(listener)
+
+
+def _report_conversions(listener: Listener) -> None:
+    """Libraries such as h5py, pyarrow and Polars call `fsencode` or `expanduser` before compiled code opens a path.
+
+    They may have imported these functions by name. So the patch is in `os.fspath`, which both functions call.
+    """
+    fspath = os.fspath
+
+    @functools.wraps(fspath)
+    def reported(path: Any) -> Any:
+        caller = sys._getframe().f_back
+        if caller is not None and caller.f_code.co_name in ("expanduser", "fsencode"):
+            listener("os.fspath", (path,), caller.f_back)
+        return fspath(path)
+
+    reported.__module__ = "os"
+    os.fspath = reported

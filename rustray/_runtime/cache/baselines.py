@@ -1,0 +1,85 @@
+"""Stores the baselines of runs in the table of results, and checks saved values against the present files."""
+
+from __future__ import annotations
+
+import pickle
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from hashlib import sha256
+
+from rustray._base.errors import RustRayError
+from rustray._runtime.cache.run_files import Look, RunFiles, present_state
+from rustray._runtime.cache.stamps import Folder
+from rustray._runtime.cache.verdicts import SAME, Baseline, Evidence, Judge, Present, State, Verdict
+from rustray._storage.durable.results import CacheEntry, ResultTable, size_limit
+
+NAME = "(lists of files)"
+"""The name of all baselines in the table. `rustray cache` hides it."""
+_DIGEST = sha256(NAME.encode()).digest()[:20]
+
+
+class Baselines:
+    """The baselines that one map reads and writes. The methods raise DurableStoreError."""
+
+    def __init__(self, store: str) -> None:
+        self._table = ResultTable(store)
+        self._judges: dict[bytes, Judge] = {}
+        self._stored: dict[bytes, Baseline] = defaultdict(Baseline)
+        # For each earlier run whose values this map uses: the folders that were unchanged.
+        self._continued: dict[bytes, set[Folder]] = defaultdict(set)
+
+    def verdicts(
+        self,
+        evidence: Sequence[Evidence],
+        look: Callable[[Look], Present],
+        inputs: Callable[[], Collection[str]],
+    ) -> list[Verdict]:
+        """Judge saved values with at most one call of `look`. `inputs` is described at `Judge`."""
+        new = self._load({files.baseline for files in evidence} - self._judges.keys())
+        entries = {entry for files in evidence for entry in files.stamps}
+        entries.update(*(baseline.entries() for baseline in new.values()))
+        folders = {folder for baseline in new.values() for folder in baseline.growing_folders()}
+        present = Present({}, {})
+        if entries or folders:
+            try:
+                present = look(partial(present_state, entries=entries, folders=folders))
+            except RustRayError as error:
+                return [Verdict(State.IN_DOUBT, f"the files cannot be checked ({error})")] * len(evidence)
+        for key, baseline in new.items():
+            self._judges[key] = Judge(baseline, present, inputs() if baseline.listings else ())
+        verdicts = []
+        previous = None
+        for files in evidence:
+            # Elements without files share one object.
+            if files is not previous:
+                previous = files
+                verdict = self._judges[files.baseline].verdict(files, present.stamps)
+                if verdict is SAME:
+                    self._continued[files.baseline].update(files.folders)
+            verdicts.append(verdict)
+        return verdicts
+
+    def _load(self, keys: Collection[bytes]) -> dict[bytes, Baseline]:
+        if keys:
+            for key, entry in self._table.load(_DIGEST, list(filter(None, keys))).items():
+                self._stored[key] = pickle.loads(entry.data)
+        return {key: self._stored[key] for key in keys}
+
+    def in_use(self) -> Iterable[Baseline]:
+        return [self._judges[key].baseline for key in self._continued]
+
+    def save(self, run: RunFiles) -> None:
+        """Save the baseline of this run. Its writes are not changes for the earlier values that it has used either."""
+        self._write(run.key, run.baseline)
+        for key, folders in self._continued.items():
+            self._write(key, run.carried_over(self._judges[key].baseline, folders))
+
+    def discard(self, run: RunFiles) -> None:
+        self._write(run.key, Baseline())
+
+    def _write(self, key: bytes, baseline: Baseline) -> None:
+        if baseline != self._stored[key]:
+            entry = CacheEntry(key, pickle.dumps(baseline, 5), seconds=0.0)
+            self._table.save(NAME, _DIGEST, {}, [entry], size_limit().total)
+            self._stored[key] = baseline

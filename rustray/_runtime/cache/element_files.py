@@ -1,0 +1,165 @@
+"""What one element does with files.
+
+1. An input gets its stamp before it is opened. So a change during the element causes a miss later.
+2. An output gets its stamp after the element. A temporary file is forgotten.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import posix
+import time
+
+from rustray._runtime.cache.names import is_pattern
+from rustray._runtime.cache.stamps import (
+    FINE_TICK_S,
+    FOLDER,
+    IGNORED,
+    MISSING,
+    UNKNOWN,
+    WRITES,
+    Entry,
+    Paths,
+    Stamps,
+    Use,
+    parent,
+)
+
+
+class ElementFiles:
+    """Collects the uses of paths. `since` is the time at which the worker has begun the map.
+
+    Attributes
+    ----------
+    created
+        The written paths that did not exist before.
+    has_program
+        Whether the element has started a program.
+    """
+
+    def __init__(self, paths: Paths, since: float) -> None:
+        self._paths = paths
+        self._since = since
+        self._inputs: Stamps = {}
+        self._outputs: dict[str, Use] = {}
+        self.created: set[str] = set()
+        self.has_program = False
+
+    def add(self, use: Use, name: str) -> Stamps:
+        """Record a use before it happens. Return the stamp if it is an input."""
+        path = self._paths.short(name)
+        if use in WRITES:
+            self._add_output(use, path)
+            return {}
+        if use is Use.PASSED and is_pattern(path):
+            use = Use.TREE
+        entry = use, path
+        if entry not in self._inputs:
+            if use is not Use.LISTED and self._outputs.get(path) is Use.WRITTEN:
+                return {}
+            self._inputs[entry] = self._stamp_input(entry)
+        return {entry: self._inputs[entry]}
+
+    def _stamp_input(self, entry: Entry) -> bytes:
+        stamp = self._paths.stamp(entry)
+        # Two writes within one tick of the clock get the same time.
+        left = stamp.changed + FINE_TICK_S - time.time()
+        if left > FINE_TICK_S:
+            return UNKNOWN
+        # A file that each element writes would make each element wait.
+        if left > 0 and stamp.changed <= self._since:
+            time.sleep(left)
+        return stamp.value
+
+    def _add_output(self, use: Use, path: str) -> None:
+        if not posix.access(self._paths.whole(path), os.F_OK):
+            self.created.add(path)
+        if self._outputs.get(path, Use.APPENDED) is Use.APPENDED:
+            self._outputs[path] = use
+
+    def remove(self, name: str) -> None:
+        path = self._paths.short(name)
+        if any((use, path) in self._inputs for use in (Use.READ, Use.STAT, Use.PASSED)):
+            self._add_output(Use.WRITTEN, path)
+
+    def rename(self, source: str, target: str) -> None:
+        self.remove(source)
+        self.add(Use.WRITTEN, target)
+        if os.path.isdir(source):
+            prefix = self._paths.short(source) + "/"
+            for path in list(self._outputs):
+                if path.startswith(prefix):
+                    self.add(Use.WRITTEN, os.path.join(target, path.removeprefix(prefix)))
+
+    def include(self, stamps: Stamps) -> None:
+        """Add the files of an element of an inner map."""
+        for (use, path), stamp in stamps.items():
+            if use in WRITES:
+                self._add_output(use, path)
+            elif path not in self._outputs:
+                self._inputs.setdefault((use, path), stamp)
+
+    def size_of(self, use: Use) -> int:
+        """Return the bytes in the files that Python has opened for this use."""
+        if use in WRITES:
+            paths = [path for path, written in self._outputs.copy().items() if written is use]
+        else:
+            paths = [path for read, path in self._inputs.copy() if read is use]
+        size = 0
+        for path in paths:
+            with contextlib.suppress(OSError):
+                if not os.path.isdir(whole := self._paths.whole(path)):
+                    size += posix.stat(whole).st_size
+        return size
+
+    def stamps(self, has_unseen_writes: bool) -> Stamps:
+        """Return the files of the finished element. With `has_unseen_writes`, compiled code may have written some."""
+        # A thread of the element may still run.
+        inputs = self._inputs.copy()
+        outputs = self._outputs.copy()
+        stamps: Stamps = {}
+        for entry, before in inputs.items():
+            use, path = entry
+            if self.created and self._is_temporary(path):
+                continue
+            if use is Use.STAT or use is Use.PASSED:
+                if path in outputs:
+                    continue
+                if (has_unseen_writes or before == MISSING) and self._has_written(entry, has_unseen_writes):
+                    outputs[path] = Use.UPDATED
+                    continue
+                if (Use.READ, path) in inputs:
+                    continue
+            stamps[entry] = before
+        for path, use in outputs.items():
+            stamps.pop((Use.STAT, path), None)
+            was_read = stamps.pop((Use.READ, path), None) is not None
+            after = self._paths.stamp((use, path)).value
+            if was_read:
+                stamps[Use.UPDATED, path] = after
+            elif use is Use.APPENDED:
+                stamps[use, path] = IGNORED
+            elif after != MISSING:
+                stamps[use, path] = after
+            if after == FOLDER and (Use.PASSED, path) in inputs:
+                stamps[Use.PASSED, path] = FOLDER
+        for folder in set(map(parent, outputs)):
+            for entry in stamps.keys() & {(Use.LISTED, folder), (Use.TREE, folder)}:
+                stamps[entry] = self._paths.stamp(entry).value
+        return stamps
+
+    def _has_written(self, entry: Entry, has_unseen_writes: bool) -> bool:
+        """Return whether compiled code or a program of this element has changed a file that it was given."""
+        if entry[0] is Use.STAT and not has_unseen_writes:
+            return False
+        before = self._inputs[entry]
+        return before != UNKNOWN and self._paths.stamp(entry).value != before
+
+    def _is_temporary(self, path: str) -> bool:
+        """Return whether the element has created and removed this path, or a folder above it."""
+        while path not in self.created:
+            if path == parent(path):
+                return False
+            path = parent(path)
+        return not posix.access(self._paths.whole(path), os.F_OK)

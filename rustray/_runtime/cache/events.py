@@ -1,0 +1,203 @@
+"""Turns Python's audit events into uses of paths, and gives them to the element that runs.
+
+A `ContextVar` has that element, so coroutines and the threads of a Dask worker stay apart. A plain thread inherits no
+context. Its events count for all running elements of the process, because any of them may have started the thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import os
+import sys
+from collections.abc import Iterator
+from contextvars import ContextVar
+from types import FrameType
+from typing import TYPE_CHECKING, Any
+
+from rustray._base.system.files import is_virtual
+from rustray._pickling.integrations.file_events import report_file_events
+from rustray._runtime.cache.names import words
+from rustray._runtime.cache.stamps import Use
+
+if TYPE_CHECKING:
+    from rustray._runtime.cache.observer import Observation
+
+_USES = {
+    "os.access": Use.STAT,
+    "os.listdir": Use.LISTED,
+    "os.lstat": Use.STAT,
+    "os.mkdir": Use.WRITTEN,
+    "os.readlink": Use.LINK,
+    "os.scandir": Use.LISTED,
+    "os.stat": Use.STAT,
+}
+_PROGRAMS = frozenset({"os.fork", "os.forkpty", "os.system", "os.posix_spawn", "subprocess.Popen"})
+_EVENTS = frozenset(
+    {*_USES, *_PROGRAMS, "open", "os.link", "os.remove", "os.rename", "os.symlink", "sqlite3.connect"}
+)
+_STANDARD = os.path.dirname(os.__file__) + os.sep
+_READERS_OF_CODE = frozenset({"inspect", "traceback", "warnings", "_py_warnings", "zipimport"})
+_CALLERS_OF_USER_CODE = (
+    "rustray._pickling.integrations.",
+    "rustray._runtime.cache.loading",
+    "rustray._runtime.maps.",
+    "rustray._runtime.worker.time_limits",
+)
+"""The user's function may be one of Python's own, such as `os.path.getsize`. Then no frame is the user's."""
+
+_current: ContextVar[Observation | None] = ContextVar("observation", default=None)
+_running: set[Observation] = set()
+
+
+@contextlib.contextmanager
+def observing(observation: Observation) -> Iterator[None]:
+    _install()
+    token = _current.set(observation)
+    _running.add(observation)
+    try:
+        yield
+    finally:
+        _running.discard(observation)
+        _current.reset(token)
+
+
+def current_observation() -> Observation | None:
+    # A thread or an asyncio task may outlive the element from which it has inherited its context.
+    observation = _current.get()
+    return observation if observation in _running else None
+
+
+def observations() -> list[Observation]:
+    """Return the elements for which this thread may work."""
+    if (observation := current_observation()) is not None:
+        return [observation]
+    return list(_running)
+
+
+@functools.cache
+def _install() -> None:
+    """A hook cannot be removed, and it slows some libraries down. So only a map or `per_worker` installs it."""
+    sys.addaudithook(_on_audit_event)
+    report_file_events(_on_event)
+
+
+def _on_audit_event(event: str, args: tuple[Any, ...]) -> None:
+    if event in _EVENTS and _running:
+        _on_event(event, args, sys._getframe().f_back)
+
+
+def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
+    if not _running or _is_machinery(event, caller):
+        return
+    try:
+        uses = [(use, _absolute(name)) for use, name in _uses(event, args)]
+        for observation in observations():
+            if event in _PROGRAMS:
+                observation.files().has_program = True
+            elif event == "os.rename":
+                observation.files().rename(_absolute(args[0]), _absolute(args[1]))
+            elif event == "os.remove":
+                observation.files().remove(_absolute(args[0]))
+            for use, path in uses:
+                if not (is_virtual(path) or _is_installed(path)):
+                    observation.add(use, path, caller)
+    except (OSError, TypeError, ValueError):
+        # It is the descriptor of an open file, or a wrong argument for which the call itself raises the right error.
+        return
+
+
+def _uses(event: str, args: tuple[Any, ...]) -> Iterator[tuple[Use, Any]]:
+    if event == "open":
+        yield _opened(_string(args[0]), flags=args[2])
+    elif event in _USES:
+        yield _USES[event], args[0] or "."
+    elif event == "os.fspath":
+        if name := _string(args[0]):
+            yield Use.PASSED, os.path.expanduser(name) if name.startswith("~") else name
+    elif event in ("os.link", "os.symlink"):
+        yield Use.WRITTEN, args[1]
+    elif event == "sqlite3.connect":
+        name = _string(args[0]).removeprefix("file:").partition("?")[0]
+        if name not in ("", ":memory:"):
+            yield Use.PASSED, name
+    elif event == "os.system":
+        yield from _arguments(args[:1], folder="")
+    elif event == "subprocess.Popen":
+        program, arguments, folder, _variables = args
+        folder = _string(folder or "")
+        yield Use.STAT, os.path.join(folder, _string(program))
+        if folder:
+            yield Use.PASSED, folder
+        yield from _arguments(arguments[1:], folder)
+
+
+def _opened(path: str, flags: int) -> tuple[Use, str]:
+    mode = flags & os.O_ACCMODE
+    if mode == os.O_RDONLY:
+        if path.endswith(".pyc") and "__pycache__" in path:
+            path = importlib.util.source_from_cache(path)
+        return Use.READ, path
+    if flags & (os.O_TRUNC | os.O_EXCL):
+        return Use.WRITTEN, path
+    if flags & os.O_APPEND and mode == os.O_WRONLY:
+        return Use.APPENDED, path
+    return Use.UPDATED, path
+
+
+def _arguments(arguments: Any, folder: str) -> Iterator[tuple[Use, str]]:
+    for argument in map(_string, arguments):
+        for word in {argument, *words(argument)}:
+            if word.strip("./") and not word.startswith("-"):
+                yield Use.PASSED, os.path.join(folder, os.path.expanduser(word))
+
+
+def _string(name: Any) -> str:
+    return name if type(name) is str else str(os.fsdecode(name))
+
+
+def _absolute(name: Any) -> str:
+    path = _string(name)
+    return path if path.startswith("/") else f"{os.getcwd().rstrip('/')}/{path}"
+
+
+def _is_machinery(event: str, frame: FrameType | None) -> bool:
+    """Return whether the event comes from RustRay, from the search for code, or from the import of a library."""
+    module = ""
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__"))
+        if not frame.f_code.co_filename.startswith((_STANDARD, "<frozen")):
+            break
+        if module.partition(".")[0] not in sys.stdlib_module_names:  # site-packages may be in Python's folder
+            break
+        if _is_detail_of_python(event, module, frame):
+            return True
+        frame = frame.f_back
+    if module.startswith("rustray.") and not module.startswith(_CALLERS_OF_USER_CODE):
+        return True
+    while frame is not None and frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    if frame is None or frame.f_back is None:
+        return False
+    is_import = frame.f_back.f_code.co_name == "_call_with_frames_removed"
+    return is_import and _is_installed(frame.f_code.co_filename)
+
+
+def _is_detail_of_python(event: str, module: str, frame: FrameType) -> bool:
+    """Return whether this frame of the standard library uses paths that are not the element's data."""
+    function = frame.f_code.co_name
+    if event == "os.fspath":  # the standard library reports what it opens
+        return module in ("os", "posixpath", "subprocess", "tempfile") or module.startswith("pathlib")
+    if module == "linecache":
+        return function == "checkcache" or str(frame.f_locals.get("filename")).endswith((".py", ">"))
+    if module.startswith(("importlib", "_frozen_importlib")):
+        # A module that is loaded by its path is data, because the fingerprint does not have it.
+        return function in ("_find_and_load", "_find_spec", "set_data") or "metadata" in module
+    if function == "realpath":
+        return event == "os.lstat"
+    return module in _READERS_OF_CODE or function.startswith("_rmtree")
+
+
+def _is_installed(path: str) -> bool:
+    return path.startswith(_STANDARD) or "/site-packages/" in path or "/dist-packages/" in path

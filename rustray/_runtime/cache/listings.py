@@ -1,0 +1,76 @@
+"""Decides which files in the folders of a run count, although no element is known to use them. It does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from rustray._runtime.cache.ownership import Ownership, kind_of
+from rustray._runtime.cache.stamps import IGNORED, UNKNOWN, Folder, Stamp, Use
+from rustray._runtime.cache.verdicts import Listing, suffix_of
+
+Survey = dict[str, Stamp]
+"""The data files in a folder."""
+
+
+def listings_of(
+    surveys: Mapping[Folder, Survey | None],
+    *,
+    whole: Collection[Folder],
+    common: Collection[Folder],
+    ownership: Ownership,
+    since: float,
+    has_unseen_writes: bool,
+    is_last: bool,
+) -> dict[Folder, Listing | None]:
+    """Return `Baseline.listings`, without the folders in which nothing counts.
+
+    Code may read the folders in `whole` as one dataset. With `is_last`, the surveys are from the end of the run.
+    """
+
+    def value_of(path: str, stamp: Stamp) -> bytes:
+        # The element that writes such a file is still running, or was stopped before its report.
+        is_like_output = kind_of(path) in ownership.output_kinds
+        if stamp.changed > since and has_unseen_writes and (is_last or not is_like_output):
+            return stamp.value
+        # Before the end, a later element may still read the file.
+        if stamp.is_unread and (is_last or is_like_output):
+            return IGNORED
+        if stamp.changed <= since:
+            return stamp.value
+        return IGNORED if is_like_output else UNKNOWN
+
+    # The folder of one element, such as data/subject_7, may be inside a folder that the code names.
+    folder_of: dict[str, str] = {}
+    for folder, survey in surveys.items():
+        if survey and folder.is_deep and folder not in common:
+            folder_of |= dict.fromkeys(survey, folder.path)
+
+    listings: dict[Folder, Listing | None] = {}
+    for folder, survey in surveys.items():
+        prefix = "" if folder.path == "." else folder.path + "/"
+        if survey is None:
+            # In a huge folder, only the files that Python opens are watched.
+            if not any(path.startswith(prefix) for path in ownership.paths[Use.READ]):
+                listings[folder] = None
+            continue
+        others = {path: stamp for path, stamp in survey.items() if path not in ownership.owners}
+        if folder in common:
+            others = {
+                path: stamp
+                for path, stamp in others.items()
+                if not (path in folder_of and folder_of[path].startswith(prefix))
+            }
+        files = {path: value for path, stamp in others.items() if (value := value_of(path, stamp)) != IGNORED}
+        suffixes: set[str] = set()
+        if folder in whole:
+            suffixes = {suffix_of(path) for path, stamp in others.items() if stamp.changed <= since}
+        if suffixes:
+            # Elements use the files of these types one by one.
+            suffixes -= {suffix_of(path) for path in survey if path not in others}
+        elif folder in whole and not survey and is_last:
+            suffixes = {""}
+        if suffixes:
+            listings[folder] = Listing(dict.fromkeys(survey, IGNORED) | files, tuple(sorted(suffixes)))
+        elif files:
+            listings[folder] = Listing(files)
+    return listings

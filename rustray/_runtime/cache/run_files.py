@@ -1,0 +1,323 @@
+"""Builds the evidence of each element and the baseline of a run, from the workers' reports and from names.
+
+1. A file that an element has used, or that its input names, belongs to this element.
+2. Compiled code opens more than it is given. So the other data files count too: in each named folder, and beside each
+   named file that Python has not opened. `depends_on` replaces this rule.
+3. What the run writes is not a change.
+
+Nothing here does I/O. The methods that need stamps are generators: they yield a `Look`, and are sent its result. So a
+driver on another machine need not wait for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+import dataclasses
+import math
+import os
+from collections import defaultdict
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
+
+from rustray._runtime.cache.listings import Survey, listings_of
+from rustray._runtime.cache.names import Names, code_names, declared_names, fixed_folder, input_names
+from rustray._runtime.cache.observer import FileReport, KeptFiles
+from rustray._runtime.cache.ownership import ALL, Ownership, kind_of
+from rustray._runtime.cache.stamps import (
+    FOLDER,
+    IGNORED,
+    MISSING,
+    UNKNOWN,
+    Entry,
+    Folder,
+    Paths,
+    Stamp,
+    Stamps,
+    Use,
+    is_data,
+)
+from rustray._runtime.cache.verdicts import Baseline, Evidence, Present
+
+T = TypeVar("T")
+Look = Callable[[Paths], Any]
+"""A function that must run on a machine that runs tasks."""
+Steps = Generator[Look, Any, T]
+
+
+class Element(NamedTuple):
+    """An element that has ended: the files that its worker has observed, and the strings in its input.
+
+    `owner` is different for each call of the user's code.
+    """
+
+    owner: Hashable
+    stamps: Stamps
+    strings: Collection[str]
+
+
+def look_now(steps: Steps[T], paths: Paths) -> T:
+    """Run steps with the files of this machine."""
+    result = None
+    try:
+        while True:
+            result = steps.send(result)(paths)
+    except StopIteration as end:
+        return end.value  # type: ignore[no-any-return]
+
+
+def present_state(paths: Paths, entries: Iterable[Entry], folders: Iterable[Folder]) -> Present:
+    return Present(paths.stamps(entries), {folder: paths.data_files(folder) for folder in folders})
+
+
+class RunFiles:
+    """The files of one run. `strings` are from its code and variables, or from `depends_on` if `is_declared`."""
+
+    def __init__(self, strings: Collection[str], *, is_declared: bool, folder: str = "") -> None:
+        self.key = os.urandom(20)
+        self.baseline = Baseline()
+        self.ownership = Ownership()
+        self._strings = strings
+        self._is_declared = is_declared
+        self._short = Paths(folder).short
+        self._since = math.inf
+        self._has_unseen_reads = False
+        self._has_unseen_writes = False
+        self._loaded: Stamps = {}
+        self._kept: dict[bytes, KeptFiles] = {}
+        self._names: Names | None = None
+        self._folders: dict[Folder, bool] = {}
+        self._surveys: dict[Folder, Survey | None] = {}
+
+    def add_report(self, report: FileReport) -> None:
+        self._since = min(self._since, report.since)
+        self._has_unseen_reads |= report.has_unseen_reads
+        self._has_unseen_writes |= report.has_unseen_writes
+        _merge(self._loaded, report.loaded)
+        if (kept := report.kept) is not None:
+            stamps = self._kept[kept.observer].newest if kept.observer in self._kept else {}
+            stamps |= kept.newest
+            self._kept[kept.observer] = kept._replace(newest=stamps)
+
+    def add_saved(self, index: int, evidence: Evidence) -> None:
+        """Add an element whose saved value is used."""
+        self.ownership.add(index, evidence.stamps, has_run=False)
+        for folder in evidence.folders:
+            self._folders.setdefault(folder, False)
+
+    def add_elements(self, elements: Sequence[Element]) -> Steps[list[Evidence]]:
+        """Return the stamps and the folders of each element. Call `update` before their values are saved."""
+        unobserved = {at: rest for at, element in enumerate(elements) if (rest := self._unobserved(element))}
+        names: dict[int, Names] = {}
+        if unobserved:
+            find = declared_names if self._is_declared else input_names
+            results = yield partial(find, groups=list(unobserved.values()))
+            names = dict(zip(unobserved, results, strict=True))
+        for element in elements:
+            self.ownership.add(element.owner, element.stamps, has_run=True)
+        evidence = []
+        for at, (owner, stamps, _strings) in enumerate(elements):
+            folders: dict[Folder, bool] = {}
+            if at in names:
+                named = self._named_by_input(names[at], stamps)
+                self.ownership.add(owner, named, has_run=True)
+                stamps = named | stamps
+                folders = names[at].folders
+            folders = folders | self._folders_of(stamps)
+            self._add_folders(folders)
+            evidence.append(Evidence(stamps, tuple(folders)))
+        return evidence
+
+    def _unobserved(self, element: Element) -> Collection[str]:
+        if self._is_declared or not element.stamps:
+            return element.strings
+        files = _files_in(element.stamps)
+        return [name for name in element.strings if name not in files and self._short(name) not in files]
+
+    def _named_by_input(self, names: Names, observed: Stamps) -> Stamps:
+        files = _files_in(observed)
+        stamps = {}
+        for (use, path), stamp in names.files.items():
+            if path not in files:
+                if use is Use.PASSED and self._is_unseen_output(stamp):
+                    use = Use.UPDATED
+                stamps[use, path] = self._settled(path, stamp)
+        return stamps
+
+    def _folders_of(self, stamps: Stamps) -> dict[Folder, bool]:
+        """Return the folders in which compiled code may have read more than these files."""
+        folders = {}
+        for (use, path), stamp in stamps.items():
+            if use is not Use.PASSED or stamp == MISSING or self._is_declared:
+                continue
+            if stamp != FOLDER:
+                if is_data(path):
+                    folders[Folder.around(path)] = False
+            # Libraries also convert the paths of their own folders, such as "~/.cache".
+            elif path != "." and not path.startswith("/"):
+                folders[Folder(path, is_deep=True)] = True
+        return folders
+
+    def _add_folders(self, folders: Mapping[Folder, bool]) -> None:
+        for folder, is_whole in folders.items():
+            self._folders[folder] = self._folders.get(folder) or is_whole
+
+    def _is_unseen_output(self, stamp: Stamp) -> bool:
+        return self._has_unseen_writes and stamp.changed > self._since
+
+    def _settled(self, path: str, stamp: Stamp) -> bytes:
+        """This stamp was taken after the elements. It is valid unless something else has changed the file."""
+        if stamp.changed <= self._since or self._has_unseen_writes or self.ownership.has_written(path):
+            return stamp.value
+        return UNKNOWN
+
+    def update(self, *, is_last: bool) -> Steps[None]:
+        """Make `baseline` cover all elements so far. Names and folders get stamps once, and again at the end."""
+        if self._strings and (self._names is None or is_last):
+            find = declared_names if self._is_declared else code_names
+            (found,) = yield partial(find, groups=[self._strings])
+            if self._names is not None:
+                found.files |= self._removed(self._names.files, found.files)
+            self._names = found
+        names = self._names or Names()
+        baseline = self._shared_files(names)
+        common = self._common_folders(names, baseline)
+        self._add_folders(common)
+        if due := [folder for folder in self._folders if is_last or folder not in self._surveys]:
+            surveys = yield partial(Paths.survey, folders=due, skipped=set(self.ownership.owners))
+            for folder, survey in surveys.items():
+                if survey is not None:
+                    survey |= self._removed(self._surveys.get(folder) or {}, survey)
+                self._surveys[folder] = survey
+        baseline.listings = listings_of(
+            self._surveys,
+            whole={folder for folder, is_whole in self._folders.items() if is_whole},
+            common=common,
+            ownership=self.ownership,
+            since=self._since,
+            has_unseen_writes=self._has_unseen_writes,
+            is_last=is_last,
+        )
+        baseline.common = [folder for folder in common if folder in baseline.listings]
+        baseline.final = self._outdated(baseline)
+        if is_last and (unknown := [entry for entry, stamp in baseline.final.items() if stamp == UNKNOWN]):
+            baseline.final |= yield partial(Paths.stamps, entries=unknown)
+        if baseline != self.baseline:
+            self.baseline = dataclasses.replace(baseline, version=baseline.version + 1)
+
+    def _removed(self, before: Mapping[T, Stamp], now: Mapping[T, Stamp]) -> dict[T, Stamp]:
+        """Return the old files that have vanished during the run. Elements may have read them before."""
+        return {
+            name: stamp._replace(is_unread=False)
+            for name, stamp in before.items()
+            if 0 < stamp.changed <= self._since and (name not in now or now[name].value == MISSING)
+        }
+
+    def _shared_files(self, names: Names) -> Baseline:
+        self.ownership.add(ALL, self._loaded, has_run=False)
+        logs = self.ownership.paths[Use.APPENDED]
+        baseline = Baseline(self.baseline.version)
+        baseline.certain = {entry: stamp for entry, stamp in self._loaded.items() if entry[1] not in logs}
+        for kept in self._kept.values():
+            _merge(baseline.kept, kept.undecided | kept.newest)
+            if len(kept.newest) < kept.total:
+                baseline.kept[Use.READ, "a file of a retried task"] = UNKNOWN
+        if self._is_declared:
+            baseline.certain |= {entry: self._settled(entry[1], stamp) for entry, stamp in names.files.items()}
+        else:
+            baseline.named = self._named_by_code(names)
+        return baseline
+
+    def _named_by_code(self, names: Names) -> Stamps:
+        ownership = self.ownership
+        readers: dict[tuple[str, str], set[Hashable]] = defaultdict(set)
+        for _use, path in names.files:
+            if path in ownership.owners:
+                readers[kind_of(path)].add(ownership.owners[path])
+        listed = ownership.paths[Use.LISTED]
+        stamps = {}
+        for (use, path), stamp in names.files.items():
+            if use is Use.TREE:
+                folder = fixed_folder(path)
+                is_observed = folder in listed if folder else bool(listed)
+            else:
+                # A single file counts for all, because a library may open it only for the first element. But in a
+                # table of paths, each element opens its own file.
+                is_in_table = len(readers[kind_of(path)] - {ALL}) > 1
+                is_observed = is_in_table and (path in ownership.owners or stamp.value == MISSING)
+            if not (is_observed or ownership.is_only_output(path)):
+                stamps[use, path] = self._settled(path, stamp)
+        return stamps
+
+    def _common_folders(self, names: Names, baseline: Baseline) -> dict[Folder, bool]:
+        ownership = self.ownership
+        unopened = {
+            (use, path): stamp
+            for (use, path), stamp in baseline.named.items()
+            if path not in ownership.paths[Use.READ] and path not in ownership.writers
+        }
+        folders = self._folders_of(unopened | baseline.certain | baseline.kept)
+        # With f"data/{name}/*.csv", a pattern is matched in the folder of a template.
+        has_pattern = any(use is Use.TREE for use, _path in baseline.named)
+        for folder, is_whole in names.folders.items():
+            if not folder.ending:
+                folders[folder] = folders.get(folder) or is_whole or has_pattern
+            elif not any(path.endswith(folder.ending) for path in ownership.owners):
+                folders[folder] = False
+        return folders
+
+    def _outdated(self, baseline: Baseline) -> Stamps:
+        final = self.ownership.outdated()
+        for use, path in baseline.certain | baseline.kept:
+            if path in self.ownership.writers and path in self.ownership.watched:
+                final[use, path] = UNKNOWN
+            elif use is Use.TREE and self.ownership.has_written(path):
+                final[use, path] = UNKNOWN
+            # Elements write to a database through a connection that a worker keeps.
+            elif use is Use.PASSED and self._has_unseen_writes:
+                final[use, path] = UNKNOWN
+        return final
+
+    def carried_over(self, earlier: Baseline, folders: Collection[Folder]) -> Baseline:
+        """Return the baseline of an earlier run with the writes of this run. It was valid for these `folders`."""
+        final = self.baseline.final | {entry: IGNORED for entry, stamp in earlier.final.items() if stamp == IGNORED}
+        named = earlier.named.copy()
+        for entry, stamp in (self._names or Names()).files.items():
+            if entry in named and stamp.changed > self._since:
+                named[entry] = self._settled(entry[1], stamp)
+        listings = earlier.listings.copy()
+        for folder in {*folders, *earlier.common}:
+            if listing := listings.get(folder):
+                files = listing.files.copy()
+                for path, stamp in (self._surveys.get(folder) or {}).items():
+                    if path in self.ownership.writers and (path in files or listing.suffixes):
+                        files[path] = IGNORED
+                    elif path in files and self._is_unseen_output(stamp):
+                        files[path] = stamp.value
+                listings[folder] = listing._replace(files=files)
+        return dataclasses.replace(earlier, named=named, listings=listings, final=earlier.final | final)
+
+    @property
+    def may_miss_files(self) -> bool:
+        """Whether compiled code or a program has read something, and no watched file can explain it."""
+        if self._is_declared or not self._has_unseen_reads:
+            return False
+        if None in self._surveys.values():
+            return True
+        ownership = self.ownership
+        given = ownership.paths[Use.PASSED] | ownership.paths[Use.UPDATED] | ownership.paths[Use.TREE]
+        named = {path for (_use, path), stamp in self.baseline.named.items() if stamp != MISSING}
+        return not (given & ownership.watched or named - ownership.owners.keys() or self.baseline.listings)
+
+
+def _files_in(stamps: Stamps) -> set[str]:
+    """Return the files that need no further look. After a `stat` alone, compiled code may have opened the file."""
+    unopened = Use.STAT, Use.LISTED, Use.LINK
+    return {path for (use, path), stamp in stamps.items() if use not in unopened and stamp != FOLDER}
+
+
+def _merge(stamps: Stamps, more: Stamps) -> None:
+    """Two workers may have seen different versions of a file."""
+    for entry, stamp in more.items():
+        if stamps.setdefault(entry, stamp) != stamp:
+            stamps[entry] = UNKNOWN

@@ -1,0 +1,231 @@
+"""Stamps: short values that change when a file changes. They are taken and checked on a machine that runs tasks.
+
+This module calls `posix` instead of `os`, whose functions are observed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import glob
+import hashlib
+import os
+import posix
+import stat
+import struct
+import time
+from collections.abc import Collection, Iterable
+from enum import StrEnum
+from typing import NamedTuple
+
+from rustray._base.system.files import devices_with_access_times
+
+
+class Use(StrEnum):
+    """What an element has done with a path."""
+
+    READ = "read"
+    STAT = "stat"
+    """It has asked for the existence, the size or the times. Of a folder, only the existence counts."""
+    PASSED = "passed"
+    """Compiled code or a program has got the path. It may also open other files in the same folder."""
+    LISTED = "listed"
+    LINK = "link"
+    """It has read the target of a symbolic link, as `realpath` does."""
+    TREE = "tree"
+    """It depends on a file, on all files in a folder, or on all matches of a pattern."""
+    WRITTEN = "written"
+    UPDATED = "updated"
+    """It has written the file, and may have read the earlier content."""
+    APPENDED = "appended"
+
+
+WRITES = frozenset({Use.WRITTEN, Use.UPDATED, Use.APPENDED})
+
+Entry = tuple[Use, str]
+"""A use and a path. A path inside the working directory is relative."""
+Stamps = dict[Entry, bytes]
+
+MISSING = b""
+FOLDER = b"folder"
+UNKNOWN = b"unknown"
+"""This stamp matches no state of the file."""
+IGNORED = b"ignored"
+"""This stamp matches each state of the file."""
+
+MAX_FILES = 100_000
+FINE_TICK_S = 0.02
+COARSE_TICK_S = 2.0
+"""The longest step of a file system's clock, if its times have fractions of a second and if they have none."""
+_MAX_HASHED = 25 << 20
+_STATUS = struct.Struct("<qdqQ")
+_SKIPPED = frozenset({".DS_Store", ".git", ".ipynb_checkpoints", "__pycache__"})
+_NOT_DATA = ".ipynb", ".log", ".md", ".py", "-journal", "-shm", "-wal"
+
+
+class Stamp(NamedTuple):
+    """The state of a path.
+
+    Attributes
+    ----------
+    changed
+        The time of the last change, by the clock of the file system.
+    is_unread
+        Whether the access time proves that no process has read the file since that change.
+    """
+
+    value: bytes
+    changed: float = 0.0
+    is_unread: bool = False
+
+
+class Folder(NamedTuple):
+    """The data files in the folder `path` whose names have this `ending`. With `is_deep`, subfolders count too."""
+
+    path: str
+    is_deep: bool
+    ending: str = ""
+
+    @classmethod
+    def around(cls, file: str) -> Folder:
+        return cls(parent(file), is_deep=False)
+
+
+def parent(path: str) -> str:
+    folder, slash, _name = path.rpartition("/")
+    return folder or slash or "."
+
+
+def is_data(path: str) -> bool:
+    return not path.endswith(_NOT_DATA)
+
+
+class Paths:
+    """Looks at paths from the working directory `folder`, by default the present one.
+
+    With `is_copy`, tasks work in copies of the driver's folder. Each copy has its own times, so the content counts.
+    """
+
+    def __init__(self, folder: str = "", *, is_copy: bool = False) -> None:
+        self.folder = os.path.join(folder or os.getcwd(), "")
+        self._is_copy = is_copy
+
+    def whole(self, path: str) -> str:
+        return path if path.startswith("/") else self.folder + path
+
+    def short(self, path: str) -> str:
+        """Return the path for an `Entry`."""
+        path = self.whole(path)
+        # After a link, ".." does not undo the last step.
+        if ".." not in path and ("/." in path or "//" in path):
+            path = os.path.normpath(path)
+        return f"{path.rstrip('/') or '/'}/".removeprefix(self.folder)[:-1] or "."
+
+    def stamp(self, entry: Entry) -> Stamp:
+        use, path = entry
+        whole = self.whole(path)
+        try:
+            if use is Use.TREE:
+                return self._stamp_tree(path)
+            if use is Use.LINK:
+                return Stamp(_digest(posix.readlink(whole)))
+            if use is Use.LISTED:
+                return Stamp(_digest(sorted({*posix.listdir(whole)} - _SKIPPED)))
+            status = posix.stat(whole)
+            if stat.S_ISREG(status.st_mode):
+                return self._stamp_file(whole, status)
+        except (OSError, ValueError):  # a task cannot read it either
+            return Stamp(MISSING)
+        if stat.S_ISDIR(status.st_mode):
+            return Stamp(FOLDER)
+        # It is a device, a pipe or a socket.
+        return Stamp(UNKNOWN if use in (Use.READ, Use.PASSED) else IGNORED)
+
+    def _stamp_file(self, path: str, status: os.stat_result) -> Stamp:
+        # The last time reveals a replacement with `cp -p` or `tar`. The inode reveals a link to another file, or a
+        # renamed folder: files that were written within one tick have the same times.
+        value = _STATUS.pack(status.st_size, status.st_mtime, status.st_ctime_ns, status.st_ino)
+        changed = status.st_ctime
+        if status.st_ctime_ns % 10**9 == 0:
+            changed += COARSE_TICK_S
+        is_unread = status.st_atime <= changed and status.st_dev in devices_with_access_times()
+        if self._is_copy and path.startswith(self.folder):
+            is_unread = False  # an element may have read another copy
+            if status.st_size <= _MAX_HASHED:
+                is_settled = changed + FINE_TICK_S < time.time()
+                value = _content(path, value if is_settled else object())
+        # SQLite keeps the last transactions in this file.
+        if posix.access(f"{path}-wal", os.F_OK):
+            with contextlib.suppress(OSError):
+                if (log := posix.stat(f"{path}-wal")).st_size:
+                    value = _digest((value, log.st_size, log.st_ctime_ns))
+                    changed = max(changed, log.st_ctime)
+        return Stamp(value, changed, is_unread)
+
+    def _stamp_tree(self, path: str) -> Stamp:
+        matches = [path]
+        if not posix.access(self.whole(path), os.F_OK):
+            matches = sorted(glob.glob(path, root_dir=self.folder, recursive=True))
+        if not matches:
+            return Stamp(MISSING)
+        files = self._walk(matches, is_deep=True)
+        if files is None:
+            return Stamp(UNKNOWN)
+        # Notebooks save themselves.
+        names = matches + [file for file in files if not file.endswith(".ipynb")]
+        stamps = [self.stamp((Use.STAT, name)) for name in names]
+        digest = _digest((names, [stamp.value for stamp in stamps]))
+        return Stamp(digest, changed=max(stamp.changed for stamp in stamps))
+
+    def _walk(self, folders: list[str], is_deep: bool) -> list[str] | None:
+        """Return the sorted files in these folders, or None if there are too many."""
+        files = []
+        waiting = list(folders)
+        for folder in waiting:
+            prefix = "" if folder == "." else os.path.join(folder, "")
+            with contextlib.suppress(OSError, ValueError), posix.scandir(self.whole(folder)) as children:
+                for child in children:
+                    if child.name in _SKIPPED:
+                        continue
+                    if not child.is_dir():
+                        files.append(prefix + child.name)
+                    elif is_deep and not _belongs_to_a_tool(child):
+                        waiting.append(prefix + child.name)
+                    if len(files) + len(waiting) > MAX_FILES:
+                        return None
+        return sorted(files)
+
+    def data_files(self, folder: Folder) -> list[str] | None:
+        """Return None if the folder has more than `MAX_FILES` files."""
+        files = self._walk([folder.path], folder.is_deep)
+        if files is None:
+            return None
+        return [file for file in files if file.endswith(folder.ending) and is_data(file)]
+
+    def survey(
+        self, folders: Iterable[Folder], skipped: Collection[str]
+    ) -> dict[Folder, dict[str, Stamp] | None]:
+        """Return the stamps of the data files in each folder. The `skipped` files get `IGNORED`."""
+        surveys: dict[Folder, dict[str, Stamp] | None] = dict.fromkeys(folders)
+        for folder in surveys:
+            if (files := self.data_files(folder)) is not None:
+                stamps = {file: self.stamp((Use.STAT, file)) for file in files if file not in skipped}
+                surveys[folder] = dict.fromkeys(files, Stamp(IGNORED)) | stamps
+        return surveys
+
+    def stamps(self, entries: Iterable[Entry]) -> Stamps:
+        return {entry: self.stamp(entry).value for entry in entries}
+
+
+def _belongs_to_a_tool(folder: os.DirEntry[str]) -> bool:
+    return folder.name.startswith(".") or posix.access(f"{folder.path}/pyvenv.cfg", os.F_OK)
+
+
+def _digest(facts: object) -> bytes:
+    return hashlib.sha256(ascii(facts).encode()).digest()[:16]
+
+
+@functools.lru_cache(4096)
+def _content(path: str, _version: object) -> bytes:
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").digest()

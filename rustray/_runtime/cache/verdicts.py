@@ -1,0 +1,202 @@
+"""Decides whether the files of a saved value are the same, have changed, or are in doubt. Nothing here does I/O.
+
+A value has `Evidence`: the files of its own element. All values of a run share a `Baseline`: the files that count for
+all of them, and the state in which the run has left the files that several elements use.
+"""
+
+from __future__ import annotations
+
+from rustray._runtime.cache.stamps import FOLDER
+import os
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import NamedTuple
+
+from rustray._runtime.cache.stamps import IGNORED, MAX_FILES, MISSING, UNKNOWN, Entry, Folder, Stamps, Use
+
+
+class State(Enum):
+    SAME = "same"
+    IN_DOUBT = "in doubt"
+    """The cache computes the value again. Resume stops, and lets the user decide."""
+    CHANGED = "changed"
+
+
+class Verdict(NamedTuple):
+    """`cause` is a part of a sentence. `is_inferred`: whether only a name suggests that the file is an input."""
+
+    state: State
+    cause: str = ""
+    is_inferred: bool = False
+
+
+SAME = Verdict(State.SAME)
+
+
+class Evidence(NamedTuple):
+    """The files of one element, and the folders in which it may have read more.
+
+    `baseline` is the key of the run's `Baseline`, which must have at least this `version`. Version 0 is empty.
+    """
+
+    stamps: Stamps
+    folders: tuple[Folder, ...] = ()
+    baseline: bytes = b""
+    version: int = 0
+
+
+class Listing(NamedTuple):
+    """The files in a folder that belong to no element.
+
+    A new file counts if it has one of the `suffixes`, where "" matches all. Only then, `files` has all other names.
+    """
+
+    files: dict[str, bytes]
+    suffixes: tuple[str, ...] = ()
+
+
+@dataclass
+class Baseline:
+    """The files that the values of a run share.
+
+    Attributes
+    ----------
+    certain
+        The files of `depends_on`, and the files from which workers have loaded variables and `per_worker` values.
+    kept
+        The files that a worker may have kept in memory for later elements.
+    named
+        The files and patterns that the code or a variable names.
+    listings
+        The folders of `common` and of each `Evidence`. None stands for a folder with too many files.
+    common
+        The folders that count for all elements.
+    final
+        These stamps replace all others, because the run itself has written the files. They are `UNKNOWN` until its end.
+    """
+
+    version: int = 0
+    certain: Stamps = field(default_factory=dict)
+    kept: Stamps = field(default_factory=dict)
+    named: Stamps = field(default_factory=dict)
+    listings: dict[Folder, Listing | None] = field(default_factory=dict)
+    common: list[Folder] = field(default_factory=list)
+    final: Stamps = field(default_factory=dict)
+
+    def _stamps(self) -> Stamps:
+        stamps = self.certain | self.kept | self.named | self.final
+        for listing in filter(None, self.listings.values()):
+            stamps |= {(Use.STAT, path): stamp for path, stamp in listing.files.items() if stamp != IGNORED}
+        return stamps
+
+    def entries(self) -> set[Entry]:
+        """Return the entries whose present stamps a `Judge` needs."""
+        return set(self._stamps())
+
+    def watched(self) -> set[str]:
+        """Return the existing files that count."""
+        return {path for (_use, path), stamp in self._stamps().items() if stamp not in (MISSING, FOLDER, IGNORED)}
+
+    def growing_folders(self) -> set[Folder]:
+        """Return the folders whose present files a `Judge` needs."""
+        return {folder for folder, listing in self.listings.items() if listing and listing.suffixes}
+
+
+class Present(NamedTuple):
+    """The present stamps of some entries, and the results of `Paths.data_files` for some folders."""
+
+    stamps: Stamps
+    files: Mapping[Folder, list[str] | None]
+
+
+class Judge:
+    """Judges the values of one run. A file among the `inputs` of the new map counts only for its own element.
+
+    It keeps the `present` state of the shared files, because the new map may write them before its last look-up.
+    """
+
+    def __init__(self, baseline: Baseline, present: Present, inputs: Collection[str] = ()) -> None:
+        self.baseline = baseline
+        self._present = present
+        self._folders = {
+            folder: self._of_folder(folder, listing, inputs) for folder, listing in baseline.listings.items()
+        }
+        self._shared = worst(
+            [
+                self._compare(baseline.certain, present.stamps),
+                _possibly(self._compare(baseline.kept, present.stamps), is_inferred=False),
+                _possibly(self._compare(baseline.named, present.stamps), is_inferred=True),
+                *(self._folders[folder] for folder in baseline.common),
+            ]
+        )
+
+    def verdict(self, evidence: Evidence, present: Stamps) -> Verdict:
+        if evidence.version > self.baseline.version:
+            return Verdict(State.IN_DOUBT, "the record of the run's files is missing")
+        own = self._compare(evidence.stamps, present)
+        if own is SAME and not evidence.folders:
+            return self._shared
+        folders = (self._folders.get(folder, SAME) for folder in evidence.folders)
+        return worst([own, self._shared, *folders])
+
+    def _compare(self, stamps: Stamps, present: Stamps) -> Verdict:
+        verdict = SAME
+        for entry, stamp in stamps.items():
+            now = present[entry]
+            if entry in self.baseline.final:
+                now = self._present.stamps[entry]
+                stamp = self.baseline.final[entry]
+            if stamp != now or stamp == UNKNOWN:
+                verdict = worst([verdict, _of_file(entry[1], stamp, now)])
+        return verdict
+
+    def _of_folder(self, folder: Folder, listing: Listing | None, inputs: Collection[str]) -> Verdict:
+        files = self._present.files.get(folder, ())
+        if listing is None or files is None:
+            cause = f"the folder {folder.path} has more than {MAX_FILES:,} files"
+            return Verdict(State.IN_DOUBT, cause, is_inferred=True)
+        for path, stamp in listing.files.items():
+            if stamp != IGNORED and path not in inputs:
+                verdict = _of_file(path, stamp, self._present.stamps[Use.STAT, path])
+                if verdict is not SAME:
+                    return _possibly(verdict, is_inferred=True)
+        for path in files:
+            if path not in listing.files and path.endswith(listing.suffixes):
+                return _possibly(Verdict(State.CHANGED, f"{path} is new"), is_inferred=True)
+        return SAME
+
+
+def suffix_of(path: str) -> str:
+    """Return a suffix such as ".csv", or "". The chunks of a Zarr array have none, despite names such as "0.1"."""
+    suffix = os.path.splitext(path)[1]
+    return "" if suffix[1:].isdigit() else suffix
+
+
+def worst(verdicts: Iterable[Verdict]) -> Verdict:
+    """Return the first change, or else the first doubt. A value that is surely outdated needs no question."""
+    result = SAME
+    for verdict in verdicts:
+        if verdict.state is State.CHANGED:
+            return verdict
+        if result.state is State.SAME:
+            result = verdict
+    return result
+
+
+def _of_file(path: str, before: bytes, now: bytes) -> Verdict:
+    if before == UNKNOWN:
+        return Verdict(State.IN_DOUBT, f"{path} may have changed during or after the earlier run")
+    if before in (now, IGNORED):
+        return SAME
+    if now == MISSING:
+        return Verdict(State.CHANGED, f"{path} is missing")
+    if before == MISSING:
+        return Verdict(State.CHANGED, f"{path} is new")
+    return Verdict(State.CHANGED, f"{path} has changed")
+
+
+def _possibly(verdict: Verdict, is_inferred: bool) -> Verdict:
+    if verdict is SAME:
+        return SAME
+    return Verdict(State.IN_DOUBT, f"{verdict.cause}, and elements may have read it", is_inferred)

@@ -1,0 +1,79 @@
+"""Looks at files as a map's tasks see them: in this process if that is possible, and otherwise in a task."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rustray._base.model.options import TaskOptions
+from rustray._runtime.api import core
+from rustray._runtime.api.functions import RemoteFunction
+from rustray._runtime.cache.run_files import Look
+from rustray._runtime.cache.stamps import Paths
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import Session
+
+
+def works_in_copy(session: Session, options: TaskOptions) -> bool:
+    """Return whether tasks may work in copies of the driver's folder."""
+    if "working_dir" in (options.runtime_env or {}):
+        return True
+    if not session.backend.is_native:
+        return "engine_env" in session.info and "working_dir" in dict(session.info["engine_env"][0])
+    has_copy = (session.info.get("runtime_env") or {}).get("cwd")
+    has_machines = session.project.state is not None or session.info.get("on_gateway")
+    return bool(has_copy or has_machines)
+
+
+class LocalAccess:
+    """Tasks see the files of this machine, from the working directory `folder`."""
+
+    def __init__(self, folder: str = "") -> None:
+        self._paths = Paths(folder)
+
+    def start(self, look: Look) -> object:
+        return look(self._paths)
+
+    def is_ready(self, _started: object) -> bool:
+        return True
+
+    def result(self, started: object, timeout: float | None) -> Any:
+        return started
+
+
+class RemoteAccess:
+    """Tasks may see other files than the driver does. The methods raise RustRayError."""
+
+    def __init__(self, options: TaskOptions, *, is_copy: bool) -> None:
+        # Without a CPU, the task does not wait for the elements.
+        own_options = TaskOptions(
+            name="check files",
+            num_cpus=0,
+            runtime_env=options.runtime_env,
+            scheduling_strategy=options.scheduling_strategy,
+        )
+        self._function = RemoteFunction(_look, own_options)
+        self._is_copy = is_copy
+
+    def start(self, look: Look) -> object:
+        return self._function.remote(look, self._is_copy)
+
+    def is_ready(self, started: ObjectRef) -> bool:
+        ready, _waiting = core.wait([started], timeout=0)
+        return bool(ready)
+
+    def result(self, started: ObjectRef, timeout: float | None) -> Any:
+        return core.get(started, timeout=timeout)
+
+
+FileAccess = LocalAccess | RemoteAccess
+
+
+def file_access(session: Session, options: TaskOptions) -> FileAccess:
+    is_copy = works_in_copy(session, options)
+    if session.backend.is_native and not is_copy:
+        return LocalAccess()
+    return RemoteAccess(options, is_copy=is_copy)
+
+
+def _look(look: Look, is_copy: bool) -> object:
+    return look(Paths(is_copy=is_copy))

@@ -1,0 +1,149 @@
+"""Completes the evidence of finished elements. It does the I/O for `RunFiles`, and a running map never waits for it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from rustray._base.errors import DurableStoreError, RustRayError
+from rustray._runtime.cache.baselines import Baselines
+from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.cache.observer import FileReport
+from rustray._runtime.cache.run_files import Element, RunFiles, Steps
+from rustray._runtime.cache.verdicts import Evidence
+from rustray._runtime.maps.file_access import FileAccess
+from rustray._runtime.maps.records import Piece
+
+LAST_LOOK_S = 60.0
+"""At its end, a map waits this long for a task that looks at files. Then it saves the remaining values as doubtful."""
+SLOW_SHARE = 20
+MAX_PAUSE_S = 5.0
+"""Updating the baseline takes one part in `SLOW_SHARE` of the time, unless values would wait longer than this."""
+
+
+class Finished(NamedTuple):
+    """Elements that have ended. `report` is None after a crash. `keys` may be empty if the inputs are numbers."""
+
+    piece: Piece
+    report: FileReport | None
+    keys: Sequence[Key]
+
+    def elements(self) -> dict[int, Element]:
+        """Return the elements that have files or strings, by their place in the piece."""
+        own = self.report.own if self.report else {}
+        elements: dict[int, Element] = {}
+        if not (own or self.keys):
+            return elements
+        # The elements of a group share one dict. They count as one owner, also if the group is in two pieces.
+        owners = {id(stamps): position for position, stamps in own.items()}
+        for at, index in enumerate(self.piece.indices):
+            position = self.piece.offset + at
+            strings = self.keys[at].strings if self.keys else ()
+            if self.report and position in own:
+                owner = self.report.batch, owners[id(own[position])]
+                elements[at] = Element(owner, own[position], strings)
+            elif strings:
+                elements[at] = Element(index, {}, strings)
+        return elements
+
+
+class Stamped(NamedTuple):
+    finished: Finished
+    evidence: list[Evidence]
+
+
+class Stamper:
+    """Turns `Finished` into `Stamped`. The methods raise DurableStoreError.
+
+    Attributes
+    ----------
+    ready
+        The results, whose baseline is saved. The caller removes them.
+    """
+
+    def __init__(self, files: RunFiles, store: str, access: FileAccess) -> None:
+        self.files = files
+        self.baselines = Baselines(store)
+        self.ready: list[Stamped] = []
+        self._access = access
+        self._waiting: list[Finished] = []
+        self._has_elements = False
+        # The steps that wait for a look, and this look.
+        self._paused: tuple[Steps[None], Any] | None = None
+        self._due = 0.0
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._waiting)
+
+    def add(self, finished: Finished) -> None:
+        self._waiting.append(finished)
+        self._has_elements = True
+
+    def poll(self) -> None:
+        """Do as much as is possible without waiting."""
+        self._continue(waits=False)
+        if self._paused is None and self._waiting and time.monotonic() >= self._due:
+            self._paused = self._steps(is_last=False), None
+            self._continue(waits=False)
+
+    def drain(self, *, is_last: bool) -> None:
+        """Make all elements ready. With `is_last`, no element of the run will use a file again."""
+        if self._waiting or (is_last and self._has_elements):
+            # New steps repeat the work of the paused ones, and need fewer round trips than both.
+            self._paused = self._steps(is_last), None
+            self._continue(waits=True)
+
+    def _continue(self, waits: bool) -> None:
+        while self._paused is not None:
+            steps, started = self._paused
+            # An interrupt ends these steps. Their elements stay in `_waiting`.
+            self._paused = None
+            try:
+                if started is None:
+                    look = next(steps)
+                elif waits or self._access.is_ready(started):
+                    look = steps.send(self._access.result(started, LAST_LOOK_S))
+                else:
+                    self._paused = steps, started
+                    return
+                self._paused = steps, self._access.start(look)
+            except StopIteration:
+                return
+            except DurableStoreError:
+                self._waiting.clear()
+                raise
+            except RustRayError:
+                self._release_in_doubt()
+
+    def _steps(self, is_last: bool) -> Steps[None]:
+        waiting = self._waiting.copy()
+        files = self.files
+        for finished in waiting:
+            if finished.report is not None:
+                files.add_report(finished.report)
+        groups = [finished.elements() for finished in waiting]
+        own = iter((yield from files.add_elements([element for group in groups for element in group.values()])))
+        began = time.thread_time()
+        yield from files.update(is_last=is_last)
+        self.baselines.save(files)
+        self._due = time.monotonic() + min(SLOW_SHARE * (time.thread_time() - began), MAX_PAUSE_S)
+        shared = files.key, files.baseline.version
+        without_files = Evidence({}, (), *shared)
+        for finished, group in zip(waiting, groups, strict=True):
+            evidence = [without_files] * len(finished.piece.indices)
+            for at in group:
+                element = next(own)
+                evidence[at] = Evidence(element.stamps, element.folders, *shared)
+            self.ready.append(Stamped(finished, evidence))
+        del self._waiting[: len(waiting)]
+
+    def _release_in_doubt(self) -> None:
+        """The cluster cannot look at files. These values get a baseline that is always missing."""
+        for finished in self._waiting:
+            evidence = [Evidence({}, version=1)] * len(finished.piece.indices)
+            for at, element in finished.elements().items():
+                evidence[at] = Evidence(element.stamps, version=1)
+            self.ready.append(Stamped(finished, evidence))
+        self._waiting.clear()
