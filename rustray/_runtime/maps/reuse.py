@@ -23,7 +23,7 @@ from rustray._runtime.cache.run_files import Look
 from rustray._runtime.cache.stamps import Paths, Stamps, Use
 from rustray._runtime.cache.verdicts import SAME, Evidence, State, Verdict
 from rustray._runtime.maps.file_access import FileAccess
-from rustray._runtime.maps.inputs import MAX_CHUNK, Read
+from rustray._runtime.maps.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.maps.records import Chunk, Item, Origin, Outcome, Piece, Status, encode
 from rustray._runtime.maps.resume import addresses_of
@@ -120,7 +120,7 @@ class Reuse:
     def _given_name(self, shown: object) -> bytes:
         return marshal.dumps(self._fingerprint().key_of_value(shown).name, 2)
 
-    def chunk(self, indices: range, read: Read) -> Chunk:
+    def chunk(self, indices: range, read: InputChunk) -> Chunk:
         """Return the chunk for the next inputs, with the values that are known. Raises ResumeError."""
         inputs = self._add_inputs(indices, read)
         if not (self.cache or self._saver.runs.has_earlier or self._given):
@@ -147,7 +147,7 @@ class Reuse:
             chunk.addresses = {index: cache_keys[index] for index in rest if index in cache_keys}
         return chunk
 
-    def _add_inputs(self, indices: range, read: Read) -> ChunkInputs:
+    def _add_inputs(self, indices: range, read: InputChunk) -> ChunkInputs:
         seeds = list(self._splitter.seeds.values())
         streams = b""
         if seeds or self._subject.values.get("the seed") is not None:
