@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import functools
-from typing import NamedTuple
 import contextlib
 import errno
 import fcntl
+import functools
 import os
 import stat
 import struct
 import sys
 import time
 from collections.abc import Iterator
+from typing import NamedTuple
 
 
 def module_path() -> list[str]:

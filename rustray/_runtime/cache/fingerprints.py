@@ -12,17 +12,16 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from rustray._base import runtime_env
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations import Settings, class_name
-from rustray._runtime.cache.parts import PartHasher
-from msgspec.structs import replace
 from rustray._runtime.cache.dependencies import Dependencies
+from rustray._runtime.cache.parts import PartHasher
 from rustray._runtime.cache.stamps import Paths, Use
-from rustray._runtime.cache.values import NOT_HASHED, OUTSIDE
+from rustray._runtime.cache.values import NOT_HASHED, OUTSIDE, ValueHasher
 from rustray._runtime.cache.verdicts import SAME, State, Verdict
-from rustray._runtime.cache.values import ValueHasher
 from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.client.session import current_or_none
 
@@ -181,7 +180,8 @@ def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Map
         name for name in _WITHOUT_DEFAULTS if name.split(".")[0] not in hasher.libraries
     }
     hasher.add_setting(
-        "a setting of a library", {name: values for name, values in settings.items() if values and name not in unused}
+        "a setting of a library",
+        {name: values for name, values in settings.items() if values and name not in unused},
     )
     session = current_or_none()
     info: Mapping[str, Any] = session.info if session else {}

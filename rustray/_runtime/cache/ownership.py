@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from collections import defaultdict
+from collections.abc import Hashable
 from fnmatch import fnmatchcase
 
 from rustray._runtime.cache.stamps import FOLDER, IGNORED, MISSING, UNKNOWN, WRITES, Stamps, Use, parent

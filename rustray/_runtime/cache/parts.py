@@ -6,7 +6,6 @@ can name it. A part is either code or a variable. Defaults, closures and the dat
 
 from __future__ import annotations
 
-from types import MethodType
 import contextlib
 import functools
 import importlib.util
@@ -17,7 +16,7 @@ import sys
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Mapping
 from hashlib import sha256
-from types import CellType, CodeType, FunctionType, ModuleType
+from types import CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from rustray._pickling.integrations.cloudpickle import identity_of, is_importable
@@ -105,7 +104,9 @@ class PartHasher(ValueHasher):
             new = self._bindings.variables[self._bound :]
             self._bound += len(new)
             for variable in new:
-                is_global = isinstance(variable.owner, dict | ModuleType) and variable.owner is not sys.modules
+                is_global = (
+                    isinstance(variable.owner, dict | ModuleType) and variable.owner is not sys.modules
+                )
                 # A missing name in a cell may be the fault that the user fixes. In a module, code may test for it.
                 if is_global and (variable.value is not ABSENT or isinstance(variable.owner, ModuleType)):
                     self._add_global(namespace_of(variable.owner), str(variable.key))
@@ -150,7 +151,9 @@ class PartHasher(ValueHasher):
         elif kind is MethodType and self._is_installed_classmethod(value):
             # Its function cannot be imported by name, and would lead to the variables of the library.
             self._add((value.__self__, value.__name__))
-        elif callable(value) and isinstance(wrapped := getattr(value, "__dict__", {}).get("__wrapped__"), FunctionType):
+        elif callable(value) and isinstance(
+            wrapped := getattr(value, "__dict__", {}).get("__wrapped__"), FunctionType
+        ):
             # A decorator has returned this object.
             state = _Body(functools.partial(super()._add_object, value, kind))
             self._write(self.add(f"`{wrapped.__name__}`\ndecorator", state, id(value), is_code=True))

@@ -24,7 +24,8 @@ def command(action: str, names: Sequence[str]) -> Table:
     rows = [
         row._asdict()
         for row in table.summary()
-        if row.function != baselines.NAME and (not names or row.function.partition(" (unfinished run ")[0] in names)
+        if row.function != baselines.NAME
+        and (not names or row.function.partition(" (unfinished run ")[0] in names)
     ]
     if action == "clear":
         functions = [row["function"] for row in rows]

@@ -11,12 +11,11 @@ driver on another machine need not wait for it.
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 import dataclasses
 import math
 import os
 from collections import defaultdict
-from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -223,7 +222,9 @@ class RunFiles:
             if len(kept.newest) < kept.total:
                 baseline.kept[Use.READ, "a file of a retried task"] = UNKNOWN
         if self._is_declared:
-            baseline.certain |= {entry: self._settled(entry[1], stamp) for entry, stamp in names.files.items()}
+            baseline.certain |= {
+                entry: self._settled(entry[1], stamp) for entry, stamp in names.files.items()
+            }
         else:
             baseline.named = self._named_by_code(names)
         return baseline
@@ -269,18 +270,19 @@ class RunFiles:
     def _outdated(self, baseline: Baseline) -> Stamps:
         final = self.ownership.outdated()
         for use, path in baseline.certain | baseline.kept:
-            if path in self.ownership.writers and path in self.ownership.watched:
-                final[use, path] = UNKNOWN
-            elif use is Use.TREE and self.ownership.has_written(path):
-                final[use, path] = UNKNOWN
-            # Elements write to a database through a connection that a worker keeps.
-            elif use is Use.PASSED and self._has_unseen_writes:
+            if (
+                (path in self.ownership.writers and path in self.ownership.watched)
+                or (use is Use.TREE and self.ownership.has_written(path))
+                or (use is Use.PASSED and self._has_unseen_writes)
+            ):
                 final[use, path] = UNKNOWN
         return final
 
     def carried_over(self, earlier: Baseline, folders: Collection[Folder]) -> Baseline:
         """Return the baseline of an earlier run with the writes of this run. It was valid for these `folders`."""
-        final = self.baseline.final | {entry: IGNORED for entry, stamp in earlier.final.items() if stamp == IGNORED}
+        final = self.baseline.final | {
+            entry: IGNORED for entry, stamp in earlier.final.items() if stamp == IGNORED
+        }
         named = earlier.named.copy()
         for entry, stamp in (self._names or Names()).files.items():
             if entry in named and stamp.changed > self._since:

@@ -8,16 +8,14 @@ exactly the state that a task receives. Subclasses decide what to do with code.
 from __future__ import annotations
 
 import functools
-from collections.abc import Sequence
-from rustray._runtime.cache import modules
-from collections import deque
 import marshal
 import os
 import pickle
 import sys
 import uuid
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from io import BytesIO
 from pathlib import PurePath
@@ -30,7 +28,7 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.markers import reduce_marker
 from rustray._pickling.serialization.pickler import PER_WORKER, ByValuePickler, dispatch_table
-from rustray._runtime.cache import LIVE_VALUES, Uncacheable
+from rustray._runtime.cache import LIVE_VALUES, Uncacheable, modules
 from rustray._runtime.cache.bytecode import stable_repr
 from rustray._runtime.client.session import Session, current_or_none
 
@@ -282,6 +280,8 @@ def _hidden_strings(value: Any, name: str) -> list[list[Any]]:
     if (numpy := imported("numpy")) and isinstance(value, numpy.ndarray | numpy.void):
         columns = [value[field] for field in value.dtype.names] if value.dtype.names else [value]
         return [
-            column.ravel().tolist() for column in columns if hasattr(column, "dtype") and column.dtype.kind in "UT"
+            column.ravel().tolist()
+            for column in columns
+            if hasattr(column, "dtype") and column.dtype.kind in "UT"
         ]
     return []

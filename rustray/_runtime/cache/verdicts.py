@@ -6,14 +6,23 @@ all of them, and the state in which the run has left the files that several elem
 
 from __future__ import annotations
 
-from rustray._runtime.cache.stamps import FOLDER
 import os
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
-from rustray._runtime.cache.stamps import IGNORED, MAX_FILES, MISSING, UNKNOWN, Entry, Folder, Stamps, Use
+from rustray._runtime.cache.stamps import (
+    FOLDER,
+    IGNORED,
+    MAX_FILES,
+    MISSING,
+    UNKNOWN,
+    Entry,
+    Folder,
+    Stamps,
+    Use,
+)
 
 
 class State(Enum):
@@ -96,7 +105,9 @@ class Baseline:
 
     def watched(self) -> set[str]:
         """Return the existing files that count."""
-        return {path for (_use, path), stamp in self._stamps().items() if stamp not in (MISSING, FOLDER, IGNORED)}
+        return {
+            path for (_use, path), stamp in self._stamps().items() if stamp not in (MISSING, FOLDER, IGNORED)
+        }
 
     def growing_folders(self) -> set[Folder]:
         """Return the folders whose present files a `Judge` needs."""

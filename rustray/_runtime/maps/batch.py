@@ -28,13 +28,13 @@ from rustray._pickling.integrations import Settings
 from rustray._pickling.integrations.random_numbers import global_seeder
 from rustray._pickling.integrations.settings.cell_settings import use_settings
 from rustray._pickling.serialization.hooks import opened_files
-from rustray._runtime.cache.observer import Observer
+from rustray._runtime.cache.observer import BatchFiles, Observer
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS, Running
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.groups import HAS_DRAWN, rows_of, wrong_result
 from rustray._runtime.maps.kinds import MapKind
-from rustray._runtime.maps.random_numbers import SeededSnapshot
+from rustray._runtime.maps.random_numbers import SeededElement, SeededSnapshot, seeded_element
 from rustray._runtime.maps.records import (
     COPIED_BYTES,
     Elements,
@@ -108,7 +108,7 @@ class BatchRunner:
     id: "", or a string that makes the pickle different. Maps with equal pickles have one scheduling class, so a map can
         use the leases of the map before. Maps that run at once must not share it, or workers would load them in turns.
     seed, with_torch: the option `seed`, and whether the driver has imported PyTorch.
-    kind: see `Layout`. is_cached: the option `cache`. is_copy: see `cache.paths.Paths`.
+    kind: see `Layout`. is_cached: the option `cache`. is_copy: see `cache.stamps.Paths`.
     """
 
     id: str
@@ -142,7 +142,8 @@ class BatchRunner:
         items = elements.items
         if source is not None:
             items = list(map(decode(source).__getitem__, items))
-        run = _Run(self.name, task, observer, elements)
+        observed = BatchFiles(observer) if observer else None
+        run = _Run(self.name, task, observed, elements)
         run.is_seeded = self.seed is not None
         if len(items) > 1:
             task.find_element = run.element
@@ -151,12 +152,12 @@ class BatchRunner:
         copy.drawn = run.outcome.drawn
         with use_settings(settings):
             call = self._caller(task, copy, elements)
-            if observer is None or loads is None:
+            if observed is None or loads is None:
                 error = run.run(call, items)
             else:
-                with observer.observing(run.outcome.values.__len__):
+                with observed.element(run.outcome.values.__len__):
                     error = run.run(call, items)
-                    run.outcome.reads = observer.end_batch(loads.has_changed)
+                run.outcome.reads = observed.report(range(len(run.outcome.values)), loads.has_changed)
         run.outcome.changed = copy.change()
         task.elements = len(run.outcome.values)
         # An idle worker must not keep files open.
@@ -173,12 +174,12 @@ class BatchRunner:
         settings = self.settings.copy()  # `use_settings` writes the changes of elements into it
         if not self.kind.is_saved:
             return _Loaded(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))
-        observer = Observer(self.is_copy, waits=self.is_cached)
+        observer = Observer(is_copy=self.is_copy, waits=self.is_cached)
         with observer.loading():
             copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True)
         # Large variables are objects of the store.
         is_eager = self.is_cached or not self.shared.packed.refs
-        return _Loaded(map, settings, copy, observer, Loads(copy, self.cell, is_eager))
+        return _Loaded(map, settings, copy, observer, Loads(copy, self.cell, observer, is_eager))
 
     def _caller(self, task: Running, copy: SharedCopy, elements: Elements) -> Callable[[Any], object]:
         """Return the function for the items or groups, in their order. If that is enough, it is the user's."""
@@ -196,10 +197,13 @@ class BatchRunner:
             value = list(map(decode, item)) if elements.batch_size else decode(item)
             if seed_globals is not None:
                 seed_globals(index)
+                seeded_element.set(SeededElement(self.seed, index))
             run = copy.call if task.clock is None else partial(task.clock.run_element, index, copy.call)
             try:
                 return copy.run_with_streams(index, run, value) if copy.streams else run(value)
             finally:
+                if seed_globals is not None:
+                    seeded_element.set(None)
                 if plots := imported(_PLOTS):  # the next element must not draw into the same figure
                     plots.show_open(task)
 
@@ -209,8 +213,8 @@ class BatchRunner:
 class _Run:
     """The elements of one batch. Another thread calls `_tick`, and reports an element that takes long."""
 
-    def __init__(self, name: str, task: Running, observer: Observer | None, elements: Elements) -> None:
-        self._observer = observer
+    def __init__(self, name: str, task: Running, files: BatchFiles | None, elements: Elements) -> None:
+        self._files = files
         self._elements = elements
         self._is_trial = elements.is_trial
         self.is_seeded = False
@@ -300,9 +304,9 @@ class _Run:
             del result
             if error is not None:
                 outcome.errors |= dict.fromkeys(range(first, first + count), self._pack(error))
-            if self._observer is not None:
+            if self._files is not None:
                 has_drawn = self.is_seeded or self._elements.indices[first] in outcome.drawn
-                self._observer.end_group(range(first, first + count), HAS_DRAWN if has_drawn else "")
+                self._files.end_group(range(first, first + count), HAS_DRAWN if has_drawn else "")
             self._add_size(sum(value.size for value in values if type(value) is Item))
             outcome.seconds += array("d", [(perf_counter() - began) / count]) * count
             # This comes last, because `_tick` may report these elements at any time.
@@ -376,7 +380,7 @@ class _Run:
         if outcome.size >= INLINE_LIMIT or any(type(value) is Item and value.refs for value in values):
             return None
         seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
-        reads = self._observer.reads() if self._observer else None
+        reads = self._files.report(range(count)) if self._files else None
         finished = Outcome(
             values,
             seconds[:count],

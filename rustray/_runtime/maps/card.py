@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import json
 import logging
 import time
@@ -26,6 +27,7 @@ from rustray._runtime.maps.state import MapState
 
 log = logging.getLogger(__name__)
 
+MAX_WATCHED = 200
 TRACEBACK_CHARS = 4000
 """A card has the end of a longer traceback."""
 
@@ -106,6 +108,18 @@ class MapCard:
         summary = f'<summary style="cursor:pointer;display:list-item">{escape(row.text)}</summary>'
         return f"<details>{summary}{reports}</details>"
 
+    def _watched_files(self) -> str:
+        """Return a list that a click opens."""
+        watched = self.state.watched
+        if not watched:
+            return ""
+        lines = heapq.nsmallest(MAX_WATCHED, watched)
+        if len(watched) > MAX_WATCHED:
+            lines.append(f"and {len(watched) - MAX_WATCHED:,} more")
+        summary = '<summary style="cursor:pointer;display:list-item"><small>Watched files</small></summary>'
+        listing = escape("\n".join(lines))
+        return f'<details>{summary}<pre style="margin-left:1em;max-height:12em;overflow:auto">{listing}</pre></details>'
+
     def _repr_html_(self) -> str:
         state = self.state
         rows = "".join(
@@ -118,6 +132,7 @@ class MapCard:
             colour_bar(state.total, state.done, len(state.errors), state.stopped, state.report.batches),
             rows and f'<div style="{look}">{rows}</div>',
             *(f"<small>{escape(sentence)}</small>" for sentence in (*state.sentences(), *self._starting())),
+            self._watched_files(),
         )
 
     def display(self) -> None:

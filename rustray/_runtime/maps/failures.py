@@ -42,6 +42,9 @@ def describe(error: bytes) -> str:
     """Return a line such as "ValueError: no header, at read.py:8 in load()"."""
     text = error_line(read_summary(error)).removesuffix(": ")
     kind, line = kind_of(error)
+    if kind == "MapError" and (inner := re.search(r"\n  (.+?)   +(.+)", read_summary(error).message)):
+        # The first line of an inner map's error has only its counts.
+        return f"an inner map has failed for {inner[1]}: {inner[2]}"
     if kind == "TaskTimeoutError" and (limit := re.search(r"timed out after [^,]*", text)):
         text = limit[0]
     text = text if len(text) <= MAX_MESSAGE else text[: MAX_MESSAGE - 1] + "…"

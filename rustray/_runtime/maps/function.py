@@ -14,12 +14,14 @@ from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.api.functions import RemoteFunction, code_hash
+from rustray._runtime.cache.dependencies import Dependencies, DependsOn
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.functions import signature_of
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.batch import FunctionCaller
 from rustray._runtime.maps.groups import group_caller
 from rustray._runtime.maps.inputs import arguments_of
+from rustray._runtime.maps.random_numbers import seeded_element
 from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapRun, Work, own_job
@@ -42,7 +44,8 @@ def map(  # noqa: A001
     cache: bool = False,
     max_concurrency: int | None = None,
     batch_size: int | None = None,
-    resume: bool | MapResults[Any] = False,
+    resume: bool | Literal["force"] | MapResults[Any] = False,
+    depends_on: DependsOn | None = None,
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
@@ -104,12 +107,15 @@ def map(  # noqa: A001
     name = task_options.name or _name_of(function)
     _check(function, name, iterables, task_options)
     check.one_of("raise", "keep")("errors", errors)
-    if not isinstance(resume, bool) and (not isinstance(resume, MapResults) or resume._state.layout.outputs):
+    is_results = isinstance(resume, MapResults) and not resume._state.layout.outputs
+    if not (is_results or isinstance(resume, bool) or (isinstance(resume, str) and resume == "force")):
         raise OptionError(
-            f"resume must be True, False or the results of rustray.map, not {check.type_text(resume)}."
+            f'resume must be True, False, "force" or the results of rustray.map, not {check.type_text(resume)}.'
         )
     if seed is not None:
         seed = check.count(least=0)("seed", seed)
+    elif (outer := seeded_element.get()) is not None:
+        seed = outer.next_seed()
     values: dict[str, object] = {"the number of iterables": len(iterables), "the seed": seed}
     if batch_size is not None:
         batch_size = check.count(least=1)("batch_size", batch_size)
@@ -144,6 +150,7 @@ def map(  # noqa: A001
         values=values,
         settings=read_settings(),
         is_named=bool(task_options.name),
+        depends_on=Dependencies.of(depends_on, functools.partial(FunctionCaller, spreads)),
     )
     build = functools.partial(group_caller if batch_size else FunctionCaller, spreads)
     work = Work(subject, function, build, code_hash(function))

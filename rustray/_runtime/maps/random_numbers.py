@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from rustray._pickling.integrations.random_numbers import Seed, restorer, state_of, take_seed
@@ -16,6 +19,22 @@ class SeededSnapshot(NamedTuple):
 
     packed: Packed
     seeds: Sequence[tuple[int, Seed]]
+
+
+@dataclass
+class SeededElement:
+    """A running element of a map with the option `seed`. The maps that it starts get their seeds from it."""
+
+    seed: int | None
+    index: int
+    inner_maps: int = 0
+
+    def next_seed(self) -> int:
+        self.inner_maps += 1
+        return random.Random(f"inner {self.seed} {self.index} {self.inner_maps}").getrandbits(32)
+
+
+seeded_element: ContextVar[SeededElement | None] = ContextVar("seeded_element", default=None)
 
 
 class _Split(NamedTuple):

@@ -23,7 +23,7 @@ from rustray._runtime.maps.kinds import MAP, MapKind
 if TYPE_CHECKING:
     from rustray._base.model.options import TaskOptions
     from rustray._runtime.cache.fingerprints import Key
-    from rustray._runtime.cache.observer import Reads
+    from rustray._runtime.cache.observer import FileReport
     from rustray._runtime.client.cancellation import Stopped
     from rustray._runtime.client.process_context import Changes
     from rustray._runtime.client.scheduling_classes import ClassEnvironment
@@ -263,7 +263,7 @@ class Outcome:
     has_raised: bool = False
     changed: str = ""
     drawn: dict[int, Sequence[int]] = field(default_factory=dict)
-    reads: Reads | None = None
+    reads: FileReport | None = None
     is_plain: bool = False
     size: int = 0
     has_failed_to_load: bool = False

@@ -13,7 +13,9 @@ from rustray._base.metrics.functions import Owned
 from rustray._base.model.rows import MapRow
 from rustray._runtime.api.progress import Count, seconds_left
 from rustray._runtime.maps.events import Deliver
+from rustray._runtime.maps.file_access import LocalAccess
 from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
+from rustray._runtime.maps.stamping import Finished
 
 if TYPE_CHECKING:
     from rustray._runtime.maps.saved import Recorder
@@ -155,10 +157,14 @@ class CacheWriter:
         self._cache = cache
         self._outbox = outbox
         self._unsaved: dict[int, Deliver] = {}
+        self._stamper = cache.stamper(LocalAccess(cache.folder))
+        self._addresses: dict[int, bytes] = {}
 
     def add(self, number: int, delivery: Deliver) -> None:
         """`number` is the number of the piece in the outbox."""
         if delivery.outcome.reads is not None:
+            # A report has only the newest of the files that a worker keeps, so each report counts.
+            self._stamper.files.add_report(delivery.outcome.reads)
             self._unsaved[number] = delivery
 
     def save(self, has_ended: bool) -> None:
@@ -169,11 +175,21 @@ class CacheWriter:
         # At the end, the job cannot wait to see whether a kernel takes the results.
         if not has_ended and time.monotonic() <= outbox.read_at + AWAY_S:
             return
+        stamper = self._stamper
+        for delivery in self._unsaved.values():
+            piece, chunk = delivery.piece, delivery.chunk
+            stamper.add(Finished(piece, delivery.outcome.reads, chunk.keys[delivery.positions]))
+            self._addresses |= {
+                index: chunk.addresses[index] for index in piece.indices if index in chunk.addresses
+            }
         try:
-            for delivery in self._unsaved.values():
-                keys = delivery.chunk.keys[delivery.positions]
-                records, _reasons = self._cache.records(delivery.piece, delivery.outcome, keys)
-                self._cache.save([records], delivery.chunk.addresses)
+            if has_ended:
+                stamper.drain(is_last=True)
+            else:
+                stamper.poll()
+            while stamper.ready:
+                records, _reasons = self._cache.records(stamper.ready.pop())
+                self._cache.save(records, self._addresses)
             if has_ended:
                 self._cache.flush()
         except RustRayError as error:

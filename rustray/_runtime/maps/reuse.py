@@ -35,7 +35,9 @@ from rustray._storage.durable.results import ResultTable
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 25 ms."""
 NO_RUN = "There is no failed or stopped run to resume."
-UNSEEN = "Compiled code or a program has read files that RustRay cannot see. If they may change, name them in {}."
+UNSEEN = (
+    "Compiled code or a program has read files that RustRay cannot see. If they may change, name them in {}."
+)
 
 Resume = bool | Literal["force"] | MapState
 """The option `resume`, or the state of the results that the user has passed."""
@@ -245,7 +247,9 @@ class Reuse:
             if type(value) is Item:
                 outcome.size += value.size
                 (key,) = inputs.keys_of([index])
-                value = with_identities(value, key.identities or self._fingerprint().identities, is_saved=False)
+                value = with_identities(
+                    value, key.identities or self._fingerprint().identities, is_saved=False
+                )
             outcome.values.append(value)
             if record.files.stamps or record.files.folders:
                 files.add_saved(index, record.files)

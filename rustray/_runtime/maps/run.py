@@ -37,6 +37,7 @@ from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.batch import BatchRunner
 from rustray._runtime.maps.card import MapBar, MapCard
+from rustray._runtime.maps.file_access import file_access, works_in_copy
 from rustray._runtime.maps.inputs import MAX_CHUNK, InputChunk, Inputs
 from rustray._runtime.maps.job import MapJob
 from rustray._runtime.maps.random_numbers import SeededSnapshot, Splitter
@@ -51,7 +52,7 @@ from rustray._runtime.maps.records import (
     refs_in,
 )
 from rustray._runtime.maps.results import MapResults
-from rustray._runtime.maps.reuse import Reuse, works_in_copy
+from rustray._runtime.maps.reuse import Resume, Reuse
 from rustray._runtime.maps.shared import Build
 from rustray._runtime.maps.state import MapState
 
@@ -195,7 +196,7 @@ class MapRun(MapReader):
         layout: Layout,
         options: TaskOptions,
         *,
-        resume: bool | MapState,
+        resume: Resume,
         seed: int | None,
         block: bool,
         keep: Keep | None,
@@ -231,7 +232,13 @@ class MapRun(MapReader):
             # Otherwise the code of an iterator, or the main thread, runs during the map.
             is_lazy = block and inputs.total is not None and _is_main_thread()
             self._reuse = Reuse(
-                work.subject, options, state, self._splitter, resume=resume, is_copy=is_copy, is_lazy=is_lazy
+                work.subject,
+                options,
+                state,
+                self._splitter,
+                resume=resume,
+                access=file_access(session, options),
+                is_lazy=is_lazy,
             )
             inputs.describe = self._reuse.describe
         runner = BatchRunner(
@@ -248,7 +255,9 @@ class MapRun(MapReader):
             is_copy=is_copy,
         )
         code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
-        cache = self._reuse.cache if self._reuse and not is_copy else None
+        # A cell server saves values only if it sees the same files as the tasks.
+        has_same_files = session.backend.is_native and not is_copy
+        cache = self._reuse.cache if self._reuse and has_same_files else None
         process_context = changed_process_context(session)
         request = MapRequest(
             id,

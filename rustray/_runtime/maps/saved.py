@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import pickle
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from rustray._base.text import byte_size
 from rustray._runtime.cache import LIVE_VALUES
-from collections.abc import Collection
-from msgspec.structs import astuple
+from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.run_files import RunFiles
 from rustray._runtime.cache.stamps import Use
 from rustray._runtime.cache.verdicts import Evidence
 from rustray._runtime.maps.file_access import FileAccess
-from rustray._runtime.maps.records import decode
+from rustray._runtime.maps.records import Item, decode
 from rustray._runtime.maps.stamping import Stamped, Stamper
-from rustray._runtime.cache.fingerprints import Key
-from rustray._runtime.maps.records import Item, Outcome, Piece
 from rustray._storage.durable.results import CacheEntry, ResultTable, size_limit
 
 _LIVE = re.compile("|".join(map(re.escape, LIVE_VALUES)).encode())
@@ -134,7 +132,9 @@ class Recorder:
     def save(self, records: Records, addresses: Mapping[int, bytes]) -> None:
         """Save records in the cache. `addresses` has the key in the table for each index that may be saved."""
         entries = [
-            CacheEntry(addresses[index], pickle.dumps((row.value, _plain(row.files), row.drawn), 5), row.seconds)
+            CacheEntry(
+                addresses[index], pickle.dumps((row.value, _plain(row.files), row.drawn), 5), row.seconds
+            )
             for index, row in zip(records.indices, records.rows(), strict=True)
             if index in addresses
         ]

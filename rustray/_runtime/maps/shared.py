@@ -11,6 +11,8 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, state_of
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.snapshot import Copy
+from rustray._runtime.cache.holders import memo_of
+from rustray._runtime.cache.observer import Observer
 from rustray._runtime.maps.random_numbers import SeededSnapshot
 
 Build = Callable[[Any], Callable[[Any], object]]
@@ -85,11 +87,11 @@ class Loads:
     Without `is_eager`, the variables are first hashed when a file was read, and that file counts as loaded.
     """
 
-    def __init__(self, copy: SharedCopy, cell: CodeType | None, is_eager: bool) -> None:
+    def __init__(self, copy: SharedCopy, cell: CodeType | None, observer: Observer, is_eager: bool) -> None:
         self._copy = copy
         self._cell = cell
         self._watches: list[Watch] = []
-        self._next_search = 0.0
+        self._observer = observer
         if is_eager:
             self._start()
 
@@ -98,36 +100,19 @@ class Loads:
         generators = [generator for _number, generator, _seed in copy.streams]
         self._watches = [Watch(copy.copy.value, generators, cell=self._cell)]
         self._watches += [Watch(value, generators) for value in copy.values]
-        self._misses = self._count_misses()
+        # The results in a `functools.lru_cache` are not in any pickle.
+        variables = [variable for watch in self._watches for variable in watch.bindings.variables]
+        for value in copy.copy.value, *(variable.value for variable in variables):
+            if class_name(type(value)) == "functools._lru_cache_wrapper":
+                self._observer.watch(memo_of(value), loaded={})
 
-    def _count_misses(self) -> int:
-        """The results in a `functools.lru_cache` are not in any pickle."""
-        values = [
-            self._copy.copy.value,
-            *(variable.value for watch in self._watches for variable in watch.bindings.variables),
-        ]
-        return sum(
-            value.cache_info().misses
-            for value in values
-            if class_name(type(value)) == "functools._lru_cache_wrapper"
-        )
-
-    def has_changed(self) -> bool | None:
-        """Return whether the copy has changed since the last answer, or None if another search would be too slow."""
-        if perf_counter() < self._next_search:
-            return None
-        began = thread_time()
+    def has_changed(self) -> bool:
+        """Return whether the copy has changed since the last call."""
         is_complete = len(self._watches) > len(self._copy.values)
-        changed = (
-            not is_complete
-            or self._misses != self._count_misses()
-            or any(watch.change() for watch in self._watches)
-        )
-        if changed:
-            self._start()
-        if (seconds := thread_time() - began) > 10 * QUICK_S:
-            self._next_search = perf_counter() + SLOW_SHARE * seconds
-        return changed
+        if is_complete and not any(watch.change() for watch in self._watches):
+            return False
+        self._start()
+        return True
 
 
 def _streams(copy: Copy, seeded: SeededSnapshot) -> list[tuple[int, object, Seed]]:

@@ -124,7 +124,9 @@ class Stamper:
             if finished.report is not None:
                 files.add_report(finished.report)
         groups = [finished.elements() for finished in waiting]
-        own = iter((yield from files.add_elements([element for group in groups for element in group.values()])))
+        own = iter(
+            (yield from files.add_elements([element for group in groups for element in group.values()]))
+        )
         began = time.thread_time()
         yield from files.update(is_last=is_last)
         self.baselines.save(files)

@@ -56,7 +56,7 @@ class MapState:
     report: the last report of the owner, without pieces.
     problem: an error of the map as a whole, such as an error of the iterator.
     has_ended: whether nothing changes any more. `changed` is notified for this and for each piece.
-    watched: the number of files on which saved values depend.
+    watched: the files on which saved values depend.
     cancel: stops the map. repeat: runs it again for one input, for a debugger.
     outputs: the end of the text that some elements have printed, by index. The thread that shows output writes it.
     card_cell: the id of the notebook cell that shows the card, or None.
@@ -81,7 +81,7 @@ class MapState:
         self.repeat: Callable[[Any], object] | None = None
         self.counts: Counter[Origin] = Counter()
         self.resume_hint = ""
-        self.watched = 0
+        self.watched: set[str] = set()
         self.started = started
         self._ended = ended
         self._saved_s = 0.0
@@ -222,10 +222,10 @@ class MapState:
         if self.total is None:
             parts[0] += " done"
         if self.watched:
-            parts.append(f"{counted(self.watched, 'file')} watched")
+            parts.append(f"{counted(len(self.watched), 'file')} watched")
         if self.has_ended and reused:
             saved = [f"saved {short_duration(self._saved_s)}"] if self._saved_s >= 0.1 else []
-            return ", ".join([*reused, f"{computed:,} computed", *parts[1:], *saved])
+            return ", ".join([parts[0], *reused, f"{computed:,} computed", *parts[1:], *saved])
         parts += reused
         if computed:
             parts.append(rate_text(computed / seconds))

@@ -26,8 +26,8 @@ from rustray._base.model.option_checks import type_text
 from rustray._base.wire.messages.client_node import ValuesLoaded
 from rustray._pickling.integrations.random_numbers import keeping_global_numbers
 from rustray._pickling.serialization.changes import Watch
-from rustray._runtime.cache.loading import LoadedValue
 from rustray._runtime.cache.events import current_observation
+from rustray._runtime.cache.loading import LoadedValue
 from rustray._runtime.cache.parts import PartHasher
 from rustray._runtime.client.records import Running
 from rustray._runtime.client.session import current_or_none

@@ -341,7 +341,7 @@ def _overlay(shell: InteractiveShell, code: CellCode, prepared: Prepared) -> Ove
 
 def _repeat(shell: InteractiveShell, options: CellOptions, body: str, *only: object) -> None:
     """Run a cell, or one element of its map, again for a debugger. The notebook's variables stay as they are."""
-    dropped = "name", "background", "cache", "resume", "keeps_errors"
+    dropped = "name", "background", "cache", "resume", "depends_on", "keeps_errors"
     rest = cast(CellOptions, {option: value for option, value in options.items() if option not in dropped})
     remote_cell_magic(shell, {**rest, "only": only} if only else rest, body)
 

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import ast
 import functools
+import inspect
 import itertools
 from argparse import ArgumentTypeError
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict
 
 from rustray._base.errors import OptionError
 from rustray._base.model import option_checks as check
 from rustray._base.model.options import TaskOptions
 from rustray._base.text.command_line import Parser
 from rustray._pickling.integrations.settings.cell_settings import read_settings
+from rustray._runtime.cache.dependencies import Dependencies
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.scheduling_classes import key_of
 from rustray._runtime.client.session import Session
+from rustray._runtime.maps.batch import FunctionCaller
 from rustray._runtime.maps.inputs import Inputs, combinations
 from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.results import MapResults
@@ -33,6 +36,7 @@ if TYPE_CHECKING:
 MAP_OPTIONS = {
     "cache": "--cache",
     "resume": "--resume",
+    "depends_on": "--depends-on",
     "keeps_errors": "--keep-errors",
     "seed": "--seed",
     "max_concurrency": "--concurrency",
@@ -52,7 +56,20 @@ def add_map_options(parser: Parser) -> None:
     parser.add_argument(
         "--cache", action="store_true", help="compute only the elements that are not saved on disk"
     )
-    parser.add_argument("--resume", action="store_true", help="keep the values of failed or stopped runs")
+    parser.add_argument(
+        "--resume",
+        nargs="?",
+        const=True,
+        choices=["force"],
+        metavar="force",
+        help="keep the values of failed or stopped runs; with force, also the doubtful ones",
+    )
+    parser.add_argument(
+        "--depends-on",
+        action="append",
+        metavar="PATH",
+        help="a file, folder or pattern that saved values depend on, or a function that returns the paths of an input",
+    )
     parser.add_argument(
         "--keep-errors", dest="keeps_errors", action="store_true", help="raise no error if elements fail"
     )
@@ -78,7 +95,8 @@ class CellOptions(TypedDict, total=False):
     background: bool
     timeout: float
     loops: list[MapClause]
-    resume: bool
+    resume: bool | Literal["force"]
+    depends_on: list[str]
     keeps_errors: bool
     seed: int
     profile: bool
@@ -133,6 +151,7 @@ class Cell(NamedTuple):
         *arguments: object,
         target: str = "",
         seed: int | None = None,
+        depends_on: Dependencies | None = None,
     ) -> Work:
         """`kind` is the class in `worker_cell` that runs it, with its own `arguments`. `target` is that of `--map`."""
         source = self.code.source
@@ -144,6 +163,7 @@ class Cell(NamedTuple):
             variables={name: value for name, value in self.variables.items() if name != GLOBALS_NAME},
             values={"-o": self.wanted, "the seed": seed},
             settings=read_settings(),
+            depends_on=depends_on,
         )
         return Work(
             subject=subject,
@@ -170,6 +190,12 @@ def _check_independent(loops: list[MapClause]) -> None:
             )
 
 
+def _dependencies(shell: InteractiveShell, words: list[str], loops: list[MapClause]) -> Dependencies | None:
+    """Read `--depends-on`. A word is a path, or the name of a function with one argument for each `--map`."""
+    sources = [shell.user_ns[word] if inspect.isfunction(shell.user_ns.get(word)) else word for word in words]
+    return Dependencies.of(sources or None, functools.partial(FunctionCaller, len(loops) > 1))
+
+
 def _cell_id(shell: Any) -> str:
     """Return a name for the running cell, or "" if the frontend does not tell its id."""
     id = shell.get_parent().get("metadata", {}).get("cellId") if hasattr(shell, "get_parent") else None
@@ -194,6 +220,7 @@ def run_map(
     loops = options.pop("loops")
     block = not options.pop("background", False)
     resume = options.pop("resume", False)
+    depends_on = _dependencies(shell, options.pop("depends_on", []), loops)
     seed = options.pop("seed", None)
     keeps_errors = options.pop("keeps_errors", False)
     only = options.pop("only", ())
@@ -219,7 +246,7 @@ def run_map(
     identity = name if "name" in given or wanted else _cell_id(shell)
     if not identity and resume:
         raise OptionError("%%remote: --resume needs --name or -o here, to find the earlier run of this cell.")
-    work = cell.work(identity, MappedCell, target, own, target=target, seed=seed)
+    work = cell.work(identity, MappedCell, target, own, target=target, seed=seed, depends_on=depends_on)
     named_cells(shell.user_ns).pop(name, None)
     run = MapRun(
         session,

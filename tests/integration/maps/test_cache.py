@@ -87,13 +87,12 @@ def test_an_error_is_not_saved() -> None:
         (DRAW + "h\nh = rustray.remote(type('A', (), {})).remote()", "`h` contains an actor handle"),
         (DRAW + "rustray.put(1)", "the result contains an ObjectRef"),
         (DRAW + "rustray.put(1), bytes(200_000)", "the result contains an ObjectRef"),
-        (DRAW + "os.system('echo a > ' + args[0])\nx = OUTPUT", "has changed during the run"),
     ],
 )
 def test_in_doubt_the_element_runs_with_a_note(
-    program: str, reason: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    program: str, reason: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    names = run(program.replace("OUTPUT", repr(str(tmp_path / "output"))))
+    names = run(program)
     first, second = (call(names["f"], names.get("x"))[0] for _ in range(2))
     assert reason in capsys.readouterr().err
     assert first != second

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import os
-import sqlite3
-import zipfile
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import rustray
-from rustray._runtime.maps.reuse import UNSEEN
+from tests.support.data_files import write_number
 from tests.unit.runtime.cache.programs import run
 
 
@@ -23,37 +20,10 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
 
 
-def write(name: str, number: int) -> None:
-    """Write a number in the format that the name asks for."""
-    path = Path(name)
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.unlink(missing_ok=True)
-    match path.suffix:
-        case ".parquet" | ".feather":
-            getattr(pytest.importorskip("pandas").DataFrame({"n": [number]}), f"to_{path.suffix[1:]}")(path)
-        case ".h5":
-            with pytest.importorskip("h5py").File(path, "w") as file:
-                file["n"] = [number]
-        case ".nc":
-            pytest.importorskip("xarray").Dataset({"n": ("i", [number])}).to_netcdf(path)
-        case ".npy":
-            pytest.importorskip("numpy").save(path, number)
-        case ".png":
-            pytest.importorskip("PIL.Image").new("L", (1, 1), number).save(path)
-        case ".zip":
-            with zipfile.ZipFile(path, "w") as archive:
-                archive.writestr("n", str(number))
-        case ".db":
-            with closing(sqlite3.connect(path)) as database:
-                database.execute(f"PRAGMA user_version = {number}")
-        case _:
-            path.write_text(str(number))
-
-
-def way(file: str, given: object, expression: str, modules: str = "", is_watched: bool = True) -> Any:
-    """`expression` reads `file` for the input `x`. If it is not watched, there must be a note."""
+def way(file: str, given: object, expression: str, modules: str = "") -> Any:
+    """`expression` reads `file` for the input `x`."""
     marks = [pytest.mark.slow] * bool(modules)
-    return pytest.param(file, given, expression, modules, is_watched, id=expression, marks=marks)
+    return pytest.param(file, given, expression, modules, id=expression, marks=marks)
 
 
 WAYS = [
@@ -105,9 +75,9 @@ WAYS = [
     way("5.png", 5, "PIL.Image.open(f'{x}.png').getpixel((0, 0))", "PIL.Image"),
     way("5.csv", 5, "pandas.read_csv(f'{x}.csv').columns[0]", "pandas"),
     way("d/5", 5, "subprocess.check_output(['cat', f'd/{x}'])", "subprocess"),
-    way("5", 5, "os.popen(f'cat {x}').read()", "subprocess", is_watched=False),
+    way("5", 5, "os.popen(f'cat {x}').read()", "subprocess"),
     way("a.parquet", "a.parquet", "pandas.read_parquet(x).n[0]", "pandas"),
-    way("d5/a.parquet", 5, "pandas.read_parquet(f'd{x}').n[0]", "pandas", is_watched=False),
+    way("d5/a.parquet", 5, "pandas.read_parquet(f'd{x}').n[0]", "pandas"),
     way("d/5.parquet", 5, "pyarrow.parquet.read_table(f'd/{x}.parquet')['n'][0].as_py()", "pyarrow.parquet"),
     way(
         "a.feather",
@@ -117,29 +87,27 @@ WAYS = [
     ),
     way("d/a.parquet", "d", "polars.read_parquet(x + '/a.parquet')['n'][0]", "polars"),
     way("a.parquet", 5, "polars.scan_parquet('*.parquet').collect()['n'][0]", "polars"),
-    way("5.csv", 5, "polars.read_csv(f'{x}.csv', has_header=False).item()", "polars", is_watched=False),
+    way("5.csv", 5, "polars.read_csv(f'{x}.csv', has_header=False).item()", "polars"),
     way("d/run_5.h5", 5, "h5py.File('d/run_{}.h5'.format(x))['n'][0]", "h5py"),
-    way("5.h5", 5, "h5py.File(f'{x}.h5')['n'][0]", "h5py", is_watched=False),
+    way("5.h5", 5, "h5py.File(f'{x}.h5')['n'][0]", "h5py"),
     way("a.nc", {"file": "a.nc"}, "xarray.load_dataset(x['file']).n[0]", "xarray, netCDF4"),
-    way("5.nc", 5, "xarray.load_dataset(f'{x}.nc').n[0]", "xarray, netCDF4", is_watched=False),
+    way("5.nc", 5, "xarray.load_dataset(f'{x}.nc').n[0]", "xarray, netCDF4"),
 ]
 
 
-@pytest.mark.parametrize(("file", "given", "expression", "modules", "is_watched"), WAYS)
-def test_a_changed_file_gives_no_old_value_without_a_note(
-    file: str, given: object, expression: str, modules: str, is_watched: bool
-) -> None:
+@pytest.mark.parametrize(("file", "given", "expression", "modules"), WAYS)
+def test_a_changed_file_gives_no_old_value(file: str, given: object, expression: str, modules: str) -> None:
     for module in filter(None, modules.split(", ")):
         pytest.importorskip(module)
     imports = f"import {modules or 'os'}, os\nfrom pathlib import Path\n"
     f = run(f"{imports}def f(x): return int({expression}), os.urandom(8)")["f"]
-    write(file, 1)
+    write_number(file, 1)
     first = rustray.map(f, [given], cache=True)
     assert first[0][0] == 1
     assert rustray.map(f, [given], cache=True) == first
-    write(file, 2)
+    write_number(file, 2)
     last = rustray.map(f, [given], cache=True)
-    assert last[0][0] == 2 or (not is_watched and UNSEEN in last._state.sentences())
+    assert last[0][0] == 2
 
 
 def sweep(source: str, inputs: Any = (0, 1, 2), **options: Any) -> Any:
@@ -151,11 +119,11 @@ def sweep(source: str, inputs: Any = (0, 1, 2), **options: Any) -> Any:
 def test_only_the_readers_of_a_changed_file_run_again() -> None:
     source = "ROOT = os.getcwd()\ndef f(x): return open(f'{ROOT}/data/{x}').read()"
     for x in range(3):
-        write(f"data/{x}", x)
+        write_number(f"data/{x}", x)
     first = sweep(source)
     assert "3 files watched" in first._state.summary() and not first._state.sentences()
     for name in ("data/0", "data/new", "analysis.ipynb"):
-        write(name, 5)
+        write_number(name, 5)
     second = sweep(source)
     assert second[0][0] == "5" and second[1:] == first[1:]
     assert second._state.sentences() == ["Not from the cache: data/0 has changed."]
@@ -166,16 +134,16 @@ def test_a_table_from_pandas_needs_no_note_and_no_whole_folder() -> None:
     pytest.importorskip("pandas")
     source = "import pandas\ndef f(x): return pandas.read_csv(f'data/{x}.csv').columns[0]"
     for x in range(3):
-        write(f"data/{x}.csv", x)
+        write_number(f"data/{x}.csv", x)
     first = sweep(source)
-    write("data/new.csv", 0)
+    write_number("data/new.csv", 0)
     assert sweep(source) == first and not first._state.sentences()
 
 
 def test_a_resolved_link_with_a_new_target() -> None:
     source = "def f(x): return open(os.path.realpath(f'latest{x}/a')).read()"
-    write("v1/a", 1)
-    write("v2/a", 2)
+    write_number("v1/a", 1)
+    write_number("v2/a", 2)
     os.symlink("v1", "latest0")
     first = sweep(source, [0])
     assert sweep(source, [0]) == first
@@ -187,7 +155,7 @@ def test_a_resolved_link_with_a_new_target() -> None:
 def test_a_listing_and_a_missing_file() -> None:
     source = "def f(x):\n try: return open(str(x)).read()\n except OSError: return len(os.listdir())"
     assert sweep(source, [0])[0][0] == 0
-    write("1", 1)
+    write_number("1", 1)
     assert sweep(source, [0])[0][0] == 1
     Path("1").rename("0")
     assert sweep(source, [0])[0] == "1"
@@ -205,7 +173,7 @@ def test_a_listing_and_a_missing_file() -> None:
 )
 def test_a_file_in_the_copy_of_a_worker_counts_for_later_elements(load: str) -> None:
     for number in (1, 2):
-        write("9", number)
+        write_number("9", number)
         assert {text for text, _ in sweep(f"{load}\ndef f(x): return load()", range(40))} == {str(number)}
 
 
@@ -220,7 +188,10 @@ def test_an_output_must_exist() -> None:
     assert sweep(source, ["a.out", "b.out"])[1] == first[1] and os.path.exists("a.out")
 
 
-def test_a_file_that_changes_during_the_element() -> None:
-    write("0", 1)
+def test_a_file_that_an_element_converts_in_place() -> None:
+    write_number("0", 1)
     source = "def f(x):\n text = open(str(x)).read()\n with open(str(x), 'w') as file: file.write('2')\n return text"
-    assert [sweep(source, [0])[0][0] for _ in range(2)] == ["1", "2"]
+    first = sweep(source, [0])
+    assert sweep(source, [0]) == first
+    write_number("0", 3)
+    assert sweep(source, [0])[0][0] == "3"

@@ -79,15 +79,15 @@ def test_refs_are_the_same_while_their_cluster_runs() -> None:
 
 
 def test_a_quick_success_does_not_touch_the_disk(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rustray._runtime.maps.reuse.SAVE_S", 1000.0)
+    monkeypatch.setattr("rustray._runtime.maps.saving.SAVE_S", 1000.0)
     assert sweep("x", ["a", "b"]) == ["a", "b"]
     assert not store.exists()
 
 
 SCRIPT = """
 import os, sys, time, rustray
-from rustray._runtime.maps import reuse
-reuse.SAVE_S = float(sys.argv[1])
+from rustray._runtime.maps import saving
+saving.SAVE_S = float(sys.argv[1])
 def fit(x):
     with open("started", "a") as file:
         file.write("x")
@@ -95,12 +95,12 @@ def fit(x):
     while x == 5 and not os.path.exists("second"):
         time.sleep(0.05)
     return x
-take = reuse.Reuse.add
+take = saving.Saver.add
 def add(self, pieces):
     take(self, pieces)
-    if self._state.done == 5 and (reuse.SAVE_S > 99 or not (self._unsaved or self._optional)):
+    if self._state.done == 5 and (saving.SAVE_S > 99 or not (self._unsaved or self.stamper.is_busy or self._segments)):
         open("ready", "w").close()
-reuse.Reuse.add = add
+saving.Saver.add = add
 rustray.init(num_cpus=1)
 assert rustray.map(fit, range(6), resume=os.path.exists("second"), max_retries=0) == [*range(6)]
 """

@@ -115,7 +115,9 @@ SWEEPS = {
         "n = int(subprocess.check_output(['cat', f'data/{i}.txt'])) * RATE", imports="subprocess"
     ),
     "shell command with an output": Sweep(
-        "n = os.system(f'expr $(cat data/{i}.txt) + {RATE} > out/{i}.txt')", output="out/{}.txt", is_quick=True
+        "n = os.system(f'expr $(cat data/{i}.txt) + {RATE} > out/{i}.txt')",
+        output="out/{}.txt",
+        is_quick=True,
     ),
     "program in its own folder": Sweep(
         "n = int(subprocess.check_output('cat n*', shell=True, cwd=f'data/{i}')) * RATE",
@@ -249,7 +251,9 @@ class Project:
     def _function(self, rate: int, failing: int | None = None) -> Any:
         sweep = self._sweep
         body = textwrap.indent(sweep.body, "    ")
-        source = PROGRAM.format(imports=sweep.imports, setup=sweep.setup, body=body, rate=rate, failing=failing)
+        source = PROGRAM.format(
+            imports=sweep.imports, setup=sweep.setup, body=body, rate=rate, failing=failing
+        )
         return run(source)["f"]
 
     def _outputs(self) -> list[int]:

@@ -12,7 +12,8 @@ from typing import Any
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.cache.fingerprints import Fingerprint, Key, Subject
-from rustray._runtime.cache.paths import Paths, Search
+from rustray._runtime.cache.names import code_names
+from rustray._runtime.cache.stamps import Paths, Use
 
 _cells = itertools.count()
 
@@ -48,14 +49,9 @@ def digest_of(source: str) -> str:
     """Return a hash of all that the cache compares, if it has seen no read of the element."""
     fingerprint, key = describe(source)
     assert not fingerprint.doubt and not key.doubt
-    searches = [
-        Search(sorted(texts), has_trees=True, is_input=False) for texts in (fingerprint.texts, key.texts)
-    ]
-    stamps = [
-        (entry, one.value)
-        for found in Paths("", is_copy=False).find(searches)
-        for entry, one in found.items()
-    ]
+    (names,) = code_names(Paths(), [{*fingerprint.strings, *key.strings}])
+    files = [file for folder in names.folders for file in Paths().data_files(folder) or ()]
+    stamps = sorted(Paths().stamps([*names.files, *((Use.STAT, file) for file in files)]).items())
     return sha256(ascii((fingerprint.digest, key.name, key.code, stamps)).encode()).hexdigest()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import decimal
 import importlib
 import os
+import posix
 import re
 import subprocess
 import sys
@@ -14,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from rustray._base.model.options import TaskOptions
-from rustray._runtime.cache import modules, paths
+from rustray._runtime.cache import modules
 from rustray._runtime.cache.fingerprints import Fingerprint, Subject, differences
+from rustray._runtime.cache.stamps import FINE_TICK_S, Paths, Use
 from tests.unit.runtime.cache.programs import describe, digest_of, rich, write
 
 OPTIONS = TaskOptions()
@@ -168,7 +170,7 @@ def test_an_edit_gives_no_stale_hit(name: str, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(modules, "STARTED", float("inf"))  # each version stands for a new process
     with decimal.localcontext():
         write({path: version(text, 1) for path, text in files.items()})
-        time.sleep(paths.FINE_TICK_S * bool(files))
+        time.sleep(FINE_TICK_S * bool(files))
         before = describe(version(program, 1))[0]
         digest = digest_of(version(program, 1)) if "chdir" not in program else ""
         write({})
@@ -298,13 +300,13 @@ def test_dates_in_a_table_count_but_a_look_at_them_does_not() -> None:
 
 def test_a_link_to_another_file_with_the_same_size_and_times(monkeypatch: pytest.MonkeyPatch) -> None:
     write({"a": "1", "b": "2"})
-    stat, times = os.stat, {"st_mtime_ns": 1, "st_ctime_ns": 1}
+    stat, times = os.stat, {"st_mtime": 1, "st_ctime_ns": 1}
     stamps = set()
     with monkeypatch.context() as patch:
-        patch.setattr(os, "stat", lambda path: os.stat_result(stat(path), times))
+        patch.setattr(posix, "stat", lambda path: os.stat_result(stat(path), times))
         for target in "ab":
             os.symlink(target, "latest")
-            stamps.add(paths.Paths("", is_copy=False).stamp((paths.READ, "latest")).value)
+            stamps.add(Paths().stamp((Use.READ, "latest")).value)
             os.remove("latest")
     assert len(stamps) == 2
 
@@ -416,7 +418,7 @@ def test_a_replaced_file_with_the_same_size_and_time() -> None:
     write({"n.txt": "1"})
     status = os.stat("n.txt")
     before = digest_of(F + "x = 'n.txt'")
-    time.sleep(paths.FINE_TICK_S)
+    time.sleep(FINE_TICK_S)
     write({"n.txt": "2"})
     os.utime("n.txt", ns=(status.st_atime_ns, status.st_mtime_ns))
     assert digest_of(F + "x = 'n.txt'") != before

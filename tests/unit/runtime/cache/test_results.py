@@ -10,11 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from rustray._runtime.cache.files import Files
 from rustray._runtime.cache.fingerprints import Key
-from rustray._runtime.cache.observer import Reads
+from rustray._runtime.cache.observer import FileReport
+from rustray._runtime.cache.verdicts import Evidence
 from rustray._runtime.maps.records import Outcome, Piece, decode, encode
 from rustray._runtime.maps.saved import Recorder
+from rustray._runtime.maps.stamping import Finished, Stamped
 from rustray._storage.durable import store_folder
 from rustray._storage.durable.results import FILE_NAME, LIMIT_VARIABLE, ResultTable
 from rustray._storage.durable.store import DurableStore
@@ -23,8 +24,9 @@ from rustray.errors import DurableStoreError
 
 
 def recorder(name: str) -> Recorder:
-    files = Files(store_folder(), (), set(), print)
-    return Recorder(store_folder(), name, name.encode(), {}, {}, files)
+    return Recorder(
+        store_folder(), "", name, name.encode(), parts={}, identities={}, strings=(), is_declared=False
+    )
 
 
 def addresses(name: str, inputs: Iterable[int]) -> dict[int, bytes]:
@@ -33,13 +35,11 @@ def addresses(name: str, inputs: Iterable[int]) -> dict[int, bytes]:
 
 def save(values: dict[int, object], name: str = "f", seconds: float = 1.0) -> list[str]:
     encoded = [encode(value, "a value") for value in values.values()]
-    outcome = Outcome(
-        encoded, array("d", [seconds] * len(values)), reads=Reads(0.0, {}, {}, is_cumulative=False)
-    )
-    records, reasons = recorder(name).records(
-        Piece(list(values), outcome, 0, {}), outcome, [*map(Key, values)]
-    )
-    recorder(name).save([records], addresses(name, values))
+    outcome = Outcome(encoded, array("d", [seconds] * len(values)))
+    report = FileReport(batch=b"", since=0.0, own={}, loaded={}, refused={})
+    finished = Finished(Piece(list(values), outcome, 0, {}), report, [*map(Key, values)])
+    records, reasons = recorder(name).records(Stamped(finished, [Evidence({})] * len(values)))
+    recorder(name).save(records, addresses(name, values))
     return list(reasons)
 
 
