@@ -269,12 +269,13 @@ class RunFiles:
 
     def _outdated(self, baseline: Baseline) -> Stamps:
         final = self.ownership.outdated()
-        for use, path in baseline.certain | baseline.kept:
-            if (
-                (path in self.ownership.writers and path in self.ownership.watched)
-                or (use is Use.TREE and self.ownership.has_written(path))
-                or (use is Use.PASSED and self._has_unseen_writes)
-            ):
+        for (use, path), stamp in (baseline.certain | baseline.kept).items():
+            is_written = (
+                self.ownership.has_written(path) if use is Use.TREE else path in self.ownership.writers
+            )
+            # Elements may write to a database through a connection that a worker keeps.
+            may_be_written = use is Use.PASSED and self._has_unseen_writes
+            if stamp != FOLDER and (is_written or may_be_written):
                 final[use, path] = UNKNOWN
         return final
 

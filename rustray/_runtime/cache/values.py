@@ -1,6 +1,6 @@
 """Hashes values so that the hash is the same in every process.
 
-A pickle is not stable enough: it depends on the order of sets, on which equal strings are the same object, and on random
+A pickle is not stable enough: it depends on the order of sets, on which equal strings are one object, and on random
 identities of classes. So `ValueHasher` visits the parts itself, with the reducers of the pickler. It therefore sees
 exactly the state that a task receives. Subclasses decide what to do with code.
 """

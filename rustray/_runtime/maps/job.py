@@ -221,7 +221,7 @@ class MapJob:
             tasks=self._tasks.oldest(),
             batches=activity.batches.total(),
             window=plan.window(activity.workers),
-            room=plan.room(activity.workers),
+            space=plan.space(activity.workers),
         )
 
     def _last_report(self) -> Report:

@@ -349,7 +349,7 @@ class MapRun(MapReader):
         if not is_read_lazily:
             return largest
         state = self.state
-        ahead = state.report.room
+        ahead = state.report.space
         if inputs.expected is not None:
             # Inputs with a length are sent early, so that the map survives a restart of the kernel.
             ahead = max(ahead, inputs.expected + 1)

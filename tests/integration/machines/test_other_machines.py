@@ -313,7 +313,7 @@ def test_the_cache_sees_edits_in_a_working_dir(cluster: Cluster, project: Path) 
     assert rustray.map(read, [0], cache=True) == ["1"]
     Path("data/x.csv").write_text("2")
     assert rustray.map(read, [0], cache=True) == ["2"]
-    assert rustray.map(read, [0], cache=True)._state.summary().startswith("1 from the cache")
+    assert rustray.map(read, [0], cache=True)._state.summary().startswith("1 of 1 done, 1 from the cache")
 
 
 def test_versions_of_a_node_that_joins_later(

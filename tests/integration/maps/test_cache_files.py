@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 import rustray
+from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.reuse import UNSEEN
 from tests.support.data_files import write_number
 from tests.unit.runtime.cache.programs import run
 
@@ -195,3 +197,100 @@ def test_a_file_that_an_element_converts_in_place() -> None:
     assert sweep(source, [0]) == first
     write_number("0", 3)
     assert sweep(source, [0])[0][0] == "3"
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "len(glob.glob(f'run{x}/*/n'))",
+        "len(list(Path(f'run{x}').glob('*/n')))",
+        "Path(f'run{x}/a/n').exists()",
+        "os.access(f'run{x}/a/n', os.R_OK)",
+    ],
+)
+def test_a_file_that_appears(expression: str) -> None:
+    source = f"import glob\nfrom pathlib import Path\ndef f(x): return {expression}"
+    os.makedirs("run0/a")
+    first = sweep(source, [0, 1])
+    write_number("run0/a/n", 1)
+    second = sweep(source, [0, 1])
+    assert (first[0][0], second[0][0], second[1]) == (0, 1, first[1])
+
+
+@pytest.mark.parametrize("function", [os.path.getsize, lambda path: os.stat(path).st_size])
+def test_the_size_of_a_file(function: Any) -> None:
+    for number in 1, 22:
+        write_number("a", number)
+        assert rustray.map(function, [b"a"], cache=True) == [len(str(number))]
+
+
+HIDDEN = "import subprocess\ndef f(x): return int(subprocess.check_output('cat $F', shell=True, env={'F': x + 'x'}))"
+"""It reads a file that nothing names."""
+
+
+def test_depends_on_names_what_the_note_asks_for() -> None:
+    write_number("ax", 1)
+    write_number("bx", 1)
+    assert sweep(HIDDEN, ["a", "b"])._state.sentences() == [UNSEEN.format("depends_on")]
+    for number, option in enumerate(["?x", [Path("ax"), "bx"], ".", lambda x: x + "x"], 2):
+        first = sweep(HIDDEN, ["a", "b"], depends_on=option)
+        assert sweep(HIDDEN, ["a", "b"], depends_on=option) == first
+        write_number("ax", number)
+        second = sweep(HIDDEN, ["a", "b"], depends_on=option)
+        assert second[0][0] == number and (second[1] == first[1]) == callable(option)
+        assert len(second._state.sentences()) == 1
+    with pytest.raises(rustray.errors.OptionError, match="depends_on needs paths"):
+        sweep(HIDDEN, ["a"], depends_on=len)
+
+
+def test_a_file_beside_the_one_that_a_program_gets() -> None:
+    source = "import subprocess\ndef f(x): return int(subprocess.check_output(['sh', x]))"
+    write_number("data/part", 1)
+    Path("data/main").write_text("cat data/part")
+    sweep(source, ["data/main"])
+    declared = sweep(source, ["data/main"], depends_on=[])
+    write_number("data/part", 2)
+    inferred = sweep(source, ["data/main"])
+    (note,) = inferred._state.sentences()
+    assert inferred[0][0] == 2 and "data/part has changed" in note and "depends_on" in note
+    assert "data/main\ndata/part</pre>" in MapCard(inferred._state, "id")._repr_html_()
+    assert sweep(source, ["data/main"], depends_on=[]) == declared
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("module", "expression"),
+    [
+        ("pandas", "len(pandas.read_parquet('data'))"),
+        ("pyarrow.parquet", "len(pyarrow.parquet.read_table(f'data/{x}'))"),
+        ("polars", "len(polars.read_parquet(f'data/{x}/*.parquet'))"),
+        ("duckdb", """len(duckdb.connect().sql("from 'data/*/*.parquet'"))"""),
+        ("duckdb", """len(duckdb.connect().sql(f"from 'data/{x}/*.parquet'"))"""),
+    ],
+)
+def test_a_new_part_of_a_dataset(module: str, expression: str) -> None:
+    pytest.importorskip(module)
+    source = f"import {module}\ndef f(x): return {expression}"
+    for count in 1, 2:
+        write_number(f"data/0/{count}.parquet", 1)
+        results = sweep(source, [0])
+        assert results[0][0] == count and sweep(source, [0]) == results
+
+
+@pytest.mark.parametrize("keep", ["rustray.per_worker(Lazy)", "functools.cache(lambda: Lazy())"])
+def test_an_object_that_reads_its_file_at_the_first_use(keep: str) -> None:
+    lazy = "class Lazy:\n @functools.cached_property\n def text(self): return Path(str(9)).read_text()"
+    f = run(
+        f"import functools, rustray\nfrom pathlib import Path\n{lazy}\nget = {keep}\nf = lambda x: get().text"
+    )["f"]
+    for number in 1, 2:
+        write_number("9", number)
+        for inputs in range(20), range(20, 40):
+            assert set(rustray.map(f, inputs, cache=True)) == {str(number)}
+
+
+def test_the_outputs_of_a_group_are_needed() -> None:
+    f = run("from pathlib import Path\ndef f(xs): return [Path(str(x)).write_text('1') for x in xs]")["f"]
+    for _ in range(2):
+        rustray.map(f, range(4), batch_size=2, cache=True)
+        os.remove("3")

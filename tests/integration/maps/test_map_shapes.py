@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pickle
+import random
 import time
 import weakref
 from pathlib import Path
@@ -180,3 +181,13 @@ def test_maps_in_a_row_share_no_state_and_progress_can_be_hidden(capsys: pytest.
     assert "has changed `state`" in capsys.readouterr().err
     rustray.map(time.sleep, [0.6], progress=False)
     assert capsys.readouterr().err == ""
+
+
+def test_an_inner_map_gets_a_seed_and_shows_its_error() -> None:
+    def draws(_subject: int) -> list[float]:
+        return [number for _ in range(2) for number in rustray.map(lambda _run: random.random(), range(2))]
+
+    first, second = rustray.map(draws, range(2), seed=0)
+    assert len({*first, *second}) == 8 and rustray.map(draws, range(2), seed=0) == [first, second]
+    with pytest.raises(rustray.MapError, match="an inner map has failed for run=0: ZeroDivisionError"):
+        rustray.map(lambda _subject: rustray.map(lambda run: 1 / run, range(2)), [1])

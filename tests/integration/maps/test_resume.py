@@ -139,3 +139,18 @@ def test_sigterm_ends_a_process_that_the_iterator_has_just_forked() -> None:
     assert rustray.map(abs, exit_codes()) == [signal.SIGTERM] * 10
     assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
     assert signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [])
+
+
+def test_a_difference_inside_an_object_of_a_library_asks_the_user() -> None:
+    setup = "import pathspec\nspec = pathspec.PathSpec([])\nspec.calls = {}"
+    sweep("6 // x + len(spec)", setup=setup.format(0))
+    with pytest.raises(rustray.errors.ResumeError, match=r'`spec` differs inside .* resume="force"'):
+        sweep("len(spec)", setup=setup.format(1), resume=True)
+    forced = sweep("len(spec)", setup=setup.format(1), resume="force")
+    assert forced == [6, 3, 0] and forced._state.summary().startswith("3 of 3 done, 2 from earlier code")
+    assert sweep("len(spec)", setup=setup.format(1), resume=True) == [0, 0, 0]
+
+
+def test_force_keeps_no_value_that_is_surely_outdated() -> None:
+    sweep("A // x", setup="A = 2")
+    assert sweep("A", setup="A = 5", resume="force") == [5, 5, 5]

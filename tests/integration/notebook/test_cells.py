@@ -209,7 +209,7 @@ def test_a_cached_cell(notebook: Notebook) -> None:
     cell = "%%remote --map 'n in range({})' -o scaled --cache\nif n == 1: continue\nn * factor"
     notebook.run("factor = 2")
     assert notebook.run(cell.format(3)).value == "[0, 4]"
-    assert "scaled: 3 from the cache, 1 computed" in notebook.run(cell.format(4)).card
+    assert "scaled: 4 of 4 done, 3 from the cache, 1 computed" in notebook.run(cell.format(4)).card
     notebook.run("factor = 3")
     shown = notebook.run(cell.format(4))
     assert shown.value == "[0, 6, 9]" and "`factor` has changed" in shown.card

@@ -16,8 +16,9 @@ import pytest
 
 from rustray._base.model.options import TaskOptions
 from rustray._runtime.cache import modules
-from rustray._runtime.cache.fingerprints import Fingerprint, Subject, differences
+from rustray._runtime.cache.fingerprints import Fingerprint, Subject, compare_variables, differences
 from rustray._runtime.cache.stamps import FINE_TICK_S, Paths, Use
+from rustray._runtime.cache.verdicts import State
 from tests.unit.runtime.cache.programs import describe, digest_of, rich, write
 
 OPTIONS = TaskOptions()
@@ -422,3 +423,36 @@ def test_a_replaced_file_with_the_same_size_and_time() -> None:
     write({"n.txt": "2"})
     os.utime("n.txt", ns=(status.st_atime_ns, status.st_mtime_ns))
     assert digest_of(F + "x = 'n.txt'") != before
+
+
+def test_a_long_chain_of_objects() -> None:
+    program = "class A: pass\nx = «1|2»\nfor _ in range(3000): a = A(); a.next = [x]; x = a\n" + F
+    first, again, other = (digest_of(version(program, which)) for which in (1, 1, 2))
+    assert first == again != other
+
+
+DECORATED = "import functools\nN = 1\ndef g(x): return N\n"
+SPEC = "import pathspec\nspec = pathspec.PathSpec([])\n"
+
+
+@pytest.mark.parametrize(
+    ("program", "state"),
+    [
+        (DECORATED + "f = functools.wraps(g)(lambda x: g(x))\nf.calls = «1|2»", State.SAME),
+        (DECORATED + "f = functools.wraps(g)(functools.partial(g))\nf.calls = «1|2»", State.SAME),
+        (DECORATED + "f = functools.wraps(g)(functools.partial(g))\nN = «1|2»", State.CHANGED),
+        (SPEC + "spec.cache = «[]|[[]]»\nv = [spec, *[[]] * 2]\nf = lambda x: v", State.IN_DOUBT),
+        (SPEC + "v = [spec, «1|2»]\nf = lambda x: v", State.CHANGED),
+        ("import numpy\nv = numpy.ones(«1|2»)\nf = lambda x: v", State.CHANGED),
+        ("v = (n for n in [1])\nf = lambda x: v", State.IN_DOUBT),
+    ],
+)
+def test_what_resume_makes_of_a_difference(program: str, state: State) -> None:
+    before, now = (describe(version(program, which))[0] for which in (1, 2))
+    assert before.digest != now.digest
+    assert compare_variables(before.variables, now.variables).state is state
+
+
+def test_a_classmethod_of_a_library_leads_to_none_of_its_variables() -> None:
+    fingerprint, _key = describe("import pathspec\nf = pathspec.PathSpec.from_lines")
+    assert not [part for part in fingerprint.variables if "pathspec" in part]
