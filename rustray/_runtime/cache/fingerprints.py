@@ -40,12 +40,18 @@ class Subject:
 
     Attributes
     ----------
-    name: the name in `rustray cache`, and in the search for earlier runs.
-    code: a callable, or the source of a cell after IPython's changes. variables: those of the cell.
-    values: other values that the results depend on, by their names in reasons, such as "the seed".
-    settings: see `read_settings`.
-    is_named: whether the user has given the name. Then a plain function may be replaced by any other one.
-    is_resumable: whether the name tells this code from other code.
+    name
+        The name in `rustray cache`, and in the search for earlier runs.
+    code
+        A callable, or the source of a cell after IPython's changes. variables: those of the cell.
+    values
+        Other values that the results depend on, by their names in reasons, such as "the seed".
+    settings
+        See `read_settings`.
+    is_named
+        Whether the user has given the name. Then a plain function may be replaced by any other one.
+    is_resumable
+        Whether the name tells this code from other code.
     """
 
     name: str
@@ -63,9 +69,12 @@ class Key(Struct, frozen=True, gc=False):
 
     Attributes
     ----------
-    name: a number or a short string itself, or else a hash in which code has only its name. code: the hash of that code.
-    strings, identities: see `ValueHasher`.
-    doubt: the reason why the cache cannot have its result, or "".
+    name
+        A number or a short string itself, or else a hash in which code has only its name. code: the hash of that code.
+    strings, identities
+        See `ValueHasher`.
+    doubt
+        The reason why the cache cannot have its result, or "".
     """
 
     name: Any
@@ -83,8 +92,10 @@ class Fingerprint:
 
     Attributes
     ----------
-    parts, variables, strings, identities: see `PartHasher`. digest: the hash of all parts.
-    doubt: the reason why the cache cannot be used, or "".
+    parts, variables, strings, identities
+        See `PartHasher`. digest: the hash of all parts.
+    doubt
+        The reason why the cache cannot be used, or "".
     """
 
     def __init__(self, subject: Subject, options: TaskOptions, streams: Mapping[int, object]) -> None:

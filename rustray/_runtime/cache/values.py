@@ -62,10 +62,13 @@ class ValueHasher(ABC):
 
     Attributes
     ----------
-    strings: the strings in the values that may be paths.
-    identities: pickles contain a random identity for each marker and for each class that is sent with its code. This
-        maps each identity to a substitute that is the same in every process. It is replaced, and never changed.
-    doubt: the reason why the cache cannot rely on a hash, or "".
+    strings
+        The strings in the values that may be paths.
+    identities
+        Pickles contain a random identity for each marker and for each class that is sent with its code. This maps each
+        identity to a substitute that is the same in every process. It is replaced, and never changed.
+    doubt
+        The reason why the cache cannot rely on a hash, or "".
     """
 
     def __init__(self, streams: Mapping[int, object]) -> None:
