@@ -66,3 +66,25 @@ def test_lines_name_their_inputs(capsys: pytest.CaptureFixture[str]) -> None:
     rustray.map(fit, range(2000))
     lines = capsys.readouterr().out.splitlines()
     assert sorted(lines) == sorted(f"(fit i={i}) did not converge" for i in range(7, 2000, 500))
+
+
+@pytest.mark.linux
+def test_saved_values_follow_the_files_of_the_workers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read(name: str) -> tuple[str, bytes]:
+        return Path(name).read_text(), os.urandom(8)
+
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
+    # The link leads to the working directory of the process that follows it.
+    (tmp_path / "here").symlink_to("/proc/self/cwd")
+    monkeypatch.chdir(tmp_path)
+    name = str(tmp_path / "here" / f"{uuid.uuid4().hex}.txt")
+    try:
+        for text in "old", "newer":
+            rustray.map(Path(name).write_text, [text])
+            assert not os.path.exists(name)
+            first = rustray.map(read, [name], cache=True)
+            assert first[0][0] == text and rustray.map(read, [name], cache=True) == first
+    finally:
+        rustray.map(os.remove, [name])

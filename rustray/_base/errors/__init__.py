@@ -37,6 +37,7 @@ __all__ = [
     "OwnerDiedError",
     "PendingCallsLimitExceeded",
     "PlacementGroupNotFoundError",
+    "ResumeError",
     "RuntimeEnvSetupError",
     "RustRayError",
     "SerializationError",

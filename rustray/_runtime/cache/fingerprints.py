@@ -43,7 +43,9 @@ class Subject:
     name
         The name in `rustray cache`, and in the search for earlier runs.
     code
-        A callable, or the source of a cell after IPython's changes. variables: those of the cell.
+        A callable, or the source of a cell after IPython's changes.
+    variables
+        Those of the cell.
     values
         Other values that the results depend on, by their names in reasons, such as "the seed".
     settings
@@ -52,6 +54,8 @@ class Subject:
         Whether the user has given the name. Then a plain function may be replaced by any other one.
     is_resumable
         Whether the name tells this code from other code.
+    depends_on
+        The option, or None.
     """
 
     name: str
@@ -70,7 +74,9 @@ class Key(Struct, frozen=True, gc=False):
     Attributes
     ----------
     name
-        A number or a short string itself, or else a hash in which code has only its name. code: the hash of that code.
+        A number or a short string itself, or else a hash in which code has only its name.
+    code
+        The hash of that code.
     strings, identities
         See `ValueHasher`.
     doubt
@@ -93,7 +99,9 @@ class Fingerprint:
     Attributes
     ----------
     parts, variables, strings, identities
-        See `PartHasher`. digest: the hash of all parts.
+        See `PartHasher`.
+    digest
+        The hash of all parts.
     doubt
         The reason why the cache cannot be used, or "".
     """

@@ -5,6 +5,7 @@ No pickle shows their state. So the garbage collector's references tell whether 
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import inspect
 import logging
@@ -83,6 +84,10 @@ def _shape(roots: Iterable[object]) -> int:
         if id(value) in seen or issubclass(type(value), _GLOBAL):
             continue
         seen.add(id(value))
+        if type(value).__dictoffset__:
+            # Python creates this dict at the first call of `vars`, which would look like a change.
+            with contextlib.suppress(Exception):
+                object.__getattribute__(value, "__dict__")
         parts = list(value.__closure__ or ()) if type(value) is FunctionType else gc.get_referents(value)
         # The order does not count, because an LRU cache changes it at each use.
         shape += sum(map(id, parts))

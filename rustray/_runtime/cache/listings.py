@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from rustray._runtime.cache.ownership import Ownership, kind_of
-from rustray._runtime.cache.stamps import IGNORED, UNKNOWN, Folder, Stamp, Use
+from rustray._runtime.cache.stamps import FINE_TICK_S, IGNORED, UNKNOWN, Folder, Stamp, Use
 from rustray._runtime.cache.verdicts import Listing, suffix_of
 
 Survey = dict[str, Stamp]
@@ -32,8 +32,10 @@ def listings_of(
         is_like_output = kind_of(path) in ownership.output_kinds
         if stamp.changed > since and has_unseen_writes and (is_last or not is_like_output):
             return stamp.value
+        # The access time shows no read from before the last change, or from the same tick of the clock.
+        is_unread = stamp.is_unread and stamp.changed + FINE_TICK_S <= since
         # Before the end, a later element may still read the file.
-        if stamp.is_unread and (is_last or is_like_output):
+        if is_unread and (is_last or is_like_output):
             return IGNORED
         if stamp.changed <= since:
             return stamp.value

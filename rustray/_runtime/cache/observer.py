@@ -72,11 +72,13 @@ class FileReport(NamedTuple):
 class Observer:
     """Observes one worker's copy of a map. `is_copy` is described at `Paths`.
 
-    With `waits`, it lets the clock of files move on. Then each later write has a time after `since`.
+    With `waits`, it lets the clock of files move on. Then the time of a file shows whether it is from before `since`.
     """
 
     def __init__(self, *, is_copy: bool, waits: bool) -> None:
         self.paths = Paths(is_copy=is_copy)
+        if waits:
+            time.sleep(FINE_TICK_S)
         self.since = time.time()
         if waits:
             time.sleep(FINE_TICK_S)

@@ -185,9 +185,7 @@ class RunFiles:
         if due := [folder for folder in self._folders if is_last or folder not in self._surveys]:
             surveys = yield partial(Paths.survey, folders=due, skipped=set(self.ownership.owners))
             for folder, survey in surveys.items():
-                if survey is not None:
-                    survey |= self._removed(self._surveys.get(folder) or {}, survey)
-                self._surveys[folder] = survey
+                self._surveys[folder] = self._renewed(self._surveys.get(folder), survey)
         baseline.listings = listings_of(
             self._surveys,
             whole={folder for folder, is_whole in self._folders.items() if is_whole},
@@ -203,6 +201,14 @@ class RunFiles:
             baseline.final |= yield partial(Paths.stamps, entries=unknown)
         if baseline != self.baseline:
             self.baseline = dataclasses.replace(baseline, version=baseline.version + 1)
+
+    def _renewed(self, before: Survey | None, now: Survey | None) -> Survey | None:
+        if before is None or now is None:
+            return now
+        if not self._has_unseen_writes:
+            # A file that has arrived during the run, and that nothing has read, is like a file that arrives later.
+            now = {path: stamp for path, stamp in now.items() if path in before or not stamp.is_unread}
+        return now | self._removed(before, now)
 
     def _removed(self, before: Mapping[T, Stamp], now: Mapping[T, Stamp]) -> dict[T, Stamp]:
         """Return the old files that have vanished during the run. Elements may have read them before."""

@@ -11,6 +11,7 @@ import glob
 import hashlib
 import os
 import posix
+import re
 import stat
 import struct
 import time
@@ -54,13 +55,13 @@ IGNORED = b"ignored"
 """This stamp matches each state of the file."""
 
 MAX_FILES = 100_000
-FINE_TICK_S = 0.02
+FINE_TICK_S = 0.01
 COARSE_TICK_S = 2.0
 """The longest step of a file system's clock, if its times have fractions of a second and if they have none."""
 _MAX_HASHED = 25 << 20
 _STATUS = struct.Struct("<qdqQ")
 _SKIPPED = frozenset({".DS_Store", ".git", ".ipynb_checkpoints", "__pycache__"})
-_NOT_DATA = ".ipynb", ".log", ".md", ".py", "-journal", "-shm", "-wal"
+_NOT_DATA = re.compile(r"(\.ipynb|\.log|\.md|\.py|-journal|-shm|-wal|nohup\.out|slurm-\w+\.out)$")
 
 
 class Stamp(NamedTuple):
@@ -97,7 +98,7 @@ def parent(path: str) -> str:
 
 
 def is_data(path: str) -> bool:
-    return not path.endswith(_NOT_DATA)
+    return _NOT_DATA.search(path) is None
 
 
 class Paths:

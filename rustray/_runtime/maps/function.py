@@ -74,7 +74,10 @@ def map(  # noqa: A001
         each input. docs/models.md has the rules.
     resume
         Keep the values of this function's runs that failed or were stopped, if only the code has changed. Or pass
-        earlier results, to keep their values without any check.
+        earlier results, to keep their values without any check. "force" also keeps doubtful values.
+    depends_on
+        The files on which saved values depend, besides the observed ones: paths, folders, patterns, or a function that
+        gets the arguments of one element and returns its paths. Without it, RustRay infers them from strings.
     errors
         "keep" returns the results even if elements have failed, and never stops early.
     block
@@ -90,6 +93,8 @@ def map(  # noqa: A001
     ------
     MapError
         Elements have failed. The message names their inputs, and `results` has the other values.
+    ResumeError
+        With `resume=True`, the saved values may be outdated.
     SerializationError
         The function or an input cannot be pickled.
 

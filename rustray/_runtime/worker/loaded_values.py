@@ -81,7 +81,7 @@ def per_worker(factory: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) ->
     Examples
     --------
     >>> model = rustray.per_worker(SentenceTransformer, "sentence-transformers/all-MiniLM-L6-v2")
-    >>> vectors = rustray.map(lambda strings: model().encode(strings), sentences, batch_size=64)
+    >>> vectors = rustray.map(lambda texts: model().encode(texts), sentences, batch_size=64)
     """
     if not callable(factory):
         raise OptionError(

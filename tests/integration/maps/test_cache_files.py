@@ -294,3 +294,13 @@ def test_the_outputs_of_a_group_are_needed() -> None:
     for _ in range(2):
         rustray.map(f, range(4), batch_size=2, cache=True)
         os.remove("3")
+
+
+@pytest.mark.slow
+def test_the_target_of_an_hdf5_link() -> None:
+    h5py = pytest.importorskip("h5py")
+    with h5py.File("scan.h5", "w") as scan:
+        scan["n"] = h5py.ExternalLink("frames.h5", "n")
+    for number in 1, 2:
+        write_number("frames.h5", number)
+        assert sweep("import h5py\ndef f(x): return h5py.File(x)['n'][0]", ["scan.h5"])[0][0] == number
