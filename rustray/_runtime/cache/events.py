@@ -41,7 +41,7 @@ _STANDARD = os.path.dirname(os.__file__) + os.sep
 _READERS_OF_CODE = frozenset({"inspect", "traceback", "warnings", "_py_warnings", "zipimport"})
 _CALLERS_OF_USER_CODE = (
     "rustray._pickling.integrations.",
-    "rustray._runtime.cache.loading",
+    f"{__package__}.loading",
     "rustray._runtime.maps.",
     "rustray._runtime.worker.time_limits",
 )

@@ -6,7 +6,7 @@ import dataclasses
 import threading
 import time
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from rustray._base.errors import RustRayError
 from rustray._base.metrics.functions import Owned
@@ -15,10 +15,8 @@ from rustray._runtime.api.progress import Count, seconds_left
 from rustray._runtime.maps.events import Deliver
 from rustray._runtime.maps.file_access import LocalAccess
 from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
-from rustray._runtime.maps.stamping import Finished
-
-if TYPE_CHECKING:
-    from rustray._runtime.maps.saved import Recorder
+from rustray._runtime.maps.saved import Finished, Recorder
+from rustray._runtime.maps.stamping import Stamper
 
 DISCONNECTED_S = 2.0
 """The driver saves results in the cache. If a kernel asks for none for this long, the cell server does it."""
@@ -157,7 +155,7 @@ class CacheWriter:
         self._cache = cache
         self._outbox = outbox
         self._unsaved: dict[int, Deliver] = {}
-        self._stamper = cache.stamper(LocalAccess(cache.folder))
+        self._stamper = Stamper(cache.new_files(), cache.store, LocalAccess(cache.folder))
         self._addresses: dict[int, bytes] = {}
 
     def add(self, number: int, delivery: Deliver) -> None:

@@ -14,16 +14,46 @@ from msgspec.structs import astuple
 from rustray._base.text import byte_size
 from rustray._runtime.cache import LIVE_VALUES
 from rustray._runtime.cache.fingerprints import Key
-from rustray._runtime.cache.run_files import RunFiles
+from rustray._runtime.cache.observer import FileReport
+from rustray._runtime.cache.run_files import Element, RunFiles
 from rustray._runtime.cache.stamps import Use
 from rustray._runtime.cache.verdicts import Evidence
-from rustray._runtime.maps.file_access import FileAccess
-from rustray._runtime.maps.records import Item, decode
-from rustray._runtime.maps.stamping import Stamped, Stamper
+from rustray._runtime.maps.records import Item, Piece, decode
 from rustray._storage.durable.results import CacheEntry, ResultTable, size_limit
 
 _LIVE = re.compile("|".join(map(re.escape, LIVE_VALUES)).encode())
 _USES = {str(use): use for use in Use}
+
+
+class Finished(NamedTuple):
+    """Elements that have ended. `report` is None after a crash. `keys` may be empty if the inputs are numbers."""
+
+    piece: Piece
+    report: FileReport | None
+    keys: Sequence[Key]
+
+    def elements(self) -> dict[int, Element]:
+        """Return the elements that have files or strings, by their place in the piece."""
+        own = self.report.own if self.report else {}
+        elements: dict[int, Element] = {}
+        if not (own or self.keys):
+            return elements
+        # The elements of a group share one dict. They count as one owner, also if the group is in two pieces.
+        owners = {id(stamps): position for position, stamps in own.items()}
+        for at, index in enumerate(self.piece.indices):
+            position = self.piece.offset + at
+            strings = self.keys[at].strings if self.keys else ()
+            if self.report and position in own:
+                owner = self.report.batch, owners[id(own[position])]
+                elements[at] = Element(owner, own[position], strings)
+            elif strings:
+                elements[at] = Element(index, {}, strings)
+        return elements
+
+
+class Stamped(NamedTuple):
+    finished: Finished
+    evidence: list[Evidence]
 
 
 class Record(Struct, frozen=True, gc=False):
@@ -83,9 +113,8 @@ class Recorder:
     strings: Collection[str]
     is_declared: bool
 
-    def stamper(self, access: FileAccess) -> Stamper:
-        files = RunFiles(self.strings, is_declared=self.is_declared, folder=self.folder)
-        return Stamper(files, self.store, access)
+    def new_files(self) -> RunFiles:
+        return RunFiles(self.strings, is_declared=self.is_declared, folder=self.folder)
 
     def records(self, stamped: Stamped) -> tuple[Records, set[str]]:
         """Return the records of a piece, and the reasons why other values cannot be saved."""

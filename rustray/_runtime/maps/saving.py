@@ -23,8 +23,8 @@ from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.records import Item, Outcome, Piece
 from rustray._runtime.maps.resume import Runs, Segment, addresses_of
-from rustray._runtime.maps.saved import Record, Recorder, Records
-from rustray._runtime.maps.stamping import Finished, Stamper
+from rustray._runtime.maps.saved import Finished, Record, Recorder, Records
+from rustray._runtime.maps.stamping import Stamper
 from rustray._runtime.maps.state import MapState
 from rustray._storage.durable import store_folder
 
@@ -138,7 +138,7 @@ class Saver:
 
     @functools.cached_property
     def stamper(self) -> Stamper:
-        return self.recorder.stamper(self._access)
+        return Stamper(self.recorder.new_files(), self._store, self._access)
 
     @property
     def is_requested(self) -> bool:

@@ -3,54 +3,20 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from rustray._base.errors import DurableStoreError, RustRayError
 from rustray._runtime.cache.baselines import Baselines
-from rustray._runtime.cache.fingerprints import Key
-from rustray._runtime.cache.observer import FileReport
-from rustray._runtime.cache.run_files import Element, RunFiles, Steps
+from rustray._runtime.cache.run_files import RunFiles, Steps
 from rustray._runtime.cache.verdicts import Evidence
 from rustray._runtime.maps.file_access import FileAccess
-from rustray._runtime.maps.records import Piece
+from rustray._runtime.maps.saved import Finished, Stamped
 
 LAST_LOOK_S = 60.0
 """At its end, a map waits this long for a task that looks at files. Then it saves the remaining values as doubtful."""
 SLOW_SHARE = 20
 MAX_PAUSE_S = 5.0
 """Updating the baseline takes one part in `SLOW_SHARE` of the time, unless values would wait longer than this."""
-
-
-class Finished(NamedTuple):
-    """Elements that have ended. `report` is None after a crash. `keys` may be empty if the inputs are numbers."""
-
-    piece: Piece
-    report: FileReport | None
-    keys: Sequence[Key]
-
-    def elements(self) -> dict[int, Element]:
-        """Return the elements that have files or strings, by their place in the piece."""
-        own = self.report.own if self.report else {}
-        elements: dict[int, Element] = {}
-        if not (own or self.keys):
-            return elements
-        # The elements of a group share one dict. They count as one owner, also if the group is in two pieces.
-        owners = {id(stamps): position for position, stamps in own.items()}
-        for at, index in enumerate(self.piece.indices):
-            position = self.piece.offset + at
-            strings = self.keys[at].strings if self.keys else ()
-            if self.report and position in own:
-                owner = self.report.batch, owners[id(own[position])]
-                elements[at] = Element(owner, own[position], strings)
-            elif strings:
-                elements[at] = Element(index, {}, strings)
-        return elements
-
-
-class Stamped(NamedTuple):
-    finished: Finished
-    evidence: list[Evidence]
 
 
 class Stamper:

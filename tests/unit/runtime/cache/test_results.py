@@ -14,8 +14,7 @@ from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.observer import FileReport
 from rustray._runtime.cache.verdicts import Evidence
 from rustray._runtime.maps.records import Outcome, Piece, decode, encode
-from rustray._runtime.maps.saved import Recorder
-from rustray._runtime.maps.stamping import Finished, Stamped
+from rustray._runtime.maps.saved import Finished, Recorder, Stamped
 from rustray._storage.durable import store_folder
 from rustray._storage.durable.results import FILE_NAME, LIMIT_VARIABLE, ResultTable
 from rustray._storage.durable.store import DurableStore

@@ -17,7 +17,8 @@ from rustray._runtime.cache.stamps import Paths, Use
 from rustray._runtime.cache.verdicts import State
 from rustray._runtime.maps.file_access import LocalAccess
 from rustray._runtime.maps.records import Outcome, Piece
-from rustray._runtime.maps.stamping import Finished, Stamper
+from rustray._runtime.maps.saved import Finished
+from rustray._runtime.maps.stamping import Stamper
 
 
 class SlowAccess(LocalAccess):
