@@ -20,6 +20,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import KEY_BYTES, Fingerprint, Key, Subject, differences
 from rustray._runtime.cache.run_files import Look
+from rustray._runtime.cache.runs import other_notebooks_hint
 from rustray._runtime.cache.stamps import Paths, Stamps, Use
 from rustray._runtime.cache.verdicts import SAME, Evidence, State, Verdict
 from rustray._runtime.maps.file_access import FileAccess
@@ -109,7 +110,8 @@ class Reuse:
         if self._saver.runs.has_earlier:
             return
         if refusal is SAME:
-            self._state.notes[NO_RUN] = None
+            hint = other_notebooks_hint(self._saver.recorder.store, self._subject.name)
+            self._state.notes[NO_RUN + hint] = None
         else:
             self._note("the earlier run", refusal)
 
