@@ -166,7 +166,9 @@ class RunFiles:
 
     def _settled(self, path: str, stamp: Stamp) -> bytes:
         """This stamp was taken after the elements. It is valid unless something else has changed the file."""
-        if stamp.changed <= self._since or self._has_unseen_writes or self.ownership.has_written(path):
+        # The files of `depends_on` are inputs, so only an observed write explains a change.
+        may_be_output = self._has_unseen_writes and not self._is_declared
+        if stamp.changed <= self._since or may_be_output or self.ownership.has_written(path):
             return stamp.value
         return UNKNOWN
 

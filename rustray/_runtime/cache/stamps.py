@@ -105,11 +105,13 @@ class Paths:
     """Looks at paths from the working directory `folder`, by default the present one.
 
     With `is_copy`, tasks work in copies of the driver's folder. Each copy has its own times, so the content counts.
+    With `is_remote`, other machines may read the files, so access times prove nothing.
     """
 
-    def __init__(self, folder: str = "", *, is_copy: bool = False) -> None:
+    def __init__(self, folder: str = "", *, is_copy: bool = False, is_remote: bool = False) -> None:
         self.folder = os.path.join(folder or os.getcwd(), "")
         self._is_copy = is_copy
+        self._with_access_times = frozenset() if is_remote else devices_with_access_times()
 
     def whole(self, path: str) -> str:
         return path if path.startswith("/") else self.folder + path
@@ -149,9 +151,8 @@ class Paths:
         changed = status.st_ctime
         if status.st_ctime_ns % 10**9 == 0:
             changed += COARSE_TICK_S
-        is_unread = status.st_atime <= changed and status.st_dev in devices_with_access_times()
+        is_unread = status.st_atime <= changed and status.st_dev in self._with_access_times
         if self._is_copy and path.startswith(self.folder):
-            is_unread = False  # an element may have read another copy
             if status.st_size <= _MAX_HASHED:
                 is_settled = changed + FINE_TICK_S < time.time()
                 value = _content(path, value if is_settled else object())

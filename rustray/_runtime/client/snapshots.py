@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import functools
 import pickle
+import sys
 import threading
 from collections import defaultdict
 from collections.abc import Collection, Sequence
@@ -24,11 +25,13 @@ from rustray._pickling import serialization
 from rustray._pickling.integrations.logging import LoggerSettings, read_loggers, use_loggers
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, take_seed
 from rustray._pickling.integrations.settings.cell_settings import with_own_changes
-from rustray._pickling.serialization import Packed, snapshot
+from rustray._pickling.serialization import Packed, copies, snapshot
 from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.copies import Copy
 from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.serialization.local.scopes import Path
 from rustray._pickling.serialization.pickler import OnArrival
-from rustray._pickling.serialization.snapshot import Copy, Taken
+from rustray._pickling.serialization.snapshot import Taken
 from rustray._runtime.client.functions import LimitedCalls
 from rustray._runtime.client.modules import ModuleChanges
 from rustray._runtime.client.process_context import note_change
@@ -39,6 +42,10 @@ STORED_BYTES = 1 << 20
 """The code of a function or class is stored as an object from this size. In a message, it would delay later ones."""
 ADDITIONS_KEPT = 16
 NOTABLE_S = 1.0
+LEFT_BEHIND = (
+    "rustray: Workers do not get the change of {}, which cannot be serialized. If tasks need it, make it in a "
+    "function with @rustray.setup."
+)
 SLOW_VARIABLE = (
     "`{}` can change in place, so each call of .remote() reads all of it. This has taken {:.1f} s so far. "
     "Store it once with rustray.put and pass the ref, or use rustray.map."
@@ -63,14 +70,15 @@ class Expiring(Protocol):
 
 
 class Snapshots:
-    """Takes the snapshots of one session. `are_copied` is described at `ModuleChanges`."""
+    """Takes the snapshots of one session."""
 
-    def __init__(self, parts: RepeatedParts, are_copied: bool) -> None:
-        self.modules = ModuleChanges(are_copied)
+    def __init__(self, parts: RepeatedParts, is_engine: bool) -> None:
+        self.modules = ModuleChanges(is_engine)
         self._parts = parts
         self._owners: WeakSet[Expiring] = WeakSet()
         self._additions: dict[frozenset[object], Watched] = {}
         self._seconds: dict[str, float] = defaultdict(float)
+        self._reported_packages: set[str] = set()
 
     def on_expiry(self, owner: Expiring) -> None:
         """Call `owner.expire_code()` once, at the next `expire`."""
@@ -101,8 +109,8 @@ class Snapshots:
         `name` describes the value in errors, such as "function f". The stored parts stay for later maps and cells,
         unless the snapshot `is_for_calls` of a function or class, which keeps them itself. Raises SerializationError.
         """
-        self.modules.check_new()
-        taken = snapshot.take(value, name, cell, self.modules.are_copied)
+        taken = snapshot.take(value, name, cell, self.modules.is_engine)
+        self._report(taken.left_behind)
         return taken._replace(packed=self.shorten(taken.packed, keep, is_for_calls))
 
     def shorten(self, packed: Packed, keep: Keep | None, is_for_calls: bool) -> Packed:
@@ -113,6 +121,19 @@ class Snapshots:
             OnArrival(serialization.deserialize, packed.pickle, list(map(bytes, packed.buffers))), 5
         )
         return Packed(data, (), packed.refs)
+
+    def _report(self, left_behind: Sequence[Path]) -> None:
+        """Print one line for each package, once. It is not a warning, because many notebooks hide all warnings."""
+        by_package = defaultdict(list)
+        for path in left_behind:
+            by_package[path.module.partition(".")[0]].append(f"`{path}`")
+        for package, (first, *others) in by_package.items():
+            if package not in self._reported_packages:
+                self._reported_packages.add(package)
+                if len(others) > 2:
+                    others[2:] = [f"{len(others) - 2} more"]
+                names = f"{first} (with {', '.join(others)})" if others else first
+                print(LEFT_BEHIND.format(names), file=sys.stderr)
 
     def pack(self, code: object, name: str, max_calls: int | None = None) -> Taken:
         """Take the snapshot of a remote function or an actor class. A worker unpickles it as a `ReceivedCode`."""
@@ -186,10 +207,10 @@ class FreshCopy:
         kept = {}
         if self._loaded is not None:
             copy, watch = self._loaded
-            if copy.enter():
-                if watch.change() is None or snapshot.is_actor():
+            if copy.enter(is_new_task=True):
+                if watch.change() is None or copies.is_actor():
                     return copy
-                kept = {(one.name, one.address): one.reader()() for one in watch.unset}
+                kept = {variable.name: variable.reader()() for variable in watch.unset}
                 copy.leave()
             del copy, watch
             self._loaded = None
@@ -197,7 +218,7 @@ class FreshCopy:
         copy = Copy(self._code, self._is_addition)
         watch = Watch(copy.value, copy.generators, in_worker=True)
         for variable in watch.unset if kept else ():
-            value = kept.get((variable.name, variable.address), variable.value)
+            value = kept.get(variable.name, variable.value)
             if not isinstance(value, ModuleType):  # the import runs again
                 variable.write(value)
         # An idle worker must not keep files open.
@@ -238,7 +259,7 @@ class ReceivedCode:
     def for_actor(self) -> Any:
         copy = Copy(self._packed.pickle)
         _running.generators = copy.generators
-        snapshot.become_actor()
+        copies.become_actor()
         return copy.value
 
 
@@ -254,7 +275,7 @@ def use_context(context: bytes) -> None:
     if code:
         added = _addition(code, threading.get_ident()).enter()
         # The generators of an actor continue from call to call.
-        if not (snapshot.is_actor() and added.was_used):
+        if not (copies.is_actor() and added.was_used):
             _start_streams(added.generators, added_seeds)
         added.was_used = True
 
@@ -266,7 +287,7 @@ def _start_streams(generators: Sequence[object], seeds: Sequence[Seed]) -> None:
 
 def release() -> None:
     """Let the modules of this worker no longer refer to the values of its last task."""
-    if not snapshot.is_actor():
-        snapshot.leave()
+    if not copies.is_actor():
+        copies.release()
         _addition.cache_clear()
         _running.generators = ()

@@ -76,4 +76,4 @@ def file_access(session: Session, options: TaskOptions) -> FileAccess:
 
 
 def _look(look: Look, is_copy: bool) -> object:
-    return look(Paths(is_copy=is_copy))
+    return look(Paths(is_copy=is_copy, is_remote=True))

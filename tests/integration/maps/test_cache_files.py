@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +12,9 @@ import pytest
 
 import rustray
 from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.inputs import READ_S
 from rustray._runtime.maps.reuse import UNSEEN
+from tests.support import eventually
 from tests.support.data_files import write_number
 from tests.unit.runtime.cache.programs import run
 
@@ -304,3 +308,26 @@ def test_the_target_of_an_hdf5_link() -> None:
     for number in 1, 2:
         write_number("frames.h5", number)
         assert sweep("import h5py\ndef f(x): return h5py.File(x)['n'][0]", ["scan.h5"])[0][0] == number
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    ("action", "depends_on"),
+    [
+        ("print('a' * 999)", None),
+        ("with open('log', 'a') as log: log.write('a' * 999)", None),
+        ("os.system(':')", "in"),
+    ],
+)
+def test_an_edit_during_the_run_is_not_an_output(action: str, depends_on: str | None) -> None:
+    def inputs() -> Iterator[int]:
+        time.sleep(2 * READ_S)  # the input of a slow iterator is sent at once
+        yield 0
+        eventually(Path("done").exists)
+        write_number("in", 22)
+
+    # Like compiled code, `posix.stat` raises no event.
+    source = f"import posix\ndef f(x):\n n = posix.stat('in').st_size\n {action}\n open('done', 'w').close()\n return n"
+    write_number("in", 1)
+    assert sweep(source, inputs(), depends_on=depends_on)[0][0] == 1
+    assert sweep(source, [0], depends_on=depends_on)[0][0] == 2

@@ -119,7 +119,8 @@ def test_the_dashboard_sends_updates(notebook: Notebook) -> None:
     notebook.run("rustray.get(rustray.remote(lambda: 1).remote())")
     notebook.read(
         lambda message: (
-            message["content"].get("comm_id") == model and "tables" in message["content"]["data"]["state"]
+            message["content"].get("comm_id") == model
+            and ["tables"] in message["content"]["data"]["buffer_paths"]
         )
     )
 
