@@ -37,6 +37,7 @@ __all__ = [
     "OwnerDiedError",
     "PendingCallsLimitExceeded",
     "PlacementGroupNotFoundError",
+    "ResumeError",
     "RuntimeEnvSetupError",
     "RustRayError",
     "SerializationError",
@@ -95,6 +96,13 @@ class MapError(RustRayError):
     def __init__(self, message: str, *, results: Any = None) -> None:
         super().__init__(message)
         self.results = results
+
+
+class ResumeError(RustRayError):
+    """`resume=True` cannot tell whether the saved values of a map are still valid. The message names the cause.
+
+    No saved value is lost. `resume="force"` keeps them, and a map without `resume` computes them again.
+    """
 
 
 class WorkerCrashedError(RustRayError):

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from hashlib import sha256
 
 from rustray._runtime.cache import modules
-from rustray._runtime.cache.loading import observed_load
+from rustray._runtime.cache.loading import LoadedValue
 from rustray._runtime.cache.parts import PartHasher
-from rustray._runtime.cache.paths import READ, WRITTEN, Paths
+from rustray._runtime.cache.stamps import WRITES, Paths, Use
 from rustray._runtime.client.setup_steps import StepKey, current_steps
 
 _files: dict[str, dict[str, bool]] = defaultdict(dict)
@@ -23,14 +23,14 @@ A library opens some files only at its first use. Without them, the second run o
 def run_and_hash(name: str, function: object, run: Callable[[], object]) -> StepKey:
     """Call `run`, which runs the step `name` in the driver. `function` has the code and the variables of the step."""
     before = _hash(function)
-    _value, stamps = observed_load(run, before.texts, before.libraries)
+    entries = LoadedValue(run, before.strings).entries
     files = _files[name]
-    for use, path in stamps:
+    for use, path in entries:
         path = os.path.abspath(path)
-        files[path] = files.get(path, False) or use == WRITTEN
-    paths = Paths("", is_copy=False)
+        files[path] = files.get(path, False) or use in WRITES
+    paths = Paths()
     inputs = sorted(path for path, is_written in files.items() if not is_written and os.path.isfile(path))
-    versions = [paths.stamp((READ, path)).value for path in inputs]
+    versions = [paths.stamp((Use.READ, path)).value for path in inputs]
     # A step may assign the variables that it uses. Only their values after the step are the same in each run.
     after = _hash(function)
     hasher = before if after.doubt else after
