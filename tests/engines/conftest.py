@@ -73,20 +73,44 @@ class Python(NamedTuple):
     """The value of PYTHONPATH."""
 
 
+class RayCluster(NamedTuple):
+    """The addresses for a Ray Client, for nodes and drivers, and for `ray job submit`."""
+
+    address: str
+    head: str
+    dashboard: str
+
+
 @pytest.fixture(scope="session")
-def ray_address(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a new Ray cluster with 4 CPUs."""
-    log = tmp_path_factory.mktemp("ray") / "log"
-    port, client_port = free_port(6500), free_port(20100)
+def ray_address(ray_cluster: RayCluster) -> str:
+    return ray_cluster.address
+
+
+@pytest.fixture(scope="session")
+def ray_cluster(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RayCluster]:
+    with ray_head(python, tmp_path_factory.mktemp("ray") / "log", cpus=4) as cluster:
+        yield cluster
+
+
+@contextlib.contextmanager
+def ray_head(python: Python, log: Path, cpus: int, *, takes_jobs: bool = False) -> Iterator[RayCluster]:
+    """Start a Ray cluster. Jobs need Ray's dashboard, which has about ten further processes."""
+    port, client_port, dashboard_port = free_port(6500), free_port(20100), free_port(8300)
     options = [
         "--head",
         "--block",
-        "--num-cpus=4",
+        f"--num-cpus={cpus}",
         f"--port={port}",
         f"--ray-client-server-port={client_port}",
     ]
-    options += ["--node-ip-address=127.0.0.1", f"--temp-dir=/tmp/r{os.getpid()}", "--include-dashboard=false"]
+    options += ["--node-ip-address=127.0.0.1", f"--temp-dir=/tmp/r{os.getpid()}-{port}"]
+    options += [f"--include-dashboard={takes_jobs}", f"--dashboard-port={dashboard_port}"]
     options += ["--disable-usage-stats", "--object-store-memory=200000000"]
+    options += [
+        "--min-worker-port=0",
+        "--max-worker-port=0",
+        f"--dashboard-agent-listen-port={free_port(8400)}",
+    ]
     with contextlib.ExitStack() as cluster:
         # Ray gives up if an agent needs more than 15 s to report a port. No option raises this limit, and fixed
         # ports do not avoid it. The next attempt is faster.
@@ -95,7 +119,11 @@ def ray_address(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Ite
                 running(python, ["ray.scripts.scripts", "start", *options], log, RAY_SETTINGS)
             )
             if eventually(lambda ray=ray: _state(ray, log, client_port), START_S, pause=0.2) == "running":
-                yield f"ray://127.0.0.1:{client_port}"
+                yield RayCluster(
+                    f"ray://127.0.0.1:{client_port}",
+                    f"127.0.0.1:{port}",
+                    f"http://127.0.0.1:{dashboard_port}",
+                )
                 return
             cluster.close()
     pytest.fail(log.read_text())

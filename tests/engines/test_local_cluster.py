@@ -47,7 +47,7 @@ def test_a_program_starts_its_own_cluster(engine: str, package: str, tmp_path: P
 @pytest.mark.linux
 def test_a_local_cluster_of_dask_leaves_no_semaphores() -> None:
     pytest.importorskip("distributed")
-    from rustray._runtime.engines.dask_engine import _local_cluster
+    from rustray._runtime.engines.dask_connect import _local_cluster
 
     earlier = set(psutil.Process().children())  # the cluster of other tests is still running
     with _local_cluster(1):
@@ -70,7 +70,7 @@ def test_ray_uses_the_address_in_the_environment(address: str, tmp_path: Path) -
 )
 def test_a_server_that_ray_cannot_start_is_tried_again(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     ray = pytest.importorskip("ray")
-    from rustray._runtime.engines import ray_engine
+    from rustray._runtime.engines import ray_connect
 
     answers = [ConnectionAbortedError(f"RuntimeError: {text}"), None]
 
@@ -79,5 +79,5 @@ def test_a_server_that_ray_cannot_start_is_tried_again(text: str, monkeypatch: p
             raise error
 
     monkeypatch.setattr(ray, "init", init)
-    ray_engine.connect("ray://127.0.0.1:1", {})
+    ray_connect._init("ray://127.0.0.1:1", {})
     assert not answers

@@ -26,7 +26,7 @@ from rustray._cluster.deploy import discovery, processes, registry
 from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, socket_path
 from rustray._pickling import serialization
 from rustray._pickling.integrations.logging import LoggingConfig
-from rustray._runtime.api import debug
+from rustray._runtime.api import debug, engine_addresses
 from rustray._runtime.api.functions import driver_environment
 from rustray._runtime.client import session as this_process
 from rustray._runtime.client.imports import ImportReporter
@@ -45,11 +45,11 @@ from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import Output, terminal
 
 if TYPE_CHECKING:
+    import distributed
+
     from rustray._cluster.deploy.job_cluster import JobCluster
 
 CONNECT_TIMEOUT_S = 30.0
-ENGINES = ("ray", "dask")
-"""The first parts of the addresses that `rustray._runtime.engines` handles."""
 IGNORED_INIT = frozenset(
     """dashboard_host dashboard_port include_dashboard configure_logging logging_level logging_format
     log_to_driver_level _enable_object_reconstruction _redis_max_memory
@@ -98,7 +98,7 @@ class Context(dict[str, Any]):
 
 
 def init(
-    address: str | None = None,
+    address: str | distributed.Client | distributed.deploy.Cluster | None = None,
     *,
     num_cpus: float | None = None,
     num_gpus: float | None = None,
@@ -136,8 +136,10 @@ def init(
         - a session folder, or the socket of a node.
         - "ssh://[USER@]HOST[:PORT]": a server with an SSH login. This installs RustRay and this program's packages
           there, and starts a cluster. Options follow as in "ssh://login?on=slurm&max=8". See docs/how-to/ssh.md.
-        - "ray://HOST:PORT" or "dask://HOST:PORT": a Ray or Dask cluster. "ray" and "dask" start a new cluster on
-          this machine. If RAY_ADDRESS is set, "ray" connects to that cluster. See docs/engines.md.
+        - a `distributed.Client`, or a Dask cluster object such as a `SLURMCluster`. It stays open after `shutdown`.
+        - "tcp://HOST:PORT" or "tls://HOST:PORT": a Dask scheduler. "dask" starts a Dask cluster on this machine.
+        - "ray://HOST:PORT": a Ray cluster. "ray" uses the connection of an earlier `ray.init`, or else RAY_ADDRESS,
+          or else starts a Ray cluster. It is the default inside ``ray job submit``. See docs/engines.md.
     num_cpus, num_gpus, resources: resources of a new cluster; by default all resources of this machine.
     object_store_memory: shared memory for objects of a new cluster, in bytes or as "2GB"; by default 30 % of all.
     object_spilling_directory: folder for a new cluster's objects that do not fit into memory; by default a temporary
@@ -190,7 +192,8 @@ def init(
     terms = job_options(qos, weight, priority, min_cpus, max_cpus)
     namespace = option_checks.text_or_none("namespace", namespace or None)
     job_name = option_checks.text_or_none("job_name", job_name or None) or ""
-    address = option_checks.text_or_none("address", address or None)
+    if not engine_addresses.is_dask_object(address):
+        address = option_checks.text_or_none("address", address or None)
     if resources is not None:
         resources = dict(option_checks.mapping_or_none("resources", resources) or {})
     if object_store_memory is not None:
@@ -211,12 +214,17 @@ def init(
         ) * 6
         if address in (None, "auto"):
             address = _default_address(address, needs_new_cluster)
-        if needs_new_cluster and address not in (None, "local", *ENGINES):
+        if address in (None, "auto") and not needs_new_cluster and engine_addresses.is_in_ray_job():
+            address = "ray"
+            cells.writer()(
+                "stderr", 'RustRay uses the Ray cluster of this job. init("local") uses only this machine.\n'
+            )
+        if needs_new_cluster and address not in (None, "local", *engine_addresses.NEW_CLUSTERS):
             raise OptionError(
                 "num_cpus, num_gpus, resources, labels, object_store_memory and object_spilling_directory are only for "
                 f"a new cluster. Remove them to connect to {address!r}."
             )
-        if address is not None and address.partition(":")[0] in ENGINES:
+        if engine_addresses.engine_of(address) is not None:
             new: dict[str, Any] = {"num_cpus": num_cpus, "num_gpus": num_gpus, "resources": resources}
             new |= {"labels": processes.checked_labels(labels), "object_store_memory": object_store_memory}
             new["object_spilling_directory"] = spill_folder
@@ -386,7 +394,7 @@ def _connect(
     return session
 
 
-def _connect_engine(address: str, options: dict[str, Any], log_to_driver: bool) -> Session:
+def _connect_engine(address: object, options: dict[str, Any], log_to_driver: bool) -> Session:
     """Connect to a Ray or Dask cluster."""
     engines = importlib.import_module(
         "rustray._runtime.engines.connect"

@@ -49,14 +49,10 @@ class StoredPart(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class RepeatedParts:
-    """The parts of the stored calls of one session. It keeps no call alive.
-
-    `is_on` is False on Ray and Dask, where a comparison would download the stored call.
-    """
+    """The parts of the stored calls of one session. It keeps no call alive."""
 
     _table: ObjectTable
     _writer: Writer
-    _is_on: bool
     _stored: dict[tuple[int, bytes], tuple[Entry, int, int]] = field(default_factory=dict)
     """By the `_sample` of a part: its object, its position, and the size of the whole object."""
     _recent: dict[ObjectRef, int] = field(default_factory=dict)
@@ -69,7 +65,7 @@ class RepeatedParts:
         entry = self._writer.put_packed(packed, contained)
         size = packed_size(packed)
         # A later call must not keep the objects and actors of this one alive.
-        if self._is_on and not contained:
+        if not contained:
             parts = enumerate(_parts(packed.pickle, packed.buffers))
             places = {_sample(part): (entry, at, size) for at, part in parts if len(part) >= MIN_PART}
             with self._table.lock:
@@ -85,8 +81,6 @@ class RepeatedParts:
 
     def shorten(self, packed: Packed) -> Packed:
         """Return a pickle of the same value, in which references replace the parts that are stored."""
-        if not self._is_on:
-            return packed
         parts = _parts(packed.pickle, packed.buffers)
         stored = self._find(parts)
         new = [at for at, part in enumerate(parts) if at not in stored and len(part) >= MIN_PART]
@@ -97,19 +91,18 @@ class RepeatedParts:
 
     def store(self, packed: Packed, keep: Keep | None, stays: bool) -> Packed:
         """Do the same as `shorten` for a snapshot. The result is always small. `stays`: see `MAX_AGE`."""
-        if self._is_on:
-            if stays:
-                self.age()
-            parts = _parts(packed.pickle, packed.buffers)
-            stored = self._find(parts)
-            for at, part in enumerate(parts):
-                if at not in stored and len(part) >= OWN_OBJECT:
-                    stored[at] = StoredPart(self._put_part(part), 1)
-            if stays:
-                self._recent |= {part.ref: 0 for part in stored.values()}
-            if keep is not None:
-                stored = {at: part._replace(ref=self._copy_of(part.ref, keep)) for at, part in stored.items()}
-            packed = _shortened(packed, parts, stored)
+        if stays:
+            self.age()
+        parts = _parts(packed.pickle, packed.buffers)
+        stored = self._find(parts)
+        for at, part in enumerate(parts):
+            if at not in stored and len(part) >= OWN_OBJECT:
+                stored[at] = StoredPart(self._put_part(part), 1)
+        if stays:
+            self._recent |= {part.ref: 0 for part in stored.values()}
+        if keep is not None:
+            stored = {at: part._replace(ref=self._copy_of(part.ref, keep)) for at, part in stored.items()}
+        packed = _shortened(packed, parts, stored)
         if packed_size(packed) < INLINE_LIMIT:
             return packed
         ref = self._writer.put_pickled(packed) if keep is None else keep(packed)

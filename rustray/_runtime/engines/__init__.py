@@ -6,17 +6,13 @@ RustRay node: `engines.backend` passes tasks, actors and large values to an `Eng
 
 from __future__ import annotations
 
-import os
-import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from importlib import util
-from pathlib import Path
 from typing import Protocol
 
 from rustray._base.errors import RustRayError, UnsupportedError
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
-from rustray._runtime.engines.records import EngineJob, EngineNode, Events, Native, Request
+from rustray._runtime.engines.records import EngineJob, EngineNode, Events, LargeValue, Native, Request
 
 
 class Engine(Protocol):
@@ -32,6 +28,7 @@ class Engine(Protocol):
         - "spread": distribute tasks evenly over the nodes.
     event_address: where other processes send the events of this process's tasks. None if it has no such address.
     runs_one_task: whether a worker process runs only one task at a time, in its main thread.
+    is_borrowed: whether the connection belongs to the user. It then stays open after `close`.
     lend: lets other tasks run while a task waits. None if `wait` does this.
     """
 
@@ -39,6 +36,7 @@ class Engine(Protocol):
     can: frozenset[str]
     event_address: str | None
     runs_one_task: bool
+    is_borrowed: bool
 
     @property
     def lend(self) -> Callable[[], AbstractContextManager[None]] | None: ...
@@ -76,9 +74,10 @@ class Engine(Protocol):
     def run_on(self, node: str, function: Callable[..., object], *args: object) -> Native:
         """Call a function on a machine, without resources. Return the reference to its result."""
 
-    def put(self, value: object) -> Native: ...
+    def put(self, value: LargeValue) -> Native:
+        """Store a copy of a value."""
 
-    def get(self, ref: Native) -> object:
+    def get(self, ref: Native) -> LargeValue:
         """Return a value. Blocks while it is copied to this machine. Raises the engine's own errors."""
 
     def when_done(self, ref: Native, call: Callable[[object], object]) -> None:
@@ -108,7 +107,11 @@ class Engine(Protocol):
     def versions(self) -> dict[str, str]:
         """Return the result of `runtime_env.versions.installed` in a worker. Blocks."""
 
-    def close(self) -> None: ...
+    def is_connected(self) -> bool:
+        """Return False if the user has closed the connection, or the cluster has ended."""
+
+    def close(self) -> None:
+        """Release what this engine has created in the cluster."""
 
 
 def unsupported(engine: Engine | type[Engine], what: str) -> UnsupportedError:
@@ -127,26 +130,3 @@ def check_scheduling(engine: Engine, spec: ClassSpec) -> None:
         raise unsupported(engine, "The choice of a node with scheduling_strategy or label_selector")
     if constraint and "spread" not in engine.can:
         raise unsupported(engine, 'The option scheduling_strategy="SPREAD"')
-
-
-# The workers need no installation of RustRay, because the engines send it to them.
-
-
-def package_files(package: str) -> Iterator[tuple[str, bytes]]:
-    """Yield the name and the content of each module in the folder `package`, and its compiled code.
-
-    Without the compiled code, the first task of each worker would take seconds longer.
-    """
-    for path in sorted(Path(package).rglob("*.py")):
-        source = path.read_bytes()
-        place = os.path.relpath(path, os.path.dirname(package))
-        yield place, source
-        try:
-            compiled = Path(util.cache_from_source(path)).read_bytes()
-        except FileNotFoundError:
-            continue
-        time = int(path.stat().st_mtime) & 0xFFFFFFFF
-        if compiled[4:16] == struct.pack("<III", 0, time, len(source) & 0xFFFFFFFF):
-            # With the flag 1, Python uses the compiled code without checking the source file.
-            header = compiled[:4] + struct.pack("<I", 1) + util.source_hash(source)
-            yield util.cache_from_source(place), header + compiled[16:]

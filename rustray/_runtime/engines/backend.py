@@ -16,6 +16,7 @@ from rustray._base.errors import (
     ActorAlreadyExistsError,
     ActorNotFoundError,
     RustRayError,
+    SessionError,
     error_packing,
 )
 from rustray._base.model.ids import ClientNumber
@@ -52,6 +53,8 @@ class EngineBackend:
         """Objects without references in this process, until the next tick releases their tasks."""
         self._uncreated: dict[bytes, ActorSpec] = {}
         """The specifications of actors that wait for their entry, or for the arguments of their constructor."""
+        self._own_actors: set[bytes] = set()
+        """The actors that end with this session."""
         self._work: queue.SimpleQueue[Callable[[], object] | None] = queue.SimpleQueue()
 
     def open_store(self, session: Session) -> EngineStore:
@@ -136,7 +139,7 @@ class EngineBackend:
             try:
                 work()
             except Exception as error:
-                if self._session.ended is None:
+                if self._check_connection():
                     self._session.on_defect(error)
             del work
             self._session.reactor.wake()
@@ -223,6 +226,8 @@ class EngineBackend:
         self.when_done(failure, partial(self._on_constructed, actor))
         with session.objects.lock:
             self.store.sources[actor] = Hosted(native)
+            if not spec["detached"]:
+                self._own_actors.add(actor)
             if isinstance(target := session.actors.find(actor), EngineActor):
                 target.dispatch()
 
@@ -287,9 +292,12 @@ class EngineBackend:
 
     def _on_removed(self, oid: bytes) -> None:
         self.store.sources.pop(oid, None)
+        self._own_actors.discard(oid)
         self._freed.append(oid)
 
     def tick(self, now: float) -> None:
+        if not self._check_connection():
+            return
         while self._freed:
             self._session.tasks.on_freed(self._freed.popleft())
         with self._session.objects.lock:
@@ -298,6 +306,17 @@ class EngineBackend:
             self.calls.check_time_limits(now)
             for function in self.functions():
                 function.send_queue()
+
+    def _check_connection(self) -> bool:
+        """End the session if its connection has ended. Return whether the session continues."""
+        if self._session.ended is None and not self.engine.is_connected():
+            self._session.end(
+                SessionError(
+                    f"The connection to {self.engine.name} was closed, or the cluster has ended. Connect again with "
+                    "rustray.init(...), or with %rustray init in a notebook."
+                )
+            )
+        return self._session.ended is None
 
     def fail_all(self, error: bytes) -> None:
         with self._session.objects.lock:
@@ -310,7 +329,20 @@ class EngineBackend:
 
     def close(self) -> None:
         self._work.put(None)
+        if self.engine.is_borrowed and self.engine.is_connected():
+            self._end_work()
         self.engine.close()
+
+    def _end_work(self) -> None:
+        """End the tasks and actors of this session. The engine would do this only when the connection ends."""
+        with self._session.objects.lock:
+            jobs = [sent.job for sent in self.calls.open.values() if not sent.task.target.is_actor]
+            actors = [self.store.sources.get(actor) for actor in self._own_actors]
+        for job in {job.status: job for job in jobs}.values():
+            self.engine.cancel(job, force=True, recursive=True)
+        for source in actors:
+            if isinstance(source, Hosted):
+                self.engine.kill(source.actor, no_restart=True)
 
 
 _UNAVAILABLE: dict[type, str] = {

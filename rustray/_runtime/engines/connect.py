@@ -13,27 +13,25 @@ from typing import Any
 from rustray._base.errors import VersionMismatchError
 from rustray._base.runtime_env.versions import as_display, differences, used
 from rustray._base.wire.builds import changed_files
+from rustray._runtime.api.engine_addresses import address_text, engine_of
 from rustray._runtime.client.records import OutputReceiver
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, unsupported
 from rustray._runtime.engines.backend import EngineBackend
 
-ENGINES = {"ray": "rustray._runtime.engines.ray_engine", "dask": "rustray._runtime.engines.dask_engine"}
-"""The modules of the engines, by the first part of an address such as "ray://HOST:PORT"."""
 
-
-def open_engine(address: str, options: Mapping[str, Any]) -> Engine:
+def open_engine(address: Any, options: Mapping[str, Any]) -> Engine:
     """Connect to the cluster at `address`.
 
     `options` are arguments of `rustray.init`. "new" contains the arguments that the user has given for a new cluster.
     """
-    module = importlib.import_module(ENGINES[address.partition(":")[0]])
+    module = importlib.import_module(f"{__package__}.{engine_of(address)}_connect")
     engine: Engine = module.connect(address, options)
     return engine
 
 
-def open_session(address: str, options: Mapping[str, Any], output: OutputReceiver) -> Session:
+def open_session(address: Any, options: Mapping[str, Any], output: OutputReceiver) -> Session:
     """Connect this program to the cluster of another engine.
 
     `options` are arguments of `rustray.init`. "scheduling" is the result of `model.options.job_options`.
@@ -47,7 +45,7 @@ def open_session(address: str, options: Mapping[str, Any], output: OutputReceive
         "job": random.getrandbits(31),
         "node": engine.name,
         "folder": tempfile.gettempdir(),
-        "socket": address,
+        "socket": address_text(address),
         "runtime_env": None,
         "engine_env": (options.get("runtime_env") or {}, started),  # for the keys of the cache
     }

@@ -4,122 +4,43 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
-import io
 import itertools
-import os
 import pickle
-import queue
-import subprocess
-import sys
-import tempfile
 import threading
 import time
 import types
 import uuid
-import warnings
-import zipfile
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import distributed
+from dask.task_spec import List as TaskList
+from dask.task_spec import Task, TaskRef
 from distributed import threadpoolexecutor
 from distributed.worker_state_machine import SecedeEvent
 
 from rustray._base import errors
-from rustray._base.runtime_env.versions import PYTHON, differences, installed
-from rustray._base.system.programs import kill_family
-from rustray._base.wire.builds import BUILD, FOLDER
+from rustray._base.runtime_env.versions import installed
+from rustray._base.wire.builds import BUILD
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
-from rustray._runtime.engines import package_files, unsupported
+from rustray._runtime.engines import dask_values, unsupported
 from rustray._runtime.engines.channel import EngineChannel
-from rustray._runtime.engines.records import EngineJob, EngineNode, Events, Native, Request
+from rustray._runtime.engines.dask_values import DaskValue
+from rustray._runtime.engines.records import (
+    EngineJob,
+    EngineNode,
+    Events,
+    LargeValue,
+    Native,
+    Request,
+    Status,
+)
 from rustray._runtime.engines.worker import HostedActor, run_task, with_stored_values, worker_of_process
 
-CONNECT_S = 30.0
-START_S = 120.0
-"""Time limit for the start of the workers on a busy machine."""
-READ_AT_ONCE = 500
 TURN_S = 10.0
 """Seconds for which a call of an actor waits for earlier calls that have not arrived."""
-
-
-def connect(address: str, options: Mapping[str, Any]) -> DaskEngine:
-    """Connect to "dask://HOST:PORT", or start a cluster on this machine for "dask"."""
-    place = address.partition("://")[2]
-    new = options["new"]
-    for name in ("runtime_env", *(new.keys() - {"num_cpus"})):
-        if options.get(name) or name in new:
-            raise unsupported(DaskEngine, f"The option {name}")
-    with contextlib.ExitStack() as started:
-        try:
-            if not place:
-                place = started.enter_context(
-                    _local_cluster(max(1, int(new.get("num_cpus") or os.cpu_count() or 1)))
-                )
-            with warnings.catch_warnings():  # `open_session` shows a table of versions
-                warnings.simplefilter("ignore", distributed.versions.VersionMismatchWarning)
-                client = distributed.Client(f"tcp://{place}", timeout=CONNECT_S)
-            started.callback(client.close)
-            # Workers with another version of Python cannot read our code, so this must be the first check.
-            for report in client.get_versions()["workers"].values():
-                version = ".".join(report["packages"]["python"].split(".")[:3])
-                differences(installed(), {PYTHON: version}, DaskEngine.name)
-            _send_package(client)
-        except OSError as error:  # this includes TimeoutError
-            raise errors.ClusterStartError(f"Cannot connect to Dask at {address!r}: {error}") from error
-        return DaskEngine(client, started.pop_all().close)
-
-
-@contextlib.contextmanager
-def _local_cluster(workers: int) -> Iterator[str]:
-    """Start a cluster on this machine. Yield its "HOST:PORT", and stop it afterwards.
-
-    The workers of `distributed.LocalCluster` would import the program's main file, and start clusters themselves.
-    """
-    command = [sys.executable, "-m", "distributed.cli.dask_worker", "--no-dashboard", "--nthreads=1"]
-    with (
-        tempfile.TemporaryDirectory(prefix="rustray-dask-", ignore_cleanup_errors=True) as folder,
-        distributed.LocalCluster(n_workers=0, host="127.0.0.1", dashboard_address="127.0.0.1:0") as cluster,
-        subprocess.Popen(
-            [*command, f"--nworkers={workers}", f"--local-directory={folder}", cluster.scheduler_address],
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            start_new_session=True,  # the stop button of a notebook interrupts the whole session of the kernel
-        ) as process,
-    ):
-        try:
-            with distributed.Client(cluster) as client:
-                client.wait_for_workers(workers, timeout=START_S)
-            yield cluster.scheduler_address.partition("://")[2]
-        finally:
-            kill_family(process.pid)
-
-
-def _send_package(client: distributed.Client) -> None:
-    """Send RustRay to all present and future workers, so that it need not be installed there."""
-    archive = io.BytesIO()
-    with zipfile.ZipFile(archive, "w") as files:
-        for file, content in package_files(FOLDER):
-            files.writestr(zipfile.ZipInfo(file), content, zipfile.ZIP_DEFLATED, 1)
-    data = archive.getvalue()
-    name = f"rustray-{hashlib.sha1(data, usedforsecurity=False).hexdigest()}"
-
-    class Package(distributed.WorkerPlugin):  # type: ignore[misc]  # defined here, so that its code is sent
-        def setup(self, worker: distributed.Worker) -> None:
-            path = os.path.join(worker.local_directory, name)
-            if path in sys.path:
-                return
-            with zipfile.ZipFile(io.BytesIO(data)) as files:
-                files.extractall(path)
-            # The worker may have loaded another version of RustRay.
-            sys.path[:] = [path, *(other for other in sys.path if "rustray-" not in os.path.basename(other))]
-            for module in [module for module in sys.modules.copy() if module.partition(".")[0] == "rustray"]:
-                del sys.modules[module]
-
-    client.register_plugin(Package(), name="rustray")  # replaces the plugin of an earlier program
 
 
 class _Ref:
@@ -160,42 +81,25 @@ class _CallResult:
         )
 
 
-class _CallResultItem:
-    """One large result of a call of an actor. It is sent together with the values that contain it."""
-
-    def __init__(self, reply: Future[Native], index: int) -> None:
-        self.reply = reply
-        self.index = index
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return _Value, (self.reply.result()[self.index],)
-
-
-class _Value:
-    def __init__(self, value: object) -> None:
-        self.value = value
-
-
 class DaskEngine:
+    """In the driver, `disconnect` closes the `client`. Without it, the client is borrowed. A worker gives neither."""
+
     name = "Dask"
     can = frozenset[str]()
     runs_one_task = False
 
     def __init__(
-        self, client: distributed.Client | None = None, disconnect: Callable[[], object] = lambda: None
+        self, client: distributed.Client | None = None, disconnect: Callable[[], object] | None = None
     ) -> None:
         self.event_address: str | None = None
         self._disconnect = disconnect
+        self.is_borrowed = disconnect is None
         global _client
         self._client = _client = client or distributed.get_client()
         self._turns = defaultdict[str, Callable[[], int]](lambda: itertools.count().__next__)
         """For each actor, the number of the next call of this process."""
         self._worker: Native = None if client else distributed.get_worker()
         self._id = uuid.uuid4().hex
-        self._done: queue.SimpleQueue[tuple[distributed.Future, Callable[[object], object]]] = (
-            queue.SimpleQueue()
-        )
-        threading.Thread(target=self._deliver, name="rustray-results", daemon=True).start()
         self._registered: list[str] = []
         """The names of actors that end with this program."""
 
@@ -227,12 +131,15 @@ class DaskEngine:
         retries: int,
     ) -> EngineJob:
         name, code, options = function
-        packed = pickle.dumps((code, payload))
+        packed, values = dask_values.pack(self._client, (code, payload))
         key = f"{name}-{uuid.uuid4().hex}"
-        futures = [need.future for need in needs if isinstance(need, _Ref)]
+        statuses = [TaskRef(need.future.key) for need in needs if isinstance(need, _Ref)]
+        buffers = TaskList(*(TaskRef(future.key) for future in values))
+        # Dask would queue all tasks of a map at the one worker that has its large variable, while the others are idle.
+        # It gives a "data producer" to any worker with a free thread.
+        task = Task(key, _RUN, packed, buffers, *statuses, _data_producer=bool(values))
         # Dask runs the task of a lost worker again by itself. Its option `retries` is for errors of the user's code.
-        whole = self._client.submit(_RUN, packed, *futures, key=key, pure=False, **options)
-        return EngineJob(_Ref(whole))
+        return EngineJob(_Ref(self._client.get({key: task}, key, sync=False, **options)))
 
     def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
         if isinstance(job.status, _Ref):
@@ -247,7 +154,7 @@ class DaskEngine:
     # -- actors ----------------------------------------------------------------------------------------
 
     def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
-        packed = pickle.dumps((actor, spec, payload))
+        packed = pickle.dumps((actor, spec, payload), protocol=5)
         key = f"{spec['name']}-{uuid.uuid4().hex}"
         options = self._options(spec)
         future = self._client.submit(_CREATE_ACTOR, packed, key=key, actor=True, pure=False, **options)
@@ -266,10 +173,8 @@ class DaskEngine:
 
     def call(self, actor: Native, payload: Request, returns: int) -> EngineJob:
         turn = self._turns[actor.future.key]()
-        reply = self._call_method(actor, "call", self._id, turn, pickle.dumps(payload), returns).reply
-        return EngineJob(
-            _CallResult(reply), tuple(_CallResultItem(reply, 1 + index) for index in range(returns))
-        )
+        # A call contains its large values. An upload would wait for a free thread, which an actor does not need.
+        return EngineJob(self._call_method(actor, "call", self._id, turn, pickle.dumps(payload, protocol=5)))
 
     def _call_method(self, actor: Native, method: str, *args: object) -> _CallResult:
         """Call a method of `_DaskActor` without blocking."""
@@ -297,36 +202,25 @@ class DaskEngine:
 
     # -- objects ---------------------------------------------------------------------------------------
 
-    def put(self, value: object) -> Native:
-        # Dask would store each element of a list separately.
-        return _Ref(self._client.scatter([value], hash=False)[0])
+    def put(self, value: LargeValue) -> DaskValue:
+        return DaskValue.copy_of(value)
 
-    def get(self, ref: Native) -> object:
-        if isinstance(ref, _CallResultItem):
-            return ref.reply.result()[ref.index]
-        return ref.value if isinstance(ref, _Value) else ref.future.result()
+    def get(self, ref: DaskValue) -> LargeValue:
+        return ref.read()
 
     def when_done(self, ref: Native, call: Callable[[object], object]) -> None:
-        if isinstance(ref, _CallResult):
-            ref.reply.add_done_callback(lambda reply: call(_outcome_of_call(reply)))
-        else:
-            ref.future.add_done_callback(lambda future: self._done.put((future, call)))
-
-    def _deliver(self) -> None:
-        """Read the values of finished futures. One request reads all futures that are finished at this time."""
-        while True:
-            finished = [self._done.get()]
-            with contextlib.suppress(queue.Empty):
-                while len(finished) < READ_AT_ONCE:
-                    finished.append(self._done.get_nowait())
-            readable = [future for future, _call in finished if future.status == "finished"]
+        async def download() -> None:
+            # Dask joins simultaneous downloads into one request. If the result is lost, this waits for the next run.
             try:
-                values = dict(zip(readable, self._client.gather(readable), strict=True))
-            except Exception:  # one of them was lost or cancelled in the meantime
-                values = {}
-            for future, call in finished:
-                call(values[future] if future in values else _outcome(future))
-            del finished, readable, values, future, call
+                outcome = await ref.future
+            except BaseException as error:  # also CancelledError, and the SystemExit of a task
+                outcome = error
+            call(outcome)
+
+        if isinstance(ref, _CallResult):
+            ref.reply.add_done_callback(lambda reply: call(reply.exception() or reply.result()))
+        else:
+            self._client.loop.add_callback(download)
 
     def error(self, error: BaseException, name: str) -> errors.RustRayError:
         """Return RustRay's error for an error of Dask."""
@@ -396,11 +290,21 @@ class DaskEngine:
     def nodes(self) -> list[EngineNode]:
         """Return the workers. Each of them counts as a node."""
         rows: list[EngineNode] = []
-        for address, worker in self._client.scheduler_info(n_workers=-1)["workers"].items():
+        workers = self._client.scheduler_info(n_workers=-1)["workers"]
+        assigned = {}
+        if any(worker["resources"] for worker in workers.values()):
+            assigned = self._client.run_on_scheduler(
+                lambda dask_scheduler: {
+                    name: state.used_resources for name, state in dask_scheduler.workers.items()
+                }
+            )
+        for address, worker in workers.items():
+            used = assigned.get(address, {})
+            free = {name: max(0.0, total - used.get(name, 0)) for name, total in worker["resources"].items()}
             measured = worker["metrics"]
             threads = float(worker["nthreads"])
-            memory = float(worker["memory_limit"])
-            busy = min(threads, float(measured.get("executing", 0)))
+            memory = float(worker["memory_limit"] or 0)
+            busy = min(threads, float(measured.get("task_counts", {}).get("executing", 0)))
             usage = {
                 "cpu": measured.get("cpu", 0.0) / max(1.0, threads),
                 "cpus": threads,
@@ -415,8 +319,8 @@ class DaskEngine:
                     "alive": True,
                     "hostname": worker["host"],
                     "address": address.partition("://")[2],
-                    "resources": {"CPU": threads, "memory": memory},
-                    "available": {"CPU": threads - busy, "memory": memory},
+                    "resources": {**worker["resources"], "CPU": threads, "memory": memory},
+                    "available": {**free, "CPU": threads - busy, "memory": memory},
                     "labels": {},
                     "usage": usage,
                 }
@@ -424,40 +328,37 @@ class DaskEngine:
         return rows
 
     def versions(self) -> dict[str, str]:
-        return next(iter(self._client.run(installed).values()), installed())  # no worker may have joined yet
+        # The cluster may have no worker yet, and a worker may leave at any time.
+        answers = self._client.run(installed, on_error="ignore")
+        return next(iter(answers.values()), installed())
+
+    def is_connected(self) -> bool:
+        return self._client.status not in ("closing", "closed")
 
     def close(self) -> None:
-        for name in self._registered:
-            with contextlib.suppress(Exception):  # the scheduler has ended
+        dask_values.release_all()
+        with contextlib.suppress(Exception):  # the connection has ended; Dask has no common class for this
+            if self.event_address is not None:
+                self._client.unsubscribe_topic(self.event_address)
+            for name in self._registered:
                 self._client.unpublish_dataset(name)
-        self._disconnect()
+        if self._disconnect is not None:
+            self._disconnect()
 
 
 def _registered(name: str, namespace: str) -> str:
     return f"rustray-actor-{namespace}-{name}"
 
 
-def _outcome(future: distributed.Future) -> object:
-    try:
-        return future.result()
-    except BaseException as error:  # CancelledError is not a subclass of Exception
-        return error
-
-
 class _ActorLost(Exception):
     """The worker of an actor has ended, or the actor was killed."""
-
-
-def _outcome_of_call(reply: Future[Native]) -> object:
-    result = reply.exception() or reply.result()
-    return result[0] if isinstance(result, list) else result
 
 
 # -- in the workers ----------------------------------------------------------------------------------------
 
 
-def execute(packed: bytes, *ready: object) -> object:
-    code, payload = pickle.loads(packed)
+def execute(packed: bytes, buffers: Sequence[memoryview], *ready: object) -> object:
+    code, payload = pickle.loads(packed, buffers=buffers)
     try:
         status = run_task(DaskEngine, code, payload, *ready)
     finally:
@@ -490,14 +391,15 @@ class _DaskActor:
     async def description(self) -> tuple[bytes, HandleSpec]:
         return self._hosted.id, self._hosted.spec["handle"]
 
-    async def call(self, caller: str, turn: int, packed: bytes, returns: int) -> list[object]:
+    async def call(self, caller: str, turn: int, packed: bytes) -> Status:
         async with self._moved:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._moved.wait_for(lambda: self._next[caller] >= turn), TURN_S)
             answer = self._start(pickle.loads(packed))
             self._next[caller] = turn + 1
             self._moved.notify_all()
-        return self._hosted.finish(await asyncio.wrap_future(answer), returns)
+        status = self._hosted.finish(await asyncio.wrap_future(answer))
+        return with_stored_values(worker_of_process(DaskEngine, "").engine, status)
 
     def _start(self, payload: Request) -> Future[EngineChannel]:
         if not self._hosted.is_concurrent:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import pickle
-from collections.abc import Callable, Iterable, Sequence
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import SupportsIndex
 
 from rustray._base.errors import SessionError, error_packing
 from rustray._base.wire.messages.tasks import Failure, InStore, Result
@@ -14,29 +13,18 @@ from rustray._runtime.client.objects import ObjectTable, entries_of
 from rustray._runtime.client.records import BLOCK, ERROR, VALUE, Entry, Task, small_value
 from rustray._runtime.client.tasks import results_of, unpack_result
 from rustray._runtime.engines import Engine
-from rustray._runtime.engines.records import EngineJob, Known, Native, Promised, Source, Sources, Status
+from rustray._runtime.engines.records import (
+    Buffer,
+    EngineJob,
+    Known,
+    LargeValue,
+    Native,
+    Promised,
+    Source,
+    Sources,
+    Status,
+)
 from rustray._storage.store.copy_on_write import OnRelease
-
-
-class Buffer:
-    """Bytes that pickle does not copy. Unlike a `PickleBuffer`, it can be pickled again after it was received."""
-
-    __slots__ = ("raw",)
-
-    def __init__(self, raw: bytes | memoryview | pickle.PickleBuffer) -> None:
-        self.raw = raw
-
-    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[object, ...]:
-        return Buffer, (pickle.PickleBuffer(self.raw) if int(protocol) >= 5 else bytes(self.raw),)
-
-
-@dataclass(frozen=True)
-class LargeValue:
-    """A value in the store of the engine. `sources` belong to the references in it."""
-
-    pickle: bytes
-    buffers: Sequence[Buffer]
-    sources: Sources
 
 
 @dataclass(eq=False, repr=False)
@@ -63,24 +51,26 @@ class EngineStore:
     def write_results(self, values: Sequence[serialization.Packed]) -> list[Native]:
         """Keep the large results of a task in this process. The task returns them, so that its submitter owns them."""
         return [
-            LargeValue(one.pickle, list(map(Buffer, one.buffers)), self.sources_of(entries_of(one.refs)))
-            for one in values
+            LargeValue(
+                list(map(Buffer, (packed.pickle, *packed.buffers))), self.sources_of(entries_of(packed.refs))
+            )
+            for packed in values
         ]
 
     def seal(self, *_block: object, **_options: object) -> None:
         """Do nothing. The value is complete when it is written."""
 
-    def read(self, location: Native, on_release: OnRelease) -> tuple[bytes, list[memoryview]]:
+    def read(self, location: Native, on_release: OnRelease) -> tuple[bytes | memoryview, list[memoryview]]:
         try:
             value = self._engine.get(location)
         except Exception as error:
             raise self._engine.error(error, "the object") from None
         finally:
             on_release(False)  # the buffers keep their memory alive  # noqa: FBT003
-        assert isinstance(value, LargeValue)
         self.add_sources(value.sources)
         # Other tasks may use the same memory, so `deserialize` must copy it.
-        return value.pickle, [memoryview(buffer.raw).toreadonly() for buffer in value.buffers]
+        data, *buffers = (memoryview(part.raw).toreadonly() for part in value.parts)
+        return data, buffers
 
     # -- sources ---------------------------------------------------------------------------------------
 
@@ -93,8 +83,10 @@ class EngineStore:
         # Without a payload, it is an actor that does not exist yet.
         if entry.state == VALUE and entry.payload is not None:
             return Known(small_value(entry.payload), self.sources_of(entry.contains))
-        if entry.state in (BLOCK, ERROR):
-            return Known(InStore(entry.payload) if entry.state == BLOCK else Failure(entry.payload), {})
+        if entry.state == BLOCK:
+            return Known(InStore(entry.payload), self.sources_of(entry.contains))
+        if entry.state == ERROR:
+            return Known(Failure(entry.payload), {})
         task = entry.task
         if task is None or entry not in task.entries or (job := self._job_of(task)) is None:
             raise SessionError(
@@ -110,6 +102,19 @@ class EngineStore:
             entry = self._objects.entries.get(oid)
             if entry is None or not entry.owned:
                 self.sources[oid] = source
+
+    @contextlib.contextmanager
+    def holding(self, sources: Sources) -> Iterator[None]:
+        """Keep the sources of a task while it runs. Afterwards, drop those to which this process has no reference."""
+        objects = self._objects
+        with objects.lock:
+            self.add_sources(sources)
+            entries = [objects.entries.get(oid) or objects.enter(oid) for oid in sources]
+            objects.pin(entries)
+        try:
+            yield
+        finally:
+            objects.unpin(entries)
 
     def on_want(self, oid: bytes) -> None:
         """This process needs a value. Deliver it, or request it from the engine."""

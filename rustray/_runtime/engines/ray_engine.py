@@ -5,30 +5,30 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import logging
-import os
-import pathlib
 import signal
-import sys
-import tempfile
 import threading
 import types
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
-import cloudpickle
-import psutil
 import ray
 from ray import exceptions as ray_errors
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rustray._base import errors
 from rustray._base.runtime_env.versions import installed
-from rustray._base.system.programs import send_signal
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
-from rustray._runtime.engines import package_files, unsupported
-from rustray._runtime.engines.records import EngineJob, EngineNode, Events, Native, Request
+from rustray._runtime.engines.ray_package import remote_class, remote_function
+from rustray._runtime.engines.records import (
+    Buffer,
+    EngineJob,
+    EngineNode,
+    Events,
+    LargeValue,
+    Native,
+    Request,
+)
 from rustray._runtime.engines.worker import HostedActor, run_task, with_separate_values
 from rustray._runtime.worker.executor import Exit
 
@@ -39,105 +39,8 @@ CLOSE_S = 5.0
 TAKE_S = 10.0
 """Seconds for which a request for events waits."""
 CALLS_AT_ONCE = 10_000
-START_ATTEMPTS = 3
-WORKER_START_S = 600
-"""Seconds for the start of a worker in a cluster that RustRay starts. A busy machine can exceed Ray's default of 60."""
 RELEASE_S = 0.01
 """Seconds for which `RayEngine.release` interrupts a task. Ray starts other tasks at the beginning of this time."""
-
-
-def connect(address: str, options: Mapping[str, Any]) -> RayEngine:
-    """Connect to "ray://HOST:PORT" (a Ray Client), "ray:HOST:PORT" or "ray:auto".
-
-    "ray" is the cluster in the environment variable RAY_ADDRESS. If it is not set, start a new cluster.
-    """
-    runtime_env = dict(options.get("runtime_env") or {})
-    given: dict[str, object] = {
-        "runtime_env": runtime_env,
-        "namespace": options.get("namespace"),
-        "log_to_driver": False,
-        "configure_logging": False,
-    }
-    if address == "ray":
-        address = os.environ.get("RAY_ADDRESS") or "local"
-    if not address.startswith("ray://"):
-        address = address.removeprefix("ray:")
-        new = dict(options["new"])
-        if new.pop("object_spilling_directory", None):
-            raise unsupported(RayEngine, "The option object_spilling_directory")
-        given |= {**new, "include_dashboard": False}
-    log = logging.getLogger("ray")
-    level = log.level
-    log.setLevel(logging.ERROR)  # Ray would fill the first cell of the notebook with lines about its packages
-    folder = tempfile.TemporaryDirectory(prefix="rustray-")
-    try:
-        modules = [_copy(module, folder.name) for module in (sys.modules["rustray"], cloudpickle)]
-        runtime_env["py_modules"] = [*runtime_env.get("py_modules", ()), *modules]
-        if address.startswith("ray://"):
-            _use_token()
-        if address == "local":
-            _start(given)
-        else:
-            _join(address, given)
-    except Exception as error:  # Ray has no common class for these errors
-        raise errors.ClusterStartError(f"Cannot connect to Ray at {address!r}: {error}") from error
-    finally:
-        folder.cleanup()
-        log.setLevel(level)
-    return RayEngine()
-
-
-def _copy(module: types.ModuleType, folder: str) -> str:
-    """Copy the package `module` to a folder, from which Ray sends it to the workers. Return the path of the copy."""
-    package = os.path.dirname(module.__file__ or "")
-    for file, content in package_files(package):
-        path = pathlib.Path(folder, file)
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(content)
-    return os.path.join(folder, os.path.basename(package))
-
-
-def _start(given: Mapping[str, object]) -> None:
-    """Start a cluster on this machine.
-
-    Ray gives up if its processes need more than 15 s to start, for example because their files are not in memory yet.
-    No option of `ray.init` raises this limit, but the next attempt is faster.
-    """
-    os.environ.setdefault("RAY_worker_register_timeout_seconds", str(WORKER_START_S))
-    this = psutil.Process()
-    for attempt in range(1, START_ATTEMPTS + 1):
-        present = this.children()
-        try:
-            ray.init("local", **given)
-            return
-        except Exception:
-            for process in set(this.children()) - set(present):  # otherwise they run until this program ends
-                send_signal([*process.children(recursive=True), process], signal.SIGKILL)
-            if attempt == START_ATTEMPTS:
-                raise
-
-
-def _join(address: str, given: Mapping[str, object]) -> None:
-    """Connect to a running cluster. Ray starts a server for each client, which may crash or start too slowly.
-
-    Ray 2.60 reports this with various texts, depending on the moment of the crash (Ray's issue 63202). The type of the
-    error is always the same. A lasting cause, such as a wrong `runtime_env`, is raised after the last attempt.
-    """
-    for attempt in range(1, START_ATTEMPTS + 1):
-        try:
-            ray.init(address, **given)
-            return
-        except ConnectionAbortedError:
-            if attempt == START_ATTEMPTS:
-                raise
-
-
-def _use_token() -> None:
-    """Make Ray send the user's token, if it exists, to the cluster. By default, only local clusters receive it."""
-    with contextlib.suppress(ImportError, AttributeError):  # a private name, which Ray has since version 2.60
-        from ray._private.authentication import authentication_token_setup as tokens
-
-        tokens.maybe_enable_token_auth_if_token_available(warn_if_disabled=False)
 
 
 class EventQueue:
@@ -166,13 +69,27 @@ class EventQueue:
         return messages
 
 
+class _Value:
+    """A large value. A Ray Client has no object store, so it keeps a `copy`. Otherwise each read would download it."""
+
+    def __init__(self, ref: Native) -> None:
+        self.ref = ref
+        self.copy: LargeValue | None = None
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _Value, (self.ref,)
+
+
 class RayEngine:
     name = "Ray"
     can = frozenset({"streams", "interrupt", "spread"})
     runs_one_task = True
     lend = None
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_borrowed: bool = False) -> None:
+        self.is_borrowed = is_borrowed
+        self._is_client = ray.util.client.ray.is_connected()
+        self._id = uuid.uuid4().hex
         self.event_address: str | None = None
         self._event_queues: dict[str, Native] = {}
         self._closed = False
@@ -189,12 +106,20 @@ class RayEngine:
     # -- tasks -----------------------------------------------------------------------------------------
 
     def function(self, name: str, code: bytes, spec: ClassSpec) -> Native:
-        def task(payload: Request | list[Request], returns: int, *ready: object) -> object:
-            status = run_task(RayEngine.for_tasks, code, payload, *ready)
-            return status if isinstance(status, list) else _returned(with_separate_values(status, returns))
+        return remote_function(functools.partial(_run, code), name), {
+            "name": name,
+            **self._apart(_options(spec)),
+        }
 
-        task.__name__ = task.__qualname__ = name
-        return ray.remote(task), {"name": name, **_options(spec)}
+    def _apart(self, options: dict[str, Any]) -> dict[str, Any]:
+        """Return options with which Ray uses other processes than for the user's own Ray tasks.
+
+        RustRay replaces the streams of a worker, and changes its modules. Nested tasks inherit the variable.
+        """
+        if not self.is_borrowed:
+            return options
+        variables = options.get("runtime_env", {}).get("env_vars", {})
+        return options | {"runtime_env": {"env_vars": variables | {"_RUSTRAY_SESSION": self._id}}}
 
     def submit(
         self,
@@ -206,7 +131,8 @@ class RayEngine:
     ) -> EngineJob:
         task, options = function
         submitted = task.options(num_returns=1 + returns, max_retries=retries, **options)
-        return _call(submitted.remote(payload, returns, *needs), returns)
+        refs = [need.ref if isinstance(need, _Value) else need for need in needs]
+        return _call(submitted.remote(payload, returns, *refs), returns)
 
     def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
         ray.cancel(job.status, force=force, recursive=recursive)
@@ -216,7 +142,8 @@ class RayEngine:
 
     def run_on(self, node: str, function: Callable[..., object], *args: object) -> Native:
         strategy = NodeAffinitySchedulingStrategy(node, soft=False)
-        return ray.remote(function).options(num_cpus=0, scheduling_strategy=strategy).remote(*args)
+        options = self._apart({"num_cpus": 0, "scheduling_strategy": strategy})
+        return remote_function(function, function.__name__).options(**options).remote(*args)
 
     # -- actors ----------------------------------------------------------------------------------------
 
@@ -231,8 +158,8 @@ class RayEngine:
         if spec["registered"]:
             options |= {"name": spec["registered"], "namespace": spec["namespace"]}
             options["lifetime"] = "detached" if spec["detached"] else None
-        actor_class = ray.remote(_ConcurrentRayActor if is_concurrent else _RayActor).options(**options)
-        native = actor_class.remote(actor, spec, payload)
+        actor_class = remote_class(_ConcurrentRayActor if is_concurrent else _RayActor)
+        native = actor_class.options(**self._apart(options)).remote(actor, spec, payload)
         return native, native.failure.remote()
 
     def call(self, actor: Native, payload: Request, returns: int) -> EngineJob:
@@ -250,11 +177,17 @@ class RayEngine:
 
     # -- objects ---------------------------------------------------------------------------------------
 
-    def put(self, value: object) -> Native:
-        return ray.put(value)
+    def put(self, value: LargeValue) -> _Value:
+        stored = _Value(ray.put(value))
+        if self._is_client:
+            stored.copy = LargeValue([Buffer(bytes(part.raw)) for part in value.parts], value.sources)
+        return stored
 
-    def get(self, ref: Native) -> object:
-        return ray.get(ref)
+    def get(self, ref: _Value) -> LargeValue:
+        value: LargeValue = ref.copy or ray.get(ref.ref)
+        if self._is_client:
+            ref.copy = value
+        return value
 
     def when_done(self, ref: Native, call: Callable[[object], object]) -> None:
         ref.future().add_done_callback(lambda future: call(future.exception() or future.result()))
@@ -304,19 +237,25 @@ class RayEngine:
     def event_queue(self) -> Native:
         """The actor that receives the events of this process's tasks."""
         self.event_address = f"events-{uuid.uuid4().hex}"
-        options: dict[str, object] = {"num_cpus": 0, "max_concurrency": CALLS_AT_ONCE}
-        return (
-            ray.remote(EventQueue).options(name=self.event_address, namespace=NAMESPACE, **options).remote()
-        )
+        options = {
+            "name": self.event_address,
+            "namespace": NAMESPACE,
+            "num_cpus": 0,
+            "max_concurrency": CALLS_AT_ONCE,
+            # Any other node may leave. The node of a Ray Client is the node of its server.
+            "scheduling_strategy": NodeAffinitySchedulingStrategy(self.this_node(), soft=False),
+        }
+        return remote_class(EventQueue).options(**self._apart(options)).remote()
 
     def listen(self, take: Callable[[Events], object]) -> None:
         event_queue = self.event_queue
 
         def follow() -> None:
             # This loop has its own thread, because a Ray Client cannot make calls in a callback of `when_done`.
-            while not self._closed:
+            while not self._closed and self.is_connected():
                 try:
-                    messages = ray.get(event_queue.take.remote())
+                    # In `ray.get`, this thread would end the process when the user calls `ray.shutdown`.
+                    messages = event_queue.take.remote().future().result()
                 except Exception:  # the connection has ended; Ray has no common class for this
                     return
                 for message in messages:
@@ -330,22 +269,29 @@ class RayEngine:
 
     def nodes(self) -> list[EngineNode]:
         # A Ray Client cannot read the free resources of each node, but an actor can.
-        in_client = ray.util.client.ray.is_connected()
-        found: list[EngineNode] = ray.get(self.event_queue.nodes.remote()) if in_client else _nodes()
+        found: list[EngineNode] = ray.get(self.event_queue.nodes.remote()) if self._is_client else _nodes()
         return found
 
     def versions(self) -> dict[str, str]:
         found: dict[str, str] = ray.get(self.event_queue.versions.remote())
         return found
 
+    def is_connected(self) -> bool:
+        return bool(ray.util.client.ray.is_connected() if self._is_client else ray.is_initialized())
+
     def close(self) -> None:
         self._closed = True
+        if self.is_borrowed and not self.is_connected():
+            return  # a call of Ray would start a new cluster
         if self._event_reader is not None and self._event_reader is not threading.current_thread():
-            # Ray ends the process if a thread still waits for a result after `ray.shutdown`.
+            # Ray ends the process if a thread still uses it after `ray.shutdown`.
             with contextlib.suppress(Exception):  # the connection has ended
                 self.event_queue.put.remote(None)
             self._event_reader.join(CLOSE_S)
-        ray.shutdown()
+        if not self.is_borrowed:
+            ray.shutdown()
+        elif self.event_address is not None:
+            ray.kill(self.event_queue)
 
 
 def _free_resources() -> dict[str, dict[str, float]]:
@@ -393,13 +339,18 @@ def _nodes() -> list[EngineNode]:
     return rows
 
 
+def _run(code: bytes, payload: Request | list[Request], returns: int, *ready: object) -> object:
+    status = run_task(RayEngine.for_tasks, code, payload, *ready)
+    return status if isinstance(status, list) else _returned(with_separate_values(status, returns))
+
+
 def _returned(values: list[object]) -> object:
     """Ray expects a tuple from a task with several results."""
     return tuple(values) if len(values) > 1 else values[0]
 
 
 def _call(refs: Native, returns: int) -> EngineJob:
-    return EngineJob(refs[0], tuple(refs[1:])) if returns else EngineJob(refs)
+    return EngineJob(refs[0], tuple(map(_Value, refs[1:]))) if returns else EngineJob(refs)
 
 
 def _options(spec: ClassSpec) -> dict[str, object]:
@@ -441,7 +392,7 @@ class _RayActor:
             channel = self.hosted.submit(payload)
         except Exit:
             ray.actor.exit_actor()
-        return _returned(self.hosted.finish(channel, returns))
+        return _returned(with_separate_values(self.hosted.finish(channel), returns))
 
 
 class _ConcurrentRayActor(_RayActor):
@@ -460,7 +411,7 @@ class _ConcurrentRayActor(_RayActor):
         except asyncio.CancelledError:
             self.hosted.cancel(channel, payload)
             raise
-        return _returned(self.hosted.finish(channel, returns))
+        return _returned(with_separate_values(self.hosted.finish(channel), returns))
 
 
 _ERRORS: tuple[tuple[type, type[errors.RustRayError]], ...] = (

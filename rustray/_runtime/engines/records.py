@@ -6,9 +6,10 @@ counts the references to its own objects, so a process only has to keep the sour
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypedDict
+from typing import Any, SupportsIndex, TypedDict
 
 from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages.specs import Position
@@ -59,6 +60,26 @@ class Hosted:
 Source = Known | Promised | Hosted
 Sources = Mapping[bytes, Source]
 """Sources by the id of their object."""
+
+
+class Buffer:
+    """Bytes that pickle does not copy. Unlike a `PickleBuffer`, it can be pickled again after it was received."""
+
+    __slots__ = ("raw",)
+
+    def __init__(self, raw: bytes | memoryview | pickle.PickleBuffer) -> None:
+        self.raw = raw
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[object, ...]:
+        return Buffer, (pickle.PickleBuffer(self.raw) if int(protocol) >= 5 else bytes(self.raw),)
+
+
+@dataclass(frozen=True)
+class LargeValue:
+    """A value in the store of the engine. `sources` belong to the references in it."""
+
+    parts: Sequence[Buffer]  # its pickle, and then the buffers of this pickle
+    sources: Sources
 
 
 @dataclass(frozen=True)

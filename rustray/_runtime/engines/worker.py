@@ -120,6 +120,10 @@ class EngineWorker:
 
     def run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
         """Run a task. `ready` has the status of each awaited argument, and then large values that have arrived."""
+        with self._backend.store.holding(request.sources):
+            return self._run_task(code, request, ready)
+
+    def _run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
         channel = self.open(request)
         store = self._backend.store
         channel.thread = threading.get_ident()
@@ -285,8 +289,8 @@ class HostedActor:
             worker.run(channel, request, host.find, worker.engine.runs_one_task)
         return channel
 
-    def finish(self, channel: EngineChannel, returns: int) -> list[object]:
-        return with_separate_values(self._worker.close(channel), returns)
+    def finish(self, channel: EngineChannel) -> Status:
+        return self._worker.close(channel)
 
     def cancel(self, channel: EngineChannel, request: Request) -> None:
         self._host.cancel(channel, request.call.number)

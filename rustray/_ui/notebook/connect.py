@@ -8,6 +8,7 @@ import re
 import time
 from collections.abc import Sequence
 from pathlib import Path, PurePath
+from typing import Any
 
 from rustray import clusters
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError, VersionMismatchError
@@ -18,7 +19,7 @@ from rustray._cluster.deploy import discovery, registry
 from rustray._cluster.deploy.cluster import Cluster, stop_on_server
 from rustray._cluster.deploy.registry import ADDRESS_VARIABLE, MAX_NAME
 from rustray._pickling.integrations.ipykernel import is_restarting, kernel_shell
-from rustray._runtime.api import core
+from rustray._runtime.api import core, engine_addresses
 from rustray._runtime.api.connect import init as connect_process
 from rustray._runtime.api.connect import init_again, is_initialized
 from rustray._runtime.api.connect import shutdown as disconnect_process
@@ -42,7 +43,7 @@ def init(
     address = ssh.with_options(address, ssh_options)
     has_options = new or num_cpus is not None
     if is_initialized():  # users run the first cell of a notebook many times
-        print(already_connected(address or name, has_options))
+        print(already_connected(engine_addresses.address_text(_resolved(address)) or name, has_options))
         return
     notebook = notebook_path()
     running = [cluster.name for cluster in clusters.list() if cluster.heads]
@@ -120,9 +121,18 @@ def running_cluster(
     return preferred or (running[-1] if running else "")
 
 
+def _resolved(address: str) -> Any:
+    """Return the Dask client or cluster in the variable with this name. Without such a variable, return the address."""
+    from IPython import get_ipython
+
+    shell = get_ipython()
+    value = None if shell is None else shell.user_ns.get(address)
+    return value if engine_addresses.is_dask_object(value) else address
+
+
 def _connect(address: str, namespace: str | None) -> None:
     try:
-        connect_process(address, namespace=namespace)
+        connect_process(_resolved(address), namespace=namespace)
     except RustRayError as error:
         forbid_auto_init(
             f"%rustray init {address} failed: {error} No other cluster was started instead. Try again, or start a "
@@ -135,12 +145,20 @@ def _print_connection(duration: float, cluster: Cluster | None) -> None:
     on_cluster = "" if cluster is None else f" on cluster {cluster.name}"
     if cluster is not None and cluster.address.startswith(discovery.SSH):
         on_cluster = f" on {_server_of(cluster.address)}"
+    is_on_engine = not current().backend.is_native
+    if is_on_engine:
+        on_cluster = f" on {current().info['node']}"
     if any(node["Alive"] for node in core.nodes()):
         cpus = core.cluster_resources().get("CPU", 0)
         cores = f"{cpus:g} CPU{'' if cpus == 1 else 's'}"
         print(f"RustRay is ready with {cores}{on_cluster}, after {short_duration(duration)}.")
         if not cpus and cluster is not None and cluster.address.startswith(discovery.SSH):
             print("With --on, nodes start when tasks wait for them.")
+        return
+    if is_on_engine:
+        print(
+            f"RustRay is connected{on_cluster}. The cluster has no workers yet. Tasks wait until it has one."
+        )
         return
     option = "" if cluster is None else f" --name {cluster.name}"
     print(f"RustRay is connected{on_cluster}. The cluster has no nodes yet. Add one: rustray scale 1{option}")

@@ -50,7 +50,8 @@ init.add_argument(
     "address",
     nargs="?",
     metavar="ADDRESS",
-    help="a cluster's name, HOST:PORT of its heads, 'auto', or ssh://[USER@]HOST[:PORT]",
+    help="a cluster's name, HOST:PORT of its heads, 'auto', ssh://[USER@]HOST[:PORT], ray://HOST:PORT, "
+    "or a variable with a Dask client or cluster",
 )
 init.add_argument(
     "--name", metavar="NAME", help="use the cluster with this name; start it if it is not running"

@@ -14,12 +14,13 @@ from rustray._runtime.engines import connect
 from rustray._base.runtime_env.versions import installed
 
 class Engine:
-    name, lend = "Test", None
+    name, lend, is_borrowed = "Test", None, False
     versions = staticmethod(installed)
 
     def __init__(self, address, options):
         atexit.register(print, "the library ends")
 
+    def is_connected(self): return True
     def listen(self, take): ...
     def close(self):
         print("the session ends")

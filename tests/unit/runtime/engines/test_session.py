@@ -37,6 +37,7 @@ class InProcessEngine:
     name = "Test"
     can = frozenset[str]()
     runs_one_task = False
+    is_borrowed = False
     lend = None
     event_address = "events"
 
@@ -92,6 +93,9 @@ class InProcessEngine:
 
     def nodes(self) -> list[dict[str, Any]]:
         return [{"name": "node", "alive": True}]
+
+    def is_connected(self) -> bool:
+        return True
 
     def listen(self, take: Any) -> None: ...
     def close(self) -> None: ...
