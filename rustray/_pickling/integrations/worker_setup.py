@@ -70,13 +70,27 @@ def display(*objects: Any, **options: Any) -> Any:
     return show(*objects, **options)
 
 
+def import_ipython() -> ModuleType:
+    """Import IPython for a magic or a `!command`. It takes a second, so other code does without it."""
+    try:
+        import IPython
+    except ModuleNotFoundError as error:
+        if error.name != "IPython":
+            raise
+        raise ModuleNotFoundError(
+            f"`!command` and `%magic` need IPython, but the worker on {os.uname().nodename} does not have it. "
+            "Install it in the workers' environment with `pip install ipython`, or use subprocess.run().",
+            name="IPython",
+        ) from None
+    return IPython
+
+
 def get_ipython() -> Any:
     """Return the shell for the magics in the calling function. In the notebook, return the notebook's own shell."""
-    import IPython
+    shell = import_ipython().get_ipython()
 
     from rustray._pickling.integrations.ipython import CellShell, TaskShell
 
-    shell = IPython.get_ipython()
     if not isinstance(shell, TaskShell):
         return shell
     # The function's variable `get_ipython` stays as it is. A map would report its change to the user.

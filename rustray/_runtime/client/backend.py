@@ -64,6 +64,9 @@ class Backend(Protocol):
     def function(self, key: bytes, code: Code, spec: ClassSpec) -> Target:
         """Return the target of the scheduling class with this key. It exists as long as something refers to it."""
 
+    def slots(self, function: Target) -> int:
+        """Return how many tasks of a function could start at once. 0 if the function first has to request workers."""
+
     def functions(self) -> Sequence[Target]:
         """Return the results of `function` that still exist."""
 

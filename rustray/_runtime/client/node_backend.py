@@ -23,7 +23,7 @@ from rustray._runtime.client.leases import LeaseManager
 from rustray._runtime.client.metrics import MetricsReporter
 from rustray._runtime.client.node_link import CHECK_EVERY_S, Reply
 from rustray._runtime.client.reactor import Awaited
-from rustray._runtime.client.records import BLOCK, Entry, Task
+from rustray._runtime.client.records import BLOCK, Entry, Target, Task
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.task_queue import SchedulingClass
 
@@ -229,6 +229,9 @@ class NodeBackend:
 
     def function(self, key: bytes, code: Code, spec: ClassSpec) -> SchedulingClass:
         return self.leases.scheduling_class(key, code, spec)
+
+    def slots(self, function: Target) -> int:
+        return 0
 
     def functions(self) -> list[SchedulingClass]:
         return self.leases.classes()

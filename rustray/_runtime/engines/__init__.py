@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Protocol
+from typing import Any, Protocol
 
 from rustray._base.errors import RustRayError, UnsupportedError
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
@@ -34,6 +34,8 @@ class Engine(Protocol):
         Whether a worker process runs only one task at a time, in its main thread.
     lend
         Lets other tasks run while a task waits. None if `wait` does this.
+    how_to_offer
+        Advice for a user whose task needs resources that no worker has.
     is_borrowed
         Whether the connection belongs to the user. It then stays open after `close`.
     """
@@ -43,6 +45,7 @@ class Engine(Protocol):
     event_address: str | None
     runs_one_task: bool
     is_borrowed: bool
+    how_to_offer: str
 
     @property
     def lend(self) -> Callable[[], AbstractContextManager[None]] | None: ...
@@ -112,6 +115,9 @@ class Engine(Protocol):
 
     def versions(self) -> dict[str, str]:
         """Return the result of `runtime_env.versions.installed` in a worker. Blocks."""
+
+    def runtime_env(self) -> dict[str, Any]:
+        """Return the engine's own runtime environment for all tasks of this process."""
 
     def is_connected(self) -> bool:
         """Return False if the user has closed the connection, or the cluster has ended."""

@@ -12,6 +12,7 @@ from functools import partial
 from typing import cast
 from weakref import WeakValueDictionary
 
+from rustray._base.advice import advise
 from rustray._base.errors import (
     ActorAlreadyExistsError,
     ActorNotFoundError,
@@ -27,11 +28,14 @@ from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec, 
 from rustray._base.wire.messages.tasks import Call, Streamed
 from rustray._runtime.client.functions import Code
 from rustray._runtime.client.reactor import Awaited
-from rustray._runtime.client.records import QUEUED, SENT, WAITING, Entry, Task
+from rustray._runtime.client.records import QUEUED, SENT, WAITING, Entry, Target, Task
 from rustray._runtime.client.session import Session
+from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, check_scheduling, unsupported
 from rustray._runtime.engines.activity import Activity
 from rustray._runtime.engines.calls import Calls, EngineActor, EngineFunction
+from rustray._runtime.engines.capacity import Capacity, Demand
+from rustray._runtime.engines.environment import Environments
 from rustray._runtime.engines.objects import EngineStore
 from rustray._runtime.engines.records import EngineJob, Hosted, Native, Promised
 
@@ -41,8 +45,11 @@ class EngineBackend:
 
     is_native = False
 
-    def __init__(self, engine: Engine, info: dict[str, object]) -> None:
+    def __init__(self, engine: Engine, info: dict[str, object], environments: Environments) -> None:
         self.engine = engine
+        self.environments = environments
+        self.capacity = Capacity(engine, partial(advise, write=lambda line: cells.writer()("stderr", line)))
+        self._unconstructed: dict[bytes, Demand] = {}
         self._info = info
         self._listens = False
         self._functions: WeakValueDictionary[bytes, EngineFunction] = WeakValueDictionary()
@@ -173,9 +180,14 @@ class EngineBackend:
         )
 
     def function(self, key: bytes, code: Code, spec: ClassSpec) -> EngineFunction:
-        return self._functions.get(key) or self._functions.setdefault(
-            key, EngineFunction(self.calls, key, code, spec)
-        )
+        if (function := self._functions.get(key)) is not None:
+            return function
+        environment = self.environments.create(code.process_context, spec)
+        return self._functions.setdefault(key, EngineFunction(self.calls, key, code, spec, environment))
+
+    def slots(self, function: Target) -> int:
+        assert isinstance(function, EngineFunction)
+        return self.capacity.slots(function.resources)
 
     def functions(self) -> list[EngineFunction]:
         return list(self._functions.values())
@@ -221,8 +233,12 @@ class EngineBackend:
         if "arguments" not in spec:
             self._uncreated[actor] = spec
             return
-        request = self.calls.request(spec["name"], Call(0), session.objects.entries[actor].contains)
+        environment = self.environments.create(spec["process_context"], spec)
+        request = self.calls.request(
+            spec["name"], Call(0), session.objects.entries[actor].contains, environment
+        )
         native, failure = self.engine.create(actor, spec, request)
+        self._unconstructed[actor] = Demand(spec["name"], spec["resources"])
         self.when_done(failure, partial(self._on_constructed, actor))
         with session.objects.lock:
             self.store.sources[actor] = Hosted(native)
@@ -232,6 +248,7 @@ class EngineBackend:
                 target.dispatch()
 
     def _on_constructed(self, actor: bytes, outcome: object) -> None:
+        del self._unconstructed[actor]
         if isinstance(outcome, BaseException):
             error = self.engine.error(outcome, "an actor")
             self.send(client_node.ActorFailed(actor, error_packing.pack_system_error(error)))
@@ -306,6 +323,10 @@ class EngineBackend:
             self.calls.check_time_limits(now)
             for function in self.functions():
                 function.send_queue()
+        demands = [
+            Demand(function.name, function.resources) for function in self.functions() if function.waiting
+        ]
+        self.capacity.tick(now, [*demands, *self._unconstructed.values()])
 
     def _check_connection(self) -> bool:
         """End the session if its connection has ended. Return whether the session continues."""
@@ -329,6 +350,7 @@ class EngineBackend:
 
     def close(self) -> None:
         self._work.put(None)
+        self.capacity.close()
         if self.engine.is_borrowed and self.engine.is_connected():
             self._end_work()
         self.engine.close()

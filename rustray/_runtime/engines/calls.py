@@ -39,17 +39,20 @@ from rustray._runtime.client.records import (
 )
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import results_of
+from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, check_scheduling
 from rustray._runtime.engines.activity import Activity
 from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.objects import EngineStore
 from rustray._runtime.engines.records import (
     EngineJob,
+    Environment,
     Event,
     Events,
     Hosted,
     Known,
     Native,
+    Note,
     Origin,
     Promised,
     Request,
@@ -101,6 +104,7 @@ class Calls:
     _checks: dict[Submission, float] = field(default_factory=dict)
     """When to look whether each one has ignored its time limit."""
     _early: set[Submission] = field(default_factory=set)  # their status has arrived before their events
+    _noted: set[str] = field(default_factory=set)  # the subjects of the printed notes
 
     def awaited(self) -> list[Native]:
         """Return references to the statuses of all tasks that this process is waiting for."""
@@ -111,7 +115,7 @@ class Calls:
             jobs += [source.job for source in asked if isinstance(source, Promised)]
         return list(dict.fromkeys(job.status for job in jobs))
 
-    def request(self, name: str, call: Call, entries: Sequence[Entry]) -> Request:
+    def request(self, name: str, call: Call, entries: Sequence[Entry], environment: Environment) -> Request:
         """Return the request for a call that refers to `entries`."""
         if call.timeout:
             self._listen()
@@ -122,7 +126,13 @@ class Calls:
             # A worker receives events only after it has submitted a generator. Until then, they go to the program.
             origin = replace(parent.channel.origin, is_nested=True)
         return Request(
-            session.client, session.info["namespace"], origin, name, call, self.store.sources_of(entries)
+            session.client,
+            session.info["namespace"],
+            origin,
+            name,
+            call,
+            self.store.sources_of(entries),
+            environment=environment,
         )
 
     def track(self, target: EngineTarget, task: Task, job: EngineJob, request: Request) -> Submission:
@@ -270,6 +280,9 @@ class Calls:
         for event in events:
             if isinstance(event, TaskNotice):
                 self.session.output.take(task, event.notice)
+            elif isinstance(event, Note) and event.subject not in self._noted:
+                self._noted.add(event.subject)
+                cells.writer()("stderr", f"rustray: {event.text}\n")
             elif isinstance(event, Yielded) and task is not None and task.stream and not task.ended:
                 if event.item.index < task.stream.wanted.skip:
                     continue  # the value of a crashed run has arrived after the retry was sent
@@ -358,10 +371,14 @@ class EngineFunction(EngineTarget):
 
     is_actor = False
 
-    def __init__(self, calls: Calls, key: bytes, code: Code, spec: ClassSpec) -> None:
+    def __init__(
+        self, calls: Calls, key: bytes, code: Code, spec: ClassSpec, environment: Environment
+    ) -> None:
         super().__init__(calls, key, code.name)
         check_scheduling(calls.engine, spec)
         self.code = code
+        self.resources = spec["resources"]
+        self._environment = environment
         self.is_counted = not code.is_batch
         self._native = calls.engine.function(code.name, code.pickle, spec)
         self._run_s: float | None = None
@@ -392,7 +409,9 @@ class EngineFunction(EngineTarget):
         self.queue.pop(task.number, None)
         if task.ended:
             return
-        request = calls.request(self.name, task.call(), [*task.pins, *entries_of(self.code.refs)])
+        request = calls.request(
+            self.name, task.call(), [*task.pins, *entries_of(self.code.refs)], self._environment
+        )
         sources = {entry.id: request.sources[entry.id] for _place, entry in task.deps}
         jobs = {oid: source.job for oid, source in sources.items() if isinstance(source, Promised)}
         known = (source.result for source in sources.values() if isinstance(source, Known))
@@ -433,7 +452,7 @@ class EngineFunction(EngineTarget):
         self.queue = {}
         for first in range(0, len(tasks), together):
             batch = tasks[first : first + together]
-            requests = [calls.request(self.name, task.call(), ()) for task in batch]
+            requests = [calls.request(self.name, task.call(), (), self._environment) for task in batch]
             status = calls.engine.submit(
                 self._native, requests, [], 0, min(task.retries for task in batch)
             ).status
@@ -509,7 +528,7 @@ class EngineActor(EngineTarget):
 
     def _send(self, task: Task) -> None:
         calls = self._calls
-        request = calls.request(self.name_of(task), task.call(), task.pins)
+        request = calls.request(self.name_of(task), task.call(), task.pins, Environment())
         calls.follow(
             calls.track(self, task, calls.engine.call(self._native, request, len(task.entries)), request)
         )

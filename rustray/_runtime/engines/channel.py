@@ -16,7 +16,7 @@ from rustray._base.wire.messages.tasks import InStore, Notice, Streamed, StreamI
 from rustray._runtime.client.records import Entry
 from rustray._runtime.engines import Engine
 from rustray._runtime.engines.objects import EngineStore
-from rustray._runtime.engines.records import Event, Events, Request, Source, Status, Yielded
+from rustray._runtime.engines.records import Event, Events, Note, Request, Source, Status, Yielded
 
 SEND_ITEMS_EVERY_S = 0.01
 _HOST_NAME = socket.gethostname()
@@ -31,6 +31,8 @@ class EngineChannel:
         self.lease = lease
         self.client = request.client
         self.origin = request.origin
+        self.environment = request.environment
+        self._noted: set[str] = set()
         self.resources: dict[str, float] = {}
         self.thread = 0  # the thread of a task; 0 for actors
         self.status: Future[Status] = Future()
@@ -50,6 +52,12 @@ class EngineChannel:
     def notify(self, number: int, notice: Notice) -> None:
         with self._lock:
             self._events.append(TaskNotice(number, notice))
+
+    def note(self, note: Note) -> None:
+        if note.subject not in self._noted:
+            self._noted.add(note.subject)
+            with self._lock:
+                self._events.append(note)
 
     def flush(self) -> None:
         """Do nothing. `EngineWorker` sends the events regularly."""

@@ -14,11 +14,14 @@ from rustray._base.errors import VersionMismatchError
 from rustray._base.runtime_env.versions import as_display, differences, used
 from rustray._base.wire.builds import changed_files
 from rustray._runtime.api.engine_addresses import address_text, engine_of
+from rustray._runtime.client import clock
+from rustray._runtime.client.process_context import ProcessContext
 from rustray._runtime.client.records import OutputReceiver
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, unsupported
 from rustray._runtime.engines.backend import EngineBackend
+from rustray._runtime.engines.environment import Environments
 
 
 def open_engine(address: Any, options: Mapping[str, Any]) -> Engine:
@@ -40,6 +43,7 @@ def open_session(address: Any, options: Mapping[str, Any], output: OutputReceive
         raise VersionMismatchError(changed)
     started = time.time()
     engine = open_engine(address, options)
+    runtime_env = engine.runtime_env()
     info: dict[str, object] = {
         "namespace": options.get("namespace") or uuid.uuid4().hex,
         "job": random.getrandbits(31),
@@ -47,7 +51,7 @@ def open_session(address: Any, options: Mapping[str, Any], output: OutputReceive
         "folder": tempfile.gettempdir(),
         "socket": address_text(address),
         "runtime_env": None,
-        "engine_env": (options.get("runtime_env") or {}, started),  # for the keys of the cache
+        "engine_env": (options.get("runtime_env") or runtime_env, started),  # for the keys of the cache
     }
     try:
         if options["scheduling"]:
@@ -58,6 +62,9 @@ def open_session(address: Any, options: Mapping[str, Any], output: OutputReceive
         raise
     if different:
         cells.writer()("display_data", as_display(different, engine.name))
-    session = Session(EngineBackend(engine, info), output)
+    backend = EngineBackend(engine, info, Environments.of_driver(runtime_env))
+    backend.capacity.ask(clock.now(), demands=[])
+    session = Session(backend, output)
+    session.process_context = ProcessContext()
     session.start(0.0)
     return session

@@ -86,6 +86,7 @@ class DaskEngine:
 
     name = "Dask"
     can = frozenset[str]()
+    how_to_offer = 'A Dask worker has only the resources that it was started with, as in --resources "GPU=1".'
     runs_one_task = False
 
     def __init__(
@@ -183,6 +184,9 @@ class DaskEngine:
         async def run() -> None:
             try:
                 native = await actor.future
+                # Dask binds an actor to the default client, which may be missing or belong to another cluster.
+                native._client = self._client
+                native._future = actor.future
                 reply.set_result(await getattr(native, method)(*args))
             except (Exception, asyncio.CancelledError) as error:
                 reply.set_exception(_ActorLost(f"the actor was killed or its process has ended ({error!r})"))
@@ -331,6 +335,9 @@ class DaskEngine:
         # The cluster may have no worker yet, and a worker may leave at any time.
         answers = self._client.run(installed, on_error="ignore")
         return next(iter(answers.values()), installed())
+
+    def runtime_env(self) -> dict[str, Any]:
+        return {}
 
     def is_connected(self) -> bool:
         return self._client.status not in ("closing", "closed")

@@ -83,6 +83,7 @@ class _Value:
 class RayEngine:
     name = "Ray"
     can = frozenset({"streams", "interrupt", "spread"})
+    how_to_offer = "`ray status` shows whether the autoscaler starts such a node."
     runs_one_task = True
     lend = None
 
@@ -275,6 +276,9 @@ class RayEngine:
     def versions(self) -> dict[str, str]:
         found: dict[str, str] = ray.get(self.event_queue.versions.remote())
         return found
+
+    def runtime_env(self) -> dict[str, Any]:
+        return dict(ray.get_runtime_context().runtime_env)
 
     def is_connected(self) -> bool:
         return bool(ray.util.client.ray.is_connected() if self._is_client else ray.is_initialized())

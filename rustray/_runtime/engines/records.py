@@ -94,6 +94,19 @@ class Origin:
     is_nested: bool = False
 
 
+@dataclass(frozen=True)
+class Environment:
+    """The working directory, environment variables and settings of a task's submitter. See `Changes`.
+
+    `folder` is "" if the engine chooses the working directory. `proof` is for `project.folders.is_shared`.
+    """
+
+    folder: str = ""
+    proof: str = ""
+    variables: tuple[tuple[str, str | None], ...] = ()
+    settings: str = ""
+
+
 @dataclass
 class Request:
     """A task, a call, or a constructor. The engine waits for the objects `awaited`, which are `Promised`."""
@@ -105,6 +118,7 @@ class Request:
     call: Call
     sources: Sources
     awaited: Sequence[bytes] = ()
+    environment: Environment = Environment()  # a call uses the environment of its actor instead
 
 
 @dataclass(frozen=True)
@@ -121,7 +135,15 @@ class Timed:
     path: str
 
 
-Event = TaskNotice | Yielded | Timed | Position
+@dataclass(frozen=True)
+class Note:
+    """A line for the user. The submitter prints only the first note about each `subject`."""
+
+    subject: str
+    text: str
+
+
+Event = TaskNotice | Yielded | Timed | Position | Note
 """A `Position` reports that the task does not stop at its time limit."""
 
 

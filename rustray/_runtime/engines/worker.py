@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, NoReturn
 
-from rustray._base.errors import ActorDiedError, error_packing
+from rustray._base.errors import ActorDiedError, RuntimeEnvSetupError, error_packing
 from rustray._base.system.processes import create_process_file
 from rustray._base.wire.clock_file import ClockFile
 from rustray._base.wire.messages.client_node import ActorConstructed, ActorFailed
@@ -21,6 +21,7 @@ from rustray._base.wire.messages.tasks import Failure, InStore, TaskAnswer
 from rustray._pickling import serialization
 from rustray._pickling.serialization.hooks import opened_files
 from rustray._runtime.client import snapshots
+from rustray._runtime.client.process_context import ProcessContext
 from rustray._runtime.client.records import OwnActor, Running, WorkerHooks
 from rustray._runtime.client.session import Session, set_current
 from rustray._runtime.client.snapshots import ReceivedCode
@@ -29,6 +30,8 @@ from rustray._runtime.console.output import Output
 from rustray._runtime.engines import Engine
 from rustray._runtime.engines.backend import EngineBackend
 from rustray._runtime.engines.channel import EngineChannel
+from rustray._runtime.engines.environment import Environments, WorkerEnvironment
+from rustray._runtime.engines.files import UnsyncedFiles
 from rustray._runtime.engines.records import Native, Promised, Request, Status, Timed
 from rustray._runtime.worker.actor import ActorHost
 from rustray._runtime.worker.channel import IDLE_SHARE, running
@@ -58,7 +61,7 @@ class EngineWorker:
             "folder": "",
             "runtime_env": None,
         }
-        self._backend = EngineBackend(engine, info)
+        self._backend = EngineBackend(engine, info, Environments())
         session = self.session = Session(self._backend, Output(self.output.forward), hooks)
         self.interruption: Interruption = Interruption(threading.RLock(), session.objects.lock)
         self._clocks = Clocks(self.interruption, _open_clock_file, self._on_stuck)
@@ -68,6 +71,10 @@ class EngineWorker:
         set_current(session)
         session.start(0.0)
         self.output.install()
+        session.process_context = ProcessContext()
+        self._environment = WorkerEnvironment()
+        self._files = UnsyncedFiles(engine.name)
+        session.project.explain = self._files.explain
         # Without this, input() would read the standard input of the worker, which is closed or empty.
         builtins.input = lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
 
@@ -114,6 +121,15 @@ class EngineWorker:
             channel.send_now(Timed(node, self._clocks.file.path))
         return channel
 
+    def enter(self, channel: EngineChannel) -> None:
+        """Apply the environment of a task. Call `leave` later, also if this raises RuntimeEnvSetupError."""
+        self._backend.environments.start = channel.environment
+        self._environment.enter(channel.environment)
+        self._files.before_task(channel)
+
+    def leave(self, channel: EngineChannel) -> None:
+        self._environment.leave(channel.environment)
+
     def close(self, channel: EngineChannel) -> Status:
         self._channels.pop(channel.lease, None)
         return channel.status.result()
@@ -137,7 +153,15 @@ class EngineWorker:
             with self.session.objects.lock:
                 self.session.sharing.entry_of(oid)
                 store.deliver(oid, known)
-        self.run(channel, request, lambda _call: _load(code), self.engine.runs_one_task)
+        try:
+            self.enter(channel)
+            self.run(channel, request, lambda _call: _load(code), self.engine.runs_one_task)
+        except RuntimeEnvSetupError as error:
+            channel.answer(
+                TaskAnswer(request.call.number, Failure(error_packing.pack_system_error(error))), 0.0
+            )
+        finally:
+            self.leave(channel)
         if opened_files.checks:
             snapshots.release()
             opened_files.release()
@@ -151,7 +175,9 @@ class EngineWorker:
             if request.call.timeout:
                 self.interruption.install(on_ray=True)
         try:
-            channel.answer(*self.executor.run(channel, request.call, task, find))
+            answer, seconds = self.executor.run(channel, request.call, task, find)
+            self._files.after_task(channel)
+            channel.answer(answer, seconds)
         except Exit as end:
             self.output.end_of(task)
             if end.answer is None:
@@ -237,13 +263,15 @@ class HostedActor:
         self.spec = spec
         self.failure: bytes | None = None
         self._started = threading.Event()
+        self._owner = worker.open(request)
         self._host = ActorHost(
             actor,
             spec,
             send=self._on_message,
             executor=worker.executor,
             output=worker.output,
-            owner=worker.open(request),
+            owner=self._owner,
+            enter=lambda: worker.enter(self._owner),
             leave=self._leave,
             exit_soon=lambda _code: None,
         )
@@ -255,6 +283,8 @@ class HostedActor:
             self._started.wait()
         else:
             self._create()
+        if not worker.engine.runs_one_task:  # in a shared process, each call applies the environment again
+            worker.leave(self._owner)
 
     def _create(self) -> None:
         token = running.set(self._host.background)
@@ -279,6 +309,10 @@ class HostedActor:
         worker = self._worker
         host = self._host
         channel = worker.open(request)
+        channel.environment = self._owner.environment
+        if self.failure is None and not worker.engine.runs_one_task:
+            channel.status.add_done_callback(lambda _status: worker.leave(channel))
+            worker.enter(channel)
         if self.failure is not None:
             text = (
                 f"Actor {host.name} is dead: its constructor failed. {error_packing.error_text(self.failure)}"

@@ -16,6 +16,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Mapping
 from fnmatch import fnmatch
+from types import FrameType
 from typing import Any
 
 from rustray._base.errors import RuntimeEnvSetupError
@@ -30,6 +31,11 @@ _GLOBS = ("pathlib.Path.glob", "pathlib.Path.rglob")
 _EVENTS = frozenset(("open", "os.mkdir", "os.rename", *_LISTINGS, *_GLOBS))
 _EXEMPT = re.compile(r"(_frozen_)?importlib|pkgutil|pkg_resources|rustray\.")
 """These modules look for modules, which are always sent, or maintain the copy."""
+
+
+def is_users_frame(caller: FrameType | None) -> bool:
+    """Return whether the code of a task has caused an audit event, and not an import or RustRay."""
+    return caller is not None and not _EXEMPT.match(str(caller.f_globals.get("__name__")))
 
 
 class Guard:
@@ -50,10 +56,8 @@ class Guard:
     def install(self) -> None:
         # Each call of `id` is an event. Python calls a plain function faster than a method.
         def hook(event: str, args: tuple[Any, ...]) -> None:
-            if event in _EVENTS:
-                caller = sys._getframe().f_back
-                if caller is not None and not _EXEMPT.match(str(caller.f_globals.get("__name__"))):
-                    self._check(event, args)
+            if event in _EVENTS and is_users_frame(sys._getframe().f_back):
+                self._check(event, args)
 
         sys.addaudithook(hook)
 

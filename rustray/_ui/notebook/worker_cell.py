@@ -17,6 +17,7 @@ from typing import Any
 from rustray._base.errors import OptionError
 from rustray._base.errors.frames import ENDED_GLOBALS
 from rustray._base.system.modules import imported
+from rustray._pickling.integrations.worker_setup import import_ipython
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.changes import has_changed, hash_variables
 from rustray._pickling.serialization.snapshot import lasting
@@ -223,7 +224,7 @@ def _prepare(source: str, file: str, space: dict[str, object]) -> None:
     linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
     space |= {"__name__": "__main__", "__builtins__": builtins}
     if "get_ipython()" in source:
-        import IPython  # noqa: F401  # here, because it takes a second. The worker then imports its file for IPython
+        import_ipython()  # the worker then imports its file for IPython
 
         from rustray._pickling.integrations.ipython import CellShell
 

@@ -21,6 +21,8 @@ class Engine:
         atexit.register(print, "the library ends")
 
     def is_connected(self): return True
+    def runtime_env(self): return {}
+    def nodes(self): return []
     def listen(self, take): ...
     def close(self):
         print("the session ends")

@@ -17,6 +17,7 @@ from rustray._runtime.api.connect import _attach
 from rustray._runtime.client.session import Session, current, set_current
 from rustray._runtime.engines.backend import EngineBackend
 from rustray._runtime.engines.calls import SENT_ALONE
+from rustray._runtime.engines.environment import Environments
 from rustray._runtime.engines.records import EngineJob, Request, Status
 from rustray._ui.notebook.cell_client import earlier_clients
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
@@ -92,7 +93,7 @@ class InProcessEngine:
         return error
 
     def nodes(self) -> list[dict[str, Any]]:
-        return [{"name": "node", "alive": True}]
+        return [{"name": "node", "alive": True, "resources": {"CPU": 1}}]
 
     def is_connected(self) -> bool:
         return True
@@ -129,7 +130,7 @@ def engine() -> Iterator[InProcessEngine]:
         "runtime_env": None,
     }
     with checked_locks():
-        session = Session(EngineBackend(engine, info))
+        session = Session(EngineBackend(engine, info, Environments()))
         session.start(0.0)
         _attach(session, log_to_driver=False)
         yield engine

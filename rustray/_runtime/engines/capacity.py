@@ -1,0 +1,98 @@
+"""What the nodes of an engine offer: how many tasks can run at once, and which tasks can run nowhere."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from rustray._base.text import amounts
+from rustray._runtime.engines import Engine
+
+log = logging.getLogger(__name__)
+
+ASK_EVERY_S = 2.0
+NO_WORKERS_S = 10.0
+"""A cluster without workers gets a note after this time. An adaptive cluster usually has its first worker by then."""
+CLOSE_S = 5.0
+
+Resources = Mapping[str, float]
+
+
+class Demand(NamedTuple):
+    """A function or an actor with unfinished work, and what one of its tasks needs."""
+
+    name: str
+    resources: Resources
+
+
+def slots_of(nodes: Sequence[Resources], needed: Resources) -> int:
+    """Return how many such tasks fit on the empty nodes. A task without resources counts as one CPU."""
+    wanted = {name: amount for name, amount in needed.items() if amount} or {"CPU": 1.0}
+    return sum(min(int(node.get(name, 0) / amount) for name, amount in wanted.items()) for node in nodes)
+
+
+class Capacity:
+    """Asks the engine for its nodes while there is work. A thread does this, so no method waits for the cluster."""
+
+    def __init__(self, engine: Engine, advise: Callable[[str], object]) -> None:
+        self._engine = engine
+        self._advise = advise
+        self._nodes: list[Resources] = []
+        self._asked = -math.inf
+        self._asking: threading.Thread | None = None
+        self._empty_since: float | None = None
+        self._notes: set[str] = set()
+
+    def slots(self, needed: Resources) -> int:
+        return slots_of(self._nodes, needed)
+
+    def tick(self, now: float, demands: Sequence[Demand]) -> None:
+        if not demands:
+            self._empty_since = None
+            self._notes = set()
+        is_asking = self._asking is not None and self._asking.is_alive()
+        if demands and not is_asking and now >= self._asked + ASK_EVERY_S:
+            self._asked = now
+            self._asking = threading.Thread(
+                target=self.ask, args=(now, demands), name="rustray-nodes", daemon=True
+            )
+            self._asking.start()
+
+    def ask(self, now: float, demands: Sequence[Demand]) -> None:
+        """Read the nodes, and print why the `demands` cannot start. Blocks."""
+        try:
+            self._nodes = [node["resources"] for node in self._engine.nodes() if node["alive"]]
+        except Exception:  # the tasks themselves report a lost connection
+            log.debug("Cannot read the nodes of %s", self._engine.name, exc_info=True)
+            return
+        if any(node.get("CPU") for node in self._nodes):
+            self._empty_since = None
+        elif self._empty_since is None:
+            self._empty_since = now
+        notes = set(filter(None, (self._note(now, demand) for demand in demands)))
+        for note in sorted(notes - self._notes):
+            self._advise(note)
+        self._notes = notes
+
+    def _note(self, now: float, demand: Demand) -> str:
+        engine = self._engine
+        if self.slots(demand.resources):
+            return ""
+        if (since := self._empty_since) is None:
+            return (
+                f"{demand.name}() waits, because it needs {amounts(demand.resources)}, and no {engine.name} worker "
+                f"has that. {engine.how_to_offer}"
+            )
+        if now - since < NO_WORKERS_S:
+            return ""
+        return (
+            f"Tasks wait, because the {engine.name} cluster has no workers. If it does not start them by itself, "
+            "scale it up."
+        )
+
+    def close(self) -> None:
+        if self._asking is not None:
+            self._asking.join(CLOSE_S)
