@@ -11,12 +11,13 @@ import threading
 import time
 from collections.abc import Sequence
 from concurrent.futures import Future
+from typing import cast
 
 from rustray._base.wire.messages.tasks import InStore, Notice, Streamed, StreamItem, TaskAnswer, TaskNotice
 from rustray._runtime.client.records import Entry
 from rustray._runtime.engines import Engine
 from rustray._runtime.engines.objects import EngineStore
-from rustray._runtime.engines.records import Event, Events, Note, Request, Source, Status, Yielded
+from rustray._runtime.engines.records import Event, Events, LargeValue, Note, Request, Source, Status, Yielded
 
 SEND_ITEMS_EVERY_S = 0.01
 _HOST_NAME = socket.gethostname()
@@ -64,7 +65,7 @@ class EngineChannel:
 
     def send_item(self, item: StreamItem) -> None:
         if isinstance(item.result, InStore):
-            item.result.location = self._engine.put(item.result.location)
+            item.result.location = self._engine.put(cast(LargeValue, item.result.location))
         with self._lock:
             self._events.append(Yielded(item, self._sources))
         self._sources = {}

@@ -54,7 +54,8 @@ class EngineStore:
         """Keep the large results of a task in this process. The task returns them, so that its submitter owns them."""
         return [
             LargeValue(
-                list(map(Buffer, (packed.pickle, *packed.buffers))), self.sources_of(entries_of(packed.refs))
+                [Buffer(packed.pickle), *map(Buffer, packed.buffers)],
+                self.sources_of(entries_of(packed.refs)),
             )
             for packed in values
         ]

@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from rustray._base.errors import ActorDiedError, RuntimeEnvSetupError, error_packing
 from rustray._base.system.processes import create_process_file
@@ -32,7 +32,7 @@ from rustray._runtime.engines.backend import EngineBackend
 from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.environment import Environments, WorkerEnvironment
 from rustray._runtime.engines.files import UnsyncedFiles
-from rustray._runtime.engines.records import Native, Promised, Request, Status, Timed
+from rustray._runtime.engines.records import LargeValue, Native, Promised, Request, Status, Timed
 from rustray._runtime.worker.actor import ActorHost
 from rustray._runtime.worker.channel import IDLE_SHARE, running
 from rustray._runtime.worker.executor import Executor, Exit, Find
@@ -239,7 +239,7 @@ def with_stored_values(engine: Engine, status: Status) -> Status:
     """Store the large results of a task. The status gets the references to them."""
     for result in results_of(status.answer.outcome):
         if isinstance(result, InStore):
-            result.location = engine.put(result.location)
+            result.location = engine.put(cast(LargeValue, result.location))
     return status
 
 
