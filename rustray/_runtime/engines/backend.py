@@ -126,8 +126,9 @@ class EngineBackend:
         """Call `work` in this thread."""
 
         def locked() -> None:
-            with self._session.objects.lock:
-                work()
+            if self._check_connection():  # an engine reports the tasks of a closed connection as cancelled
+                with self._session.objects.lock:
+                    work()
 
         self._work.put(locked)
 

@@ -12,7 +12,7 @@ import os
 import threading
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -25,6 +25,7 @@ from rustray._runtime.client.process_context import folder_number, working_direc
 from rustray._runtime.engines.records import Environment
 from rustray._runtime.project import folders
 
+LONG_WAIT_S = 3.0
 _OF_ENGINES = ("RAY_", "DASK_")
 """The engines set such variables for their own client, which must not configure a worker."""
 
@@ -82,38 +83,91 @@ def is_shared(environment: Environment) -> bool:
 
 
 class WorkerEnvironment:
-    """The environment of a worker process. It is as before when no task runs, because the worker has other users."""
+    """The environment of a worker process. A `task` is the lease of its channel.
+
+    1. A Dask worker has several threads, but one environment. So tasks with different environments take turns.
+    2. A task that waits for other tasks is paused, and holds up nobody.
+    3. When no task is left, the environment is as before, because the worker also runs the user's own Dask tasks.
+    """
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()
-        self._entered: list[Environment] = []
+        self._changed = threading.Condition()
+        self._wanted: dict[int, Environment] = {}
+        self._running: set[int] = set()
+        self._queue: list[int] = []
+        self._applied: Environment | None = Environment()
         self._own_folder: str | None = None
         self._own_variables: dict[str, str | None] = {}
 
-    def enter(self, environment: Environment) -> None:
-        """Call this in the thread of the task. Call `leave` later, also if this raises RuntimeEnvSetupError."""
-        with self._lock:
-            is_applied = self._entered[-1:] == [environment]
-            self._entered.append(environment)
+    def add(self, task: int, environment: Environment) -> None:
+        """Add a paused task."""
+        # Two drivers have different proofs for the same folder.
+        folder = environment.folder if is_shared(environment) else ""
+        with self._changed:
+            self._wanted[task] = Environment(
+                folder, variables=environment.variables, settings=environment.settings
+            )
+
+    def resume(self, task: int, on_long_wait: Callable[[], object]) -> None:
+        """In the thread of a task, wait for its turn, and apply its environment. Raises RuntimeEnvSetupError."""
+
+        def has_turn() -> bool:
+            ahead = [*self._running, *self._queue[: self._queue.index(task)]]
+            return task not in self._wanted or all(
+                self._wanted.get(other, wanted) == wanted for other in ahead
+            )
+
+        with self._changed:
+            wanted = self._wanted.get(task, Environment())
+            self._queue.append(task)
             try:
-                if not is_applied:
-                    self._apply(environment)
-                task_settings.enter(environment.settings)  # some libraries have settings for each thread
+                if not self._changed.wait_for(has_turn, LONG_WAIT_S):
+                    on_long_wait()
+                    self._changed.wait_for(has_turn)
+            finally:
+                self._queue.remove(task)
+                self._changed.notify_all()
+            if task not in self._wanted:
+                return  # a thread of the task has outlived it
+            self._running.add(task)
+            try:
+                self._use(wanted)
             except Exception as error:
                 raise RuntimeEnvSetupError(
                     f"A worker on {os.uname().nodename} cannot use the working directory or the settings of the "
                     f"program: {error!r}. Keep the directory, and install the same versions of your libraries there."
                 ) from None
 
-    def leave(self, environment: Environment) -> None:
-        with self._lock:
-            applied = self._entered[-1]
-            self._entered.remove(environment)
-            remaining = self._entered[-1] if self._entered else Environment()
-            if remaining != applied:
-                with contextlib.suppress(OSError):  # the folder was deleted
-                    self._apply(remaining)
-                task_settings.enter(remaining.settings)
+    def pause(self, task: int) -> bool:
+        """Return whether the task has had its turn."""
+        with self._changed:
+            was_running = task in self._running
+            self._running.discard(task)
+            self._changed.notify_all()
+            return was_running
+
+    def remove(self, task: int) -> None:
+        with self._changed:
+            self.pause(task)
+            self._wanted.pop(task, None)
+            self.use_if_free()
+
+    def use_if_free(self) -> None:
+        """If no task has its turn, apply the environment of the newest paused task. It may run without `resume`."""
+        with self._changed:
+            wanted = next(reversed(self._wanted.values()), Environment())
+            if not self._running and wanted != self._applied:
+                with contextlib.suppress(Exception):  # `resume` raises it in the task that it belongs to
+                    self._use(wanted)
+
+    def _use(self, environment: Environment) -> None:
+        if environment != self._applied:
+            self._applied = None  # it stays after an error
+            self._apply(environment)
+            self._applied = environment
+        task_settings.enter(
+            environment.settings
+        )  # always, because some libraries have settings for each thread
 
     def _apply(self, environment: Environment) -> None:
         wanted = self._own_variables | dict(environment.variables)
@@ -128,7 +182,7 @@ class WorkerEnvironment:
                 os.environ[name] = value
         if "TZ" in wanted:
             time.tzset()
-        if is_shared(environment):
+        if environment.folder:
             self._own_folder = self._own_folder or working_directory()
             os.chdir(environment.folder)
         elif (folder := self._own_folder) is not None:

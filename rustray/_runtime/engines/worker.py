@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import itertools
 import os
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from typing import Any, NoReturn, cast
 
@@ -32,13 +33,19 @@ from rustray._runtime.engines.backend import EngineBackend
 from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.environment import Environments, WorkerEnvironment
 from rustray._runtime.engines.files import UnsyncedFiles
-from rustray._runtime.engines.records import LargeValue, Native, Promised, Request, Status, Timed
+from rustray._runtime.engines.records import LargeValue, Native, Note, Promised, Request, Status, Timed
 from rustray._runtime.worker.actor import ActorHost
 from rustray._runtime.worker.channel import IDLE_SHARE, running
 from rustray._runtime.worker.executor import Executor, Exit, Find
 from rustray._runtime.worker.interruption import Interruption
 from rustray._runtime.worker.output import TaskOutput
 from rustray._runtime.worker.time_limits import Clocks
+
+OTHER_ENVIRONMENT = Note(
+    "environments",
+    "A task waits, because its Dask worker runs a task with other environment variables or settings, or in another "
+    "directory. Workers with --nthreads 1 avoid this.",
+)
 
 
 class EngineWorker:
@@ -47,13 +54,16 @@ class EngineWorker:
     def __init__(self, engine: Engine, namespace: str) -> None:
         self.engine = engine
         self._channels: dict[int, EngineChannel] = {}
+        self.environment = WorkerEnvironment()
         self._leases = itertools.count(1)
         self._last_tick: tuple[set[int], float, float] = set(), 0.0, 0.0
         """The leases of the running tasks at the last `_tick`, the time, and the CPU time of this process."""
         # If several tasks run at once, a line in the log cannot be assigned to one of them.
         log = None if engine.runs_one_task else _NoLog()
         self.output = TaskOutput(lambda: self.interruption.current, self._channels, log)
-        hooks = WorkerHooks(running=running.get, lend=engine.lend, publish=self.output.publish)
+        hooks = WorkerHooks(
+            running=running.get, lend=self._lend if engine.lend else None, publish=self.output.publish
+        )
         info: dict[str, object] = {
             "namespace": namespace,
             "job": 0,
@@ -72,17 +82,30 @@ class EngineWorker:
         session.start(0.0)
         self.output.install()
         session.process_context = ProcessContext()
-        self._environment = WorkerEnvironment()
         self._files = UnsyncedFiles(engine.name)
         session.project.explain = self._files.explain
         # Without this, input() would read the standard input of the worker, which is closed or empty.
         builtins.input = lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
 
+    @contextlib.contextmanager
+    def _lend(self) -> Iterator[None]:
+        assert self.engine.lend is not None
+        with contextlib.ExitStack() as afterwards:
+            task = running.get()
+            if task is not None and self.environment.pause(task.channel.lease):
+                afterwards.callback(self._resume, cast(EngineChannel, task.channel))
+            with self.engine.lend():
+                yield
+
+    def _release(self, channel: EngineChannel, refs: Sequence[Native]) -> None:
+        self.environment.pause(channel.lease)
+        self.engine.release(channel.thread, refs)
+
     def _on_stuck(self, task: Running, position: Position) -> None:
         """Without a process that could kill this worker, the task fails while its thread continues."""
         if not self.engine.this_node() and isinstance(channel := task.channel, EngineChannel):
             channel.send_now(position)
-            self.engine.release(channel.thread, ())
+            self._release(channel, ())
 
     def _tick(self) -> None:
         self.interruption.tick()
@@ -91,7 +114,7 @@ class EngineWorker:
         for channel in list(self._channels.values()):
             channel.send_events()
             if self.engine.is_abandoned(channel.thread):
-                self.engine.release(channel.thread, ())
+                self._release(channel, ())
         self._release_slots()
 
     def _release_slots(self) -> None:
@@ -107,7 +130,7 @@ class EngineWorker:
         idle = used - used_before < IDLE_SHARE * (now - since)
         if waiting and idle and (refs := self._backend.calls.awaited()):
             for channel in waiting:
-                self.engine.release(channel.thread, refs)
+                self._release(channel, refs)
 
     # -- tasks -----------------------------------------------------------------------------------------
 
@@ -122,13 +145,14 @@ class EngineWorker:
         return channel
 
     def enter(self, channel: EngineChannel) -> None:
-        """Apply the environment of a task. Call `leave` later, also if this raises RuntimeEnvSetupError."""
-        self._backend.environments.start = channel.environment
-        self._environment.enter(channel.environment)
+        """Apply the environment of a task. Raises RuntimeEnvSetupError."""
+        self.environment.add(channel.lease, channel.environment)
+        self._resume(channel)
         self._files.before_task(channel)
 
-    def leave(self, channel: EngineChannel) -> None:
-        self._environment.leave(channel.environment)
+    def _resume(self, channel: EngineChannel) -> None:
+        self.environment.resume(channel.lease, on_long_wait=lambda: channel.note(OTHER_ENVIRONMENT))
+        self._backend.environments.start = channel.environment
 
     def close(self, channel: EngineChannel) -> Status:
         self._channels.pop(channel.lease, None)
@@ -153,19 +177,22 @@ class EngineWorker:
             with self.session.objects.lock:
                 self.session.sharing.entry_of(oid)
                 store.deliver(oid, known)
+        self.run_in_environment(channel, request, lambda _call: _load(code))
+        if opened_files.checks:
+            snapshots.release()
+            opened_files.release()
+        return self.close(channel)
+
+    def run_in_environment(self, channel: EngineChannel, request: Request, find: Find) -> None:
         try:
             self.enter(channel)
-            self.run(channel, request, lambda _call: _load(code), self.engine.runs_one_task)
+            self.run(channel, request, find, self.engine.runs_one_task)
         except RuntimeEnvSetupError as error:
             channel.answer(
                 TaskAnswer(request.call.number, Failure(error_packing.pack_system_error(error))), 0.0
             )
         finally:
-            self.leave(channel)
-        if opened_files.checks:
-            snapshots.release()
-            opened_files.release()
-        return self.close(channel)
+            self.environment.remove(channel.lease)
 
     def run(self, channel: EngineChannel, request: Request, find: Find, is_alone: bool) -> None:
         """Run a task or a call, and answer it. If it `is_alone`, it also gets the output of other threads."""
@@ -284,7 +311,7 @@ class HostedActor:
         else:
             self._create()
         if not worker.engine.runs_one_task:  # in a shared process, each call applies the environment again
-            worker.leave(self._owner)
+            worker.environment.remove(self._owner.lease)
 
     def _create(self) -> None:
         token = running.set(self._host.background)
@@ -310,9 +337,11 @@ class HostedActor:
         host = self._host
         channel = worker.open(request)
         channel.environment = self._owner.environment
-        if self.failure is None and not worker.engine.runs_one_task:
-            channel.status.add_done_callback(lambda _status: worker.leave(channel))
-            worker.enter(channel)
+        if self.is_concurrent and not worker.engine.runs_one_task:
+            # Such calls may run for ever, and this thread must not wait. So they take no turn.
+            channel.status.add_done_callback(lambda _status: worker.environment.remove(channel.lease))
+            worker.environment.add(channel.lease, channel.environment)
+            worker.environment.use_if_free()
         if self.failure is not None:
             text = (
                 f"Actor {host.name} is dead: its constructor failed. {error_packing.error_text(self.failure)}"
@@ -320,7 +349,10 @@ class HostedActor:
             error = error_packing.pack_system_error(ActorDiedError(text, actor_id=self.id), self.failure)
             channel.answer(TaskAnswer(request.call.number, Failure(error)), 0.0)
         elif not host.take(channel, [request.call]):
-            worker.run(channel, request, host.find, worker.engine.runs_one_task)
+            if worker.engine.runs_one_task:
+                worker.run(channel, request, host.find, is_alone=True)
+            else:
+                worker.run_in_environment(channel, request, host.find)
         return channel
 
     def finish(self, channel: EngineChannel) -> Status:
