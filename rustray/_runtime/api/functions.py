@@ -9,12 +9,14 @@ from collections.abc import Callable
 from types import CodeType
 from typing import Any, NamedTuple
 
+from rustray._base import logs
 from rustray._base import runtime_env as runtime_envs
 from rustray._base.errors import OptionError
 from rustray._base.model.options import TaskOptions
 from rustray._base.runtime_env.variables import for_other_machines
 from rustray._base.system.files import module_path
 from rustray._base.system.processes import file_system_view, variables_at_start
+from rustray._base.wire.builds import INSTALLATION
 from rustray._base.wire.messages.specs import Environment, JobSpec
 from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._pickling.integrations.settings import call_settings
@@ -23,6 +25,7 @@ from rustray._pickling.serialization.snapshot import Taken
 from rustray._runtime.client import process_context
 from rustray._runtime.client import session as this_process
 from rustray._runtime.client.functions import signature_of
+from rustray._runtime.client.notebook_identity import NOTEBOOK_VARIABLE, notebook_id
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Target, num_returns_of, returns_of
 from rustray._runtime.client.scheduling_classes import (
@@ -226,14 +229,18 @@ def driver_environment() -> JobSpec:
     path = [os.path.abspath(entry) if os.path.exists(entry or folder) else entry for entry in module_path()]
     variables = {name: value for name, value in os.environ.items() if name != TOKEN_VARIABLE}
     environment: Environment = {
-        "env": for_other_machines(variables, variables_at_start()),
+        "env": for_other_machines(variables, variables_at_start()) | logs.variables(),
         "cwd": folder,
         "sys_path": path,
         "runtime_env": None,
         "warnings": runtime_envs.warning_filters(),
         "view": file_system_view(),
     }
-    return {"environment": environment, "variables": variables}
+    if sys.executable:  # a program that embeds Python may have none
+        environment["interpreter"] = {"executable": sys.executable, "installation": INSTALLATION}
+    if notebook := notebook_id():
+        variables[NOTEBOOK_VARIABLE] = notebook
+    return {"environment": environment, "variables": variables | logs.variables()}
 
 
 def code_hash(function: Callable[..., object]) -> bytes | None:
