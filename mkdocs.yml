@@ -20,7 +20,8 @@ nav:
       - Keep results as named values: docs/objects.md
       - docs/cache.md
       - Start and stop clusters: docs/cluster.md
-      - Use Slurm, SSH, Ray or Dask: docs/engines.md
+      - Use Slurm or several servers: docs/engines.md
+      - Use your Dask or Ray cluster: docs/ray-and-dask.md
       - docs/how-to/testing.md
       - docs/diagnose.md
       - docs/troubleshooting.md

@@ -142,7 +142,7 @@ def init(
         - a `distributed.Client`, or a Dask cluster object such as a `SLURMCluster`. It stays open after `shutdown`.
         - "tcp://HOST:PORT" or "tls://HOST:PORT": a Dask scheduler. "dask" starts a Dask cluster on this machine.
         - "ray://HOST:PORT": a Ray cluster. "ray" uses the connection of an earlier `ray.init`, or else RAY_ADDRESS,
-          or else starts a Ray cluster. It is the default inside ``ray job submit``. See docs/engines.md.
+          or else starts a Ray cluster. It is the default inside ``ray job submit``. See docs/ray-and-dask.md.
     num_cpus, num_gpus, resources
         Resources of a new cluster; by default all resources of this machine.
     object_store_memory

@@ -540,6 +540,21 @@ def when_ready(ref: ObjectRef, call: Callable[[], object]) -> None:
     ref._table.when_settled(ref._entry, call)
 
 
+def fetch(ref: ObjectRef, call: Callable[[], object] = lambda: None) -> None:
+    """Begin to copy an existing object to this machine, so that several objects share one round trip.
+
+    `call()` runs once, in any thread, when the object has arrived or has failed. Read the object soon afterwards,
+    because the node keeps it in memory until then.
+    """
+    entry = ref._entry
+    with ref._table.lock:
+        ref._table.want([entry])
+        if entry.asked:
+            entry.add_waiter(call)
+            return
+    call()
+
+
 def stop_waiting(refs: Iterable[ObjectRef], call: Callable[[], object]) -> None:
     """Undo `when_ready`."""
     for ref in refs:

@@ -29,7 +29,7 @@ from rustray._pickling.serialization.hooks import noted_code
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.functions import LimitedCalls
-from rustray._runtime.client.objects import definitions_of
+from rustray._runtime.client.objects import ObjectRef, definitions_of, fetch
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.scheduling_classes import changed_process_context, class_environment
@@ -56,6 +56,8 @@ from rustray._runtime.maps.shared import Build
 from rustray._runtime.maps.state import MapState
 
 REPORT_S = 0.25
+FETCHED_TOGETHER = 256
+"""The most outcomes that are copied from a cell server at once. They are in memory together."""
 AHEAD_BYTES = 256 << 20
 """How far an iterator is read ahead, unless workers would have nothing to do."""
 NO_INPUTS = "The map has no inputs. If they are files of another machine, list them in a task."
@@ -146,6 +148,9 @@ class MapReader:
 
     def receive(self, timeout: float) -> None:
         report = self._owner.report(len(self.state.order), timeout)
+        for piece in report.pieces[:FETCHED_TOGETHER]:
+            if isinstance(piece.outcome, ObjectRef):
+                fetch(piece.outcome)
         if (session := current_or_none()) is not None:
             session.project.wait()
         self._take(report)

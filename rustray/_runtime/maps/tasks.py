@@ -17,7 +17,15 @@ from rustray._base.errors.error_packing import pack_system_error, read_summary, 
 from rustray._base.model.ids import task_id
 from rustray._base.wire.messages.tasks import Notice, Stall
 from rustray._runtime.client.cancellation import Stop, Stopped, finish_stop
-from rustray._runtime.client.objects import ObjectRef, error_of, is_inline, task_of, value_of, when_ready
+from rustray._runtime.client.objects import (
+    ObjectRef,
+    error_of,
+    fetch,
+    is_inline,
+    task_of,
+    value_of,
+    when_ready,
+)
 from rustray._runtime.client.records import INLINE_LIMIT, Sink, Task
 from rustray._runtime.client.scheduling_classes import scheduling_class
 from rustray._runtime.client.session import Session
@@ -82,6 +90,8 @@ class BatchTasks:
         self._post = post
         self._keeps = keeps
         self._sent: dict[Batch[Chunk], _SentBatch] = {}
+        self._fetching: dict[Batch[Chunk], PendingEvent] = {}
+        """The batches that have ended, while their outcomes are copied from other machines."""
         self._limit = session.tasks.limit_of(request.id, request.options.max_concurrency)
         self._target = scheduling_class(
             session,
@@ -116,7 +126,7 @@ class BatchTasks:
         self._sent[batch] = _SentBatch(task, refs)
         if task is not None:
             task.input = self._input_text(batch.chunk, batch.start, batch.stop)
-        when_ready(refs[1], lambda: self._post(partial(self._ended, batch)))
+        when_ready(refs[1], partial(self._fetch, batch, refs[0]))
         return refs
 
     def _elements(self, action: events.Submit) -> Elements | bytes:
@@ -149,6 +159,10 @@ class BatchTasks:
         """Stop all tasks within two seconds. Return what has happened to the `unfinished` elements."""
         tasks = [sent.task for sent in self._sent.values() if sent.task is not None]
         stopped = finish_stop(Stop(self._session, tasks), time.monotonic())
+        # Finished elements stay, so the job now waits for their outcomes.
+        with self._session.objects.lock:
+            for batch in list(self._fetching):
+                self._on_fetched(batch)
         # Only one element of each batch was running.
         started = stopped.interrupted + stopped.killed + stopped.left
         return dataclasses.replace(stopped, dropped=max(0, unfinished - started))
@@ -163,11 +177,13 @@ class BatchTasks:
     def activity(self) -> Activity:
         activity = Activity()
         runners = set()
+        offered = 0
         with self._session.objects.lock:
             for batch, sent in self._sent.items():
                 task = sent.task
                 if task is None or task.sent_to is None:
                     continue
+                offered += 1
                 runners.add(id(task.sent_to))
                 seconds = task.sent_to.run_s(task)
                 if seconds is None:
@@ -177,8 +193,9 @@ class BatchTasks:
                     if min(seconds, time.monotonic() - sent.line_at) > LINE_OVERDUE_S:
                         sent.line = self._session.describer.line_of(task) or sent.line
                     activity.elements.append(RunningElement(element, seconds, sent.line))
-        # On an engine, all tasks have the same runner.
-        activity.workers = max(activity.batches.total(), len(runners))
+        # On an engine, all tasks have the same runner, and they report their start only after a while.
+        in_slots = min(offered, self._session.backend.slots(self._target))
+        activity.workers = max(activity.batches.total(), len(runners), in_slots)
         return activity
 
     def oldest(self) -> list[tuple[str, int | None]]:
@@ -197,6 +214,16 @@ class BatchTasks:
             self._post(partial(self._stalled, batch, notice))
         else:
             self._output(notice, name, task)
+
+    def _fetch(self, batch: Batch[Chunk], outcome: ObjectRef[Outcome]) -> None:
+        """Called in any thread. If the job's thread waited for each outcome, a slow link would limit the map."""
+        self._fetching[batch] = partial(self._ended, batch)
+        fetch(outcome, partial(self._on_fetched, batch))
+
+    def _on_fetched(self, batch: Batch[Chunk]) -> None:
+        with self._session.objects.lock:
+            if (event := self._fetching.pop(batch, None)) is not None:
+                self._post(event)
 
     def _stalled(self, batch: Batch[Chunk], stall: Stall) -> events.Event:
         if (sent := self._sent.get(batch)) is not None:
