@@ -27,6 +27,7 @@ nav:
       - docs/troubleshooting.md
   - Explanation:
       - docs/functions.md
+      - docs/setup.md
       - docs/other-machines.md
       - docs/scheduling.md
       - docs/reliability.md
@@ -35,6 +36,7 @@ nav:
       - Benchmarks: benchmarks/RESULTS.md
   - Reference:
       - docs/magics.md
+      - docs/cell-variables.md
       - docs/settings.md
       - docs/dashboard.md
       - docs/server-extension.md

@@ -45,6 +45,15 @@ def test_remote_cells(notebook: Notebook) -> None:
     )
 
 
+def test_variables_come_back_or_stay_behind(notebook: Notebook) -> None:
+    notebook.run("rows = []\nclass Weights(list):\n    def __dlpack_device__(self): return 2, 0")
+    for size in (1, 200_000):
+        shown = notebook.run(f"%%remote\nsize = {size}\nrows.append(1)\nweights = Weights([bytes(size)])")
+        assert "%rustray get rows weights" in shown.text["stderr"], shown
+        assert notebook.run("%%remote\nlen(weights[0])").value == str(size)
+        assert notebook.run("%rustray get weights\nlen(weights[0]) == size").value == "True"
+
+
 def test_a_loop_shows_its_progress(notebook: Notebook) -> None:
     shown = notebook.run("%%remote --map 'n in range(6)' --name loop -o half\nprint(n)\nhalf = n / 2\nn * n")
     assert shown.value == "[0, 1, 4, 9, 16, 25]"

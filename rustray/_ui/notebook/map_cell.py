@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import itertools
+import re
 from argparse import ArgumentTypeError
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from rustray._runtime.maps.inputs import Inputs, combinations
 from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapRun, Work
+from rustray._ui.notebook.cell_inputs import refuse_left_behind
 from rustray._ui.notebook.cell_source import CellCode, read_cell
 from rustray._ui.notebook.map_owner import start_in_server, uploader
 from rustray._ui.notebook.named_cells import named_cells
@@ -82,9 +84,11 @@ class CellOptions(TypedDict, total=False):
     keeps_errors: bool
     seed: int
     profile: bool
+    setup: bool
     workspace: str
     ranks: int
     only: tuple[object, ...]  # not an option of the line: the input of a map that runs again for a debugger
+    is_repeat: bool  # not an option of the line: the cell runs again for a debugger
     cache: bool
 
 
@@ -98,10 +102,11 @@ class MapClause:
 
 
 def map_clause(text: str) -> MapClause:
-    """Parse "x in xs" or "a, b in pairs". Raises ArgumentTypeError for any other text."""
+    """Parse "x in xs", "for x in xs" or "a, b in pairs". Raises ArgumentTypeError for any other text."""
     refused = ArgumentTypeError(f"{text!r} is not a loop. Write a loop in quotes, such as --map 'x in xs'")
+    clause = re.sub(r"^\s*for\b|:\s*$", "", text)
     try:
-        tree = ast.parse(f"[0 for {text}\n]", mode="eval").body
+        tree = ast.parse(f"[0 for {clause}\n]", mode="eval").body
     except SyntaxError:
         raise refused from None
     if not isinstance(tree, ast.ListComp) or len(tree.generators) != 1:
@@ -118,13 +123,17 @@ def map_clause(text: str) -> MapClause:
 
 
 class Cell(NamedTuple):
-    """A cell with the `variables` that it reads. `file` is its name in tracebacks. `wanted` is the option `-o`."""
+    """A cell with the `variables` that it reads. `file` is its name in tracebacks. `wanted` is the option `-o`.
+
+    `returns_variables`: whether the notebook gets all that the cell assigns.
+    """
 
     code: CellCode
     file: str
     wanted: tuple[str, ...]
     name: str
     variables: dict[str, object]
+    returns_variables: bool = False
 
     def work(
         self,
@@ -170,7 +179,7 @@ def _check_independent(loops: list[MapClause]) -> None:
             )
 
 
-def _cell_id(shell: Any) -> str:
+def cell_id(shell: Any) -> str:
     """Return a name for the running cell, or "" if the frontend does not tell its id."""
     id = shell.get_parent().get("metadata", {}).get("cellId") if hasattr(shell, "get_parent") else None
     return f"cell {id}" if id else ""
@@ -201,6 +210,8 @@ def run_map(
         check.count(least=0)("--seed", seed)
     task_options = TaskOptions.build(options)
     _check_independent(loops)
+    for loop in loops:
+        refuse_left_behind(shell, "--map", read_cell(loop.iterable, "--map").reads)
     iterables: list[Iterable[object]] = [only] if only else [shell.ev(loop.iterable) for loop in loops]
     inputs = Inputs(iterables[0] if len(iterables) == 1 else combinations(iterables))
     target = ", ".join(loop.target for loop in loops)
@@ -216,7 +227,7 @@ def run_map(
         expected=inputs.expected,
     )
     # The number of a cell changes with each run.
-    identity = name if "name" in given or wanted else _cell_id(shell)
+    identity = name if "name" in given or wanted else cell_id(shell)
     if not identity and resume:
         raise OptionError("%%remote: --resume needs --name or -o here, to find the earlier run of this cell.")
     work = cell.work(identity, MappedCell, target, own, target=target, seed=seed)
