@@ -23,7 +23,8 @@ from rustray._base.errors import RuntimeEnvSetupError
 from rustray._pickling import serialization
 from rustray._pickling.integrations.settings import cell_settings
 from rustray._pickling.integrations.settings.task_settings import task_settings
-from rustray._pickling.serialization import Packed, snapshot
+from rustray._pickling.serialization import Packed, copies
+from rustray._pickling.serialization.local import layers
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client import process_context
 from rustray._runtime.client.repeated_parts import Keep
@@ -90,7 +91,8 @@ def current_steps() -> list[Step]:
 
 def call_step(function: Callable[[], object]) -> None:
     """Run the user's code of a step, in the driver or in a worker."""
-    function()
+    with layers.as_import():
+        function()
 
 
 def key_with_setup(env_key: bytes) -> bytes:
@@ -202,7 +204,7 @@ class WorkerSteps:
         newer = {name: os.environ.get(name) for name in step.outdated}
         self._called_by_import.clear()
         with self.around_step(), _in_folder_of(step), _settings_of(step):
-            function = snapshot.Copy(step.code).value
+            function = copies.Copy(step.code).value
             if step.name not in self._called_by_import:
                 call_step(function)
             _set_variables(newer)

@@ -28,6 +28,7 @@ from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 from rustray._runtime.engines import dask_values, unsupported
 from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.dask_values import DaskValue
+from rustray._runtime.engines.hosted_actor import HostedActor
 from rustray._runtime.engines.records import (
     EngineJob,
     EngineNode,
@@ -37,7 +38,7 @@ from rustray._runtime.engines.records import (
     Request,
     Status,
 )
-from rustray._runtime.engines.worker import HostedActor, run_task, with_stored_values, worker_of_process
+from rustray._runtime.engines.worker import run_task, with_stored_values, worker_of_process
 
 TURN_S = 10.0
 """Seconds for which a call of an actor waits for earlier calls that have not arrived."""

@@ -20,6 +20,7 @@ from rustray._base import errors
 from rustray._base.runtime_env.versions import installed
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 from rustray._runtime.client.setup_steps import split_key
+from rustray._runtime.engines.hosted_actor import HostedActor
 from rustray._runtime.engines.ray_package import remote_class, remote_function
 from rustray._runtime.engines.records import (
     Buffer,
@@ -30,7 +31,7 @@ from rustray._runtime.engines.records import (
     Native,
     Request,
 )
-from rustray._runtime.engines.worker import HostedActor, run_task, with_separate_values
+from rustray._runtime.engines.worker import run_task, with_separate_values
 from rustray._runtime.worker.executor import Exit
 
 NAMESPACE = "rustray"

@@ -10,20 +10,20 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
-from typing import Any, NoReturn, cast
+from typing import Any, cast
 
-from rustray._base.errors import ActorDiedError, RuntimeEnvSetupError, error_packing
+from rustray._base.errors import RuntimeEnvSetupError, error_packing
 from rustray._base.system.processes import create_process_file
 from rustray._base.wire.clock_file import ClockFile
-from rustray._base.wire.messages.client_node import ActorConstructed, ActorFailed
 from rustray._base.wire.messages.queries import ReadLine
-from rustray._base.wire.messages.specs import ActorSpec, Position
+from rustray._base.wire.messages.specs import Position
 from rustray._base.wire.messages.tasks import Failure, InStore, TaskAnswer
 from rustray._pickling import serialization
 from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.process_context import ProcessContext
-from rustray._runtime.client.records import OwnActor, Running, WorkerHooks
+from rustray._runtime.client.records import Running, WorkerHooks
 from rustray._runtime.client.session import Session, set_current
 from rustray._runtime.client.setup_steps import worker_steps
 from rustray._runtime.client.snapshots import ReceivedCode
@@ -35,7 +35,6 @@ from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.environment import Environments, WorkerEnvironment
 from rustray._runtime.engines.files import UnsyncedFiles
 from rustray._runtime.engines.records import LargeValue, Native, Note, Promised, Request, Status, Timed
-from rustray._runtime.worker.actor import ActorHost
 from rustray._runtime.worker.channel import IDLE_SHARE, running
 from rustray._runtime.worker.executor import Executor, Exit, Find
 from rustray._runtime.worker.interruption import Interruption
@@ -56,6 +55,8 @@ class EngineWorker:
         self.engine = engine
         self._channels: dict[int, EngineChannel] = {}
         self.environment = WorkerEnvironment()
+        self._turns: dict[int, Turn] = {}
+        """By the threads that run tasks, if there are several."""
         self._leases = itertools.count(1)
         self._last_tick: tuple[set[int], float, float] = set(), 0.0, 0.0
         """The leases of the running tasks at the last `_tick`, the time, and the CPU time of this process."""
@@ -89,16 +90,38 @@ class EngineWorker:
         builtins.input = lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
 
     @contextlib.contextmanager
+    def taking(self, turn: Turn) -> Iterator[None]:
+        """Keep the local modules of a task or an actor apart from those of other threads.
+
+        A thread that holds modules never waits for its environment. This order prevents a deadlock.
+        """
+        if self.engine.runs_one_task:
+            yield
+            return
+        self._turns[threading.get_ident()] = turn
+        try:
+            with turn.running():
+                yield
+        finally:
+            del self._turns[threading.get_ident()]
+
+    @contextlib.contextmanager
     def _lend(self) -> Iterator[None]:
         assert self.engine.lend is not None
         with contextlib.ExitStack() as afterwards:
             task = running.get()
-            if task is not None and self.environment.pause(task.channel.lease):
-                afterwards.callback(self._resume, cast(EngineChannel, task.channel))
+            turn = self._turns.get(threading.get_ident())
+            if task is not None and turn is not None:
+                turn.pause()
+                afterwards.callback(turn.resume)  # last: see `taking`
+                if self.environment.pause(task.channel.lease):
+                    afterwards.callback(self._resume, cast(EngineChannel, task.channel))
             with self.engine.lend():
                 yield
 
     def _release(self, channel: EngineChannel, refs: Sequence[Native]) -> None:
+        if (turn := self._turns.get(channel.thread)) is not None:
+            turn.give_way()
         self.environment.pause(channel.lease)
         self.engine.release(channel.thread, refs)
 
@@ -178,16 +201,18 @@ class EngineWorker:
             with self.session.objects.lock:
                 self.session.sharing.entry_of(oid)
                 store.deliver(oid, known)
-        self.run_in_environment(channel, request, lambda _call: _load(code))
+        with contextlib.closing(Turn()) as turn:
+            self.run_in_turn(channel, request, lambda _call: _loaded.function(code, request), turn)
         if opened_files.checks:
             snapshots.release()
             opened_files.release()
         return self.close(channel)
 
-    def run_in_environment(self, channel: EngineChannel, request: Request, find: Find) -> None:
+    def run_in_turn(self, channel: EngineChannel, request: Request, find: Find, turn: Turn) -> None:
         try:
             self.enter(channel)
-            self.run(channel, request, find, self.engine.runs_one_task)
+            with self.taking(turn):
+                self.run(channel, request, find, self.engine.runs_one_task)
         except RuntimeEnvSetupError as error:
             channel.answer(
                 TaskAnswer(request.call.number, Failure(error_packing.pack_system_error(error))), 0.0
@@ -231,20 +256,26 @@ class _NoLog:
         return "its standard error"
 
 
-def _load(code: bytes) -> Any:
-    loaded = _unpickled(code, threading.get_ident(), worker_steps.revision)
-    return loaded.for_call() if type(loaded) is ReceivedCode else loaded
+class _LoadedCode(threading.local):
+    """The last functions of one thread. Tasks that run at the same time must not share their variables."""
+
+    def __init__(self) -> None:
+        self._small = lru_cache(maxsize=200)(_unpickled)
+        # Each of these may keep large variables, in memory that the engine cannot free.
+        self._with_objects = lru_cache(maxsize=3)(_unpickled)
+
+    def function(self, code: bytes, request: Request) -> Any:
+        load = self._with_objects if request.sources else self._small
+        loaded = load(code, worker_steps.revision)
+        return loaded.for_call() if type(loaded) is ReceivedCode else loaded
 
 
-@lru_cache(maxsize=200)
-def _unpickled(code: bytes, _thread: int, _setup: int) -> object:
-    """Return the code for one thread. Tasks that run at the same time must not share their variables.
-
-    After another version of the setup, the code is unpickled again, which runs its own version.
-    """
+def _unpickled(code: bytes, _setup: int) -> object:
+    """After another version of the setup, the code is unpickled again, which runs its own version."""
     return serialization.deserialize(code)
 
 
+_loaded = _LoadedCode()
 _worker: EngineWorker | None = None
 _creating = threading.Lock()
 
@@ -282,90 +313,3 @@ def with_separate_values(status: Status, returns: int) -> list[object]:
         if isinstance(result, InStore):
             values[index], result.location = result.location, values[index]
     return [status, *values]
-
-
-class HostedActor:
-    """An actor in a process of the engine. `failure` is the packed error of its constructor, or None."""
-
-    def __init__(
-        self, make_engine: Callable[[], Engine], actor: bytes, spec: ActorSpec, request: Request
-    ) -> None:
-        self._worker = worker = worker_of_process(make_engine, request.namespace)
-        self.id = actor
-        self.spec = spec
-        self.failure: bytes | None = None
-        self._started = threading.Event()
-        self._owner = worker.open(request)
-        self._host = ActorHost(
-            actor,
-            spec,
-            send=self._on_message,
-            executor=worker.executor,
-            output=worker.output,
-            owner=self._owner,
-            enter=lambda: worker.enter(self._owner),
-            leave=self._leave,
-            exit_soon=lambda _code: None,
-        )
-        if worker.engine.runs_one_task:  # otherwise the process also runs tasks and other actors
-            worker.session.hooks.hosted_actor = OwnActor(actor, spec)
-        self.is_concurrent = self._host.is_concurrent
-        if spec["asynchronous"]:  # the thread runs the event loop of the actor
-            threading.Thread(target=self._create, name="rustray-actor", daemon=True).start()
-            self._started.wait()
-        else:
-            self._create()
-        if not worker.engine.runs_one_task:  # in a shared process, each call applies the environment again
-            worker.environment.remove(self._owner.lease)
-
-    def _create(self) -> None:
-        token = running.set(self._host.background)
-        try:
-            self._host.construct()
-        except _ConstructorFailed:
-            self._started.set()
-        finally:
-            running.reset(token)
-
-    def _on_message(self, message: object) -> None:
-        if isinstance(message, ActorFailed):
-            self.failure = message.error
-        if isinstance(message, ActorFailed | ActorConstructed):
-            self._started.set()
-
-    def _leave(self, _code: int) -> NoReturn:
-        raise _ConstructorFailed
-
-    def submit(self, request: Request) -> EngineChannel:
-        """Start a call. Pass its channel to `finish` when the status is ready."""
-        worker = self._worker
-        host = self._host
-        channel = worker.open(request)
-        channel.environment = self._owner.environment
-        if self.is_concurrent and not worker.engine.runs_one_task:
-            # Such calls may run for ever, and this thread must not wait. So they take no turn.
-            channel.status.add_done_callback(lambda _status: worker.environment.remove(channel.lease))
-            worker.environment.add(channel.lease, channel.environment)
-            worker.environment.use_if_free()
-        if self.failure is not None:
-            text = (
-                f"Actor {host.name} is dead: its constructor failed. {error_packing.error_text(self.failure)}"
-            )
-            error = error_packing.pack_system_error(ActorDiedError(text, actor_id=self.id), self.failure)
-            channel.answer(TaskAnswer(request.call.number, Failure(error)), 0.0)
-        elif not host.take(channel, [request.call]):
-            if worker.engine.runs_one_task:
-                worker.run(channel, request, host.find, is_alone=True)
-            else:
-                worker.run_in_environment(channel, request, host.find)
-        return channel
-
-    def finish(self, channel: EngineChannel) -> Status:
-        return self._worker.close(channel)
-
-    def cancel(self, channel: EngineChannel, request: Request) -> None:
-        self._host.cancel(channel, request.call.number)
-
-
-class _ConstructorFailed(BaseException):
-    """Ends `ActorHost.construct`, because the constructor of the actor has failed."""
