@@ -40,6 +40,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if Path(__file__).parent in item.path.parents:
             item.add_marker(pytest.mark.timeout(2 * START_S))
+            # Dask warns of a slow disk when it removes the folders of killed workers.
+            item.add_marker(pytest.mark.filterwarnings("ignore:Creating scratch directories"))
 
 
 def is_listening(port: int) -> bool:
