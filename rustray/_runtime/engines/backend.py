@@ -12,10 +12,12 @@ from functools import partial
 from typing import cast
 from weakref import WeakValueDictionary
 
+from rustray._base.advice import advise
 from rustray._base.errors import (
     ActorAlreadyExistsError,
     ActorNotFoundError,
     RustRayError,
+    SessionError,
     error_packing,
 )
 from rustray._base.model.ids import ClientNumber
@@ -26,11 +28,14 @@ from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec, 
 from rustray._base.wire.messages.tasks import Call, Streamed
 from rustray._runtime.client.functions import Code
 from rustray._runtime.client.reactor import Awaited
-from rustray._runtime.client.records import QUEUED, SENT, WAITING, Entry, Task
+from rustray._runtime.client.records import QUEUED, SENT, WAITING, Entry, Target, Task
 from rustray._runtime.client.session import Session
+from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, check_scheduling, unsupported
 from rustray._runtime.engines.activity import Activity
 from rustray._runtime.engines.calls import Calls, EngineActor, EngineFunction
+from rustray._runtime.engines.capacity import Capacity, Demand
+from rustray._runtime.engines.environment import Environments
 from rustray._runtime.engines.objects import EngineStore
 from rustray._runtime.engines.records import EngineJob, Hosted, Native, Promised
 
@@ -40,8 +45,11 @@ class EngineBackend:
 
     is_native = False
 
-    def __init__(self, engine: Engine, info: dict[str, object]) -> None:
+    def __init__(self, engine: Engine, info: dict[str, object], environments: Environments) -> None:
         self.engine = engine
+        self.environments = environments
+        self.capacity = Capacity(engine, partial(advise, write=lambda line: cells.writer()("stderr", line)))
+        self._unconstructed: dict[bytes, Demand] = {}
         self._info = info
         self._listens = False
         self._functions: WeakValueDictionary[bytes, EngineFunction] = WeakValueDictionary()
@@ -52,6 +60,8 @@ class EngineBackend:
         """Objects without references in this process, until the next tick releases their tasks."""
         self._uncreated: dict[bytes, ActorSpec] = {}
         """The specifications of actors that wait for their entry, or for the arguments of their constructor."""
+        self._own_actors: set[bytes] = set()
+        """The actors that end with this session."""
         self._work: queue.SimpleQueue[Callable[[], object] | None] = queue.SimpleQueue()
 
     def open_store(self, session: Session) -> EngineStore:
@@ -116,8 +126,9 @@ class EngineBackend:
         """Call `work` in this thread."""
 
         def locked() -> None:
-            with self._session.objects.lock:
-                work()
+            if self._check_connection():  # an engine reports the tasks of a closed connection as cancelled
+                with self._session.objects.lock:
+                    work()
 
         self._work.put(locked)
 
@@ -136,7 +147,7 @@ class EngineBackend:
             try:
                 work()
             except Exception as error:
-                if self._session.ended is None:
+                if self._check_connection():
                     self._session.on_defect(error)
             del work
             self._session.reactor.wake()
@@ -170,9 +181,14 @@ class EngineBackend:
         )
 
     def function(self, key: bytes, code: Code, spec: ClassSpec) -> EngineFunction:
-        return self._functions.get(key) or self._functions.setdefault(
-            key, EngineFunction(self.calls, key, code, spec)
-        )
+        if (function := self._functions.get(key)) is not None:
+            return function
+        environment = self.environments.create(code.process_context, spec)
+        return self._functions.setdefault(key, EngineFunction(self.calls, key, code, spec, environment))
+
+    def slots(self, function: Target) -> int:
+        assert isinstance(function, EngineFunction)
+        return self.capacity.slots(function.resources)
 
     def functions(self) -> list[EngineFunction]:
         return list(self._functions.values())
@@ -218,15 +234,22 @@ class EngineBackend:
         if "arguments" not in spec:
             self._uncreated[actor] = spec
             return
-        request = self.calls.request(spec["name"], Call(0), session.objects.entries[actor].contains)
+        environment = self.environments.create(spec["process_context"], spec)
+        request = self.calls.request(
+            spec["name"], Call(0), session.objects.entries[actor].contains, environment
+        )
         native, failure = self.engine.create(actor, spec, request)
+        self._unconstructed[actor] = Demand(spec["name"], spec["resources"])
         self.when_done(failure, partial(self._on_constructed, actor))
         with session.objects.lock:
             self.store.sources[actor] = Hosted(native)
+            if not spec["detached"]:
+                self._own_actors.add(actor)
             if isinstance(target := session.actors.find(actor), EngineActor):
                 target.dispatch()
 
     def _on_constructed(self, actor: bytes, outcome: object) -> None:
+        del self._unconstructed[actor]
         if isinstance(outcome, BaseException):
             error = self.engine.error(outcome, "an actor")
             self.send(client_node.ActorFailed(actor, error_packing.pack_system_error(error)))
@@ -287,9 +310,12 @@ class EngineBackend:
 
     def _on_removed(self, oid: bytes) -> None:
         self.store.sources.pop(oid, None)
+        self._own_actors.discard(oid)
         self._freed.append(oid)
 
     def tick(self, now: float) -> None:
+        if not self._check_connection():
+            return
         while self._freed:
             self._session.tasks.on_freed(self._freed.popleft())
         with self._session.objects.lock:
@@ -298,6 +324,21 @@ class EngineBackend:
             self.calls.check_time_limits(now)
             for function in self.functions():
                 function.send_queue()
+        demands = [
+            Demand(function.name, function.resources) for function in self.functions() if function.waiting
+        ]
+        self.capacity.tick(now, [*demands, *self._unconstructed.values()])
+
+    def _check_connection(self) -> bool:
+        """End the session if its connection has ended. Return whether the session continues."""
+        if self._session.ended is None and not self.engine.is_connected():
+            self._session.end(
+                SessionError(
+                    f"The connection to {self.engine.name} was closed, or the cluster has ended. Connect again with "
+                    "rustray.init(...), or with %rustray init in a notebook."
+                )
+            )
+        return self._session.ended is None
 
     def fail_all(self, error: bytes) -> None:
         with self._session.objects.lock:
@@ -310,7 +351,21 @@ class EngineBackend:
 
     def close(self) -> None:
         self._work.put(None)
+        self.capacity.close()
+        if self.engine.is_borrowed and self.engine.is_connected():
+            self._end_work()
         self.engine.close()
+
+    def _end_work(self) -> None:
+        """End the tasks and actors of this session. The engine would do this only when the connection ends."""
+        with self._session.objects.lock:
+            jobs = [sent.job for sent in self.calls.open.values() if not sent.task.target.is_actor]
+            actors = [self.store.sources.get(actor) for actor in self._own_actors]
+        for job in {job.status: job for job in jobs}.values():
+            self.engine.cancel(job, force=True, recursive=True)
+        for source in actors:
+            if isinstance(source, Hosted):
+                self.engine.kill(source.actor, no_restart=True)
 
 
 _UNAVAILABLE: dict[type, str] = {

@@ -10,20 +10,20 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
-from typing import Any, NoReturn
+from typing import Any, cast
 
-from rustray._base.errors import ActorDiedError, error_packing
+from rustray._base.errors import RuntimeEnvSetupError, error_packing
 from rustray._base.system.processes import create_process_file
 from rustray._base.wire.clock_file import ClockFile
-from rustray._base.wire.messages.client_node import ActorConstructed, ActorFailed
 from rustray._base.wire.messages.queries import ReadLine
-from rustray._base.wire.messages.specs import ActorSpec, Position
+from rustray._base.wire.messages.specs import Position
 from rustray._base.wire.messages.tasks import Failure, InStore, TaskAnswer
 from rustray._pickling import serialization
 from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client import snapshots
-from rustray._runtime.client.records import OwnActor, Running, WorkerHooks
+from rustray._runtime.client.process_context import ProcessContext
+from rustray._runtime.client.records import Running, WorkerHooks
 from rustray._runtime.client.session import Session, set_current
 from rustray._runtime.client.setup_steps import worker_steps
 from rustray._runtime.client.snapshots import ReceivedCode
@@ -32,13 +32,20 @@ from rustray._runtime.console.output import Output
 from rustray._runtime.engines import Engine
 from rustray._runtime.engines.backend import EngineBackend
 from rustray._runtime.engines.channel import EngineChannel
-from rustray._runtime.engines.records import Native, Promised, Request, Status, Timed
-from rustray._runtime.worker.actor import ActorHost
+from rustray._runtime.engines.environment import Environments, WorkerEnvironment
+from rustray._runtime.engines.files import UnsyncedFiles
+from rustray._runtime.engines.records import LargeValue, Native, Note, Promised, Request, Status, Timed
 from rustray._runtime.worker.channel import IDLE_SHARE, running
 from rustray._runtime.worker.executor import Executor, Exit, Find
 from rustray._runtime.worker.interruption import Interruption
 from rustray._runtime.worker.output import TaskOutput
 from rustray._runtime.worker.time_limits import Clocks
+
+OTHER_ENVIRONMENT = Note(
+    "environments",
+    "A task waits, because its Dask worker runs a task with other environment variables or settings, or in another "
+    "directory. Workers with --nthreads 1 avoid this.",
+)
 
 
 class EngineWorker:
@@ -47,6 +54,7 @@ class EngineWorker:
     def __init__(self, engine: Engine, namespace: str) -> None:
         self.engine = engine
         self._channels: dict[int, EngineChannel] = {}
+        self.environment = WorkerEnvironment()
         self._turns: dict[int, Turn] = {}
         """By the threads that run tasks, if there are several."""
         self._leases = itertools.count(1)
@@ -65,7 +73,7 @@ class EngineWorker:
             "folder": "",
             "runtime_env": None,
         }
-        self._backend = EngineBackend(engine, info)
+        self._backend = EngineBackend(engine, info, Environments())
         session = self.session = Session(self._backend, Output(self.output.forward), hooks)
         self.interruption: Interruption = Interruption(threading.RLock(), session.objects.lock)
         self._clocks = Clocks(self.interruption, _open_clock_file, self._on_stuck)
@@ -75,12 +83,18 @@ class EngineWorker:
         set_current(session)
         session.start(0.0)
         self.output.install()
+        session.process_context = ProcessContext()
+        self._files = UnsyncedFiles(engine.name)
+        session.project.explain = self._files.explain
         # Without this, input() would read the standard input of the worker, which is closed or empty.
         builtins.input = lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
 
     @contextlib.contextmanager
     def taking(self, turn: Turn) -> Iterator[None]:
-        """Keep the local modules of a task or an actor apart from those of other threads."""
+        """Keep the local modules of a task or an actor apart from those of other threads.
+
+        A thread that holds modules never waits for its environment. This order prevents a deadlock.
+        """
         if self.engine.runs_one_task:
             yield
             return
@@ -94,24 +108,28 @@ class EngineWorker:
     @contextlib.contextmanager
     def _lend(self) -> Iterator[None]:
         assert self.engine.lend is not None
-        turn = self._turns.get(threading.get_ident()) or Turn()
-        turn.pause()
-        try:
+        with contextlib.ExitStack() as afterwards:
+            task = running.get()
+            turn = self._turns.get(threading.get_ident())
+            if task is not None and turn is not None:
+                turn.pause()
+                afterwards.callback(turn.resume)  # last: see `taking`
+                if self.environment.pause(task.channel.lease):
+                    afterwards.callback(self._resume, cast(EngineChannel, task.channel))
             with self.engine.lend():
                 yield
-        finally:
-            turn.resume()
 
-    def _release(self, thread: int, refs: Sequence[Native]) -> None:
-        if (turn := self._turns.get(thread)) is not None:
+    def _release(self, channel: EngineChannel, refs: Sequence[Native]) -> None:
+        if (turn := self._turns.get(channel.thread)) is not None:
             turn.give_way()
-        self.engine.release(thread, refs)
+        self.environment.pause(channel.lease)
+        self.engine.release(channel.thread, refs)
 
     def _on_stuck(self, task: Running, position: Position) -> None:
         """Without a process that could kill this worker, the task fails while its thread continues."""
         if not self.engine.this_node() and isinstance(channel := task.channel, EngineChannel):
             channel.send_now(position)
-            self._release(channel.thread, ())
+            self._release(channel, ())
 
     def _tick(self) -> None:
         self.interruption.tick()
@@ -120,7 +138,7 @@ class EngineWorker:
         for channel in list(self._channels.values()):
             channel.send_events()
             if self.engine.is_abandoned(channel.thread):
-                self._release(channel.thread, ())
+                self._release(channel, ())
         self._release_slots()
 
     def _release_slots(self) -> None:
@@ -136,7 +154,7 @@ class EngineWorker:
         idle = used - used_before < IDLE_SHARE * (now - since)
         if waiting and idle and (refs := self._backend.calls.awaited()):
             for channel in waiting:
-                self._release(channel.thread, refs)
+                self._release(channel, refs)
 
     # -- tasks -----------------------------------------------------------------------------------------
 
@@ -150,12 +168,26 @@ class EngineWorker:
             channel.send_now(Timed(node, self._clocks.file.path))
         return channel
 
+    def enter(self, channel: EngineChannel) -> None:
+        """Apply the environment of a task. Raises RuntimeEnvSetupError."""
+        self.environment.add(channel.lease, channel.environment)
+        self._resume(channel)
+        self._files.before_task(channel)
+
+    def _resume(self, channel: EngineChannel) -> None:
+        self.environment.resume(channel.lease, on_long_wait=lambda: channel.note(OTHER_ENVIRONMENT))
+        self._backend.environments.start = channel.environment
+
     def close(self, channel: EngineChannel) -> Status:
         self._channels.pop(channel.lease, None)
         return channel.status.result()
 
     def run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
         """Run a task. `ready` has the status of each awaited argument, and then large values that have arrived."""
+        with self._backend.store.holding(request.sources):
+            return self._run_task(code, request, ready)
+
+    def _run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
         channel = self.open(request)
         store = self._backend.store
         channel.thread = threading.get_ident()
@@ -169,12 +201,24 @@ class EngineWorker:
             with self.session.objects.lock:
                 self.session.sharing.entry_of(oid)
                 store.deliver(oid, known)
-        with contextlib.closing(Turn()) as turn, self.taking(turn):
-            self.run(channel, request, lambda _call: _load(code), self.engine.runs_one_task)
+        with contextlib.closing(Turn()) as turn:
+            self.run_in_turn(channel, request, lambda _call: _loaded.function(code, request), turn)
         if opened_files.checks:
             snapshots.release()
             opened_files.release()
         return self.close(channel)
+
+    def run_in_turn(self, channel: EngineChannel, request: Request, find: Find, turn: Turn) -> None:
+        try:
+            self.enter(channel)
+            with self.taking(turn):
+                self.run(channel, request, find, self.engine.runs_one_task)
+        except RuntimeEnvSetupError as error:
+            channel.answer(
+                TaskAnswer(request.call.number, Failure(error_packing.pack_system_error(error))), 0.0
+            )
+        finally:
+            self.environment.remove(channel.lease)
 
     def run(self, channel: EngineChannel, request: Request, find: Find, is_alone: bool) -> None:
         """Run a task or a call, and answer it. If it `is_alone`, it also gets the output of other threads."""
@@ -185,7 +229,9 @@ class EngineWorker:
             if request.call.timeout:
                 self.interruption.install(on_ray=True)
         try:
-            channel.answer(*self.executor.run(channel, request.call, task, find))
+            answer, seconds = self.executor.run(channel, request.call, task, find)
+            self._files.after_task(channel)
+            channel.answer(answer, seconds)
         except Exit as end:
             self.output.end_of(task)
             if end.answer is None:
@@ -210,20 +256,26 @@ class _NoLog:
         return "its standard error"
 
 
-def _load(code: bytes) -> Any:
-    loaded = _unpickled(code, threading.get_ident(), worker_steps.revision)
-    return loaded.for_call() if type(loaded) is ReceivedCode else loaded
+class _LoadedCode(threading.local):
+    """The last functions of one thread. Tasks that run at the same time must not share their variables."""
+
+    def __init__(self) -> None:
+        self._small = lru_cache(maxsize=200)(_unpickled)
+        # Each of these may keep large variables, in memory that the engine cannot free.
+        self._with_objects = lru_cache(maxsize=3)(_unpickled)
+
+    def function(self, code: bytes, request: Request) -> Any:
+        load = self._with_objects if request.sources else self._small
+        loaded = load(code, worker_steps.revision)
+        return loaded.for_call() if type(loaded) is ReceivedCode else loaded
 
 
-@lru_cache(maxsize=200)
-def _unpickled(code: bytes, _thread: int, _setup: int) -> object:
-    """Return the code for one thread. Tasks that run at the same time must not share their variables.
-
-    After another version of the setup, the code is unpickled again, which runs its own version.
-    """
+def _unpickled(code: bytes, _setup: int) -> object:
+    """After another version of the setup, the code is unpickled again, which runs its own version."""
     return serialization.deserialize(code)
 
 
+_loaded = _LoadedCode()
 _worker: EngineWorker | None = None
 _creating = threading.Lock()
 
@@ -250,7 +302,7 @@ def with_stored_values(engine: Engine, status: Status) -> Status:
     """Store the large results of a task. The status gets the references to them."""
     for result in results_of(status.answer.outcome):
         if isinstance(result, InStore):
-            result.location = engine.put(result.location)
+            result.location = engine.put(cast(LargeValue, result.location))
     return status
 
 
@@ -261,82 +313,3 @@ def with_separate_values(status: Status, returns: int) -> list[object]:
         if isinstance(result, InStore):
             values[index], result.location = result.location, values[index]
     return [status, *values]
-
-
-class HostedActor:
-    """An actor in a process of the engine. `failure` is the packed error of its constructor, or None."""
-
-    def __init__(
-        self, make_engine: Callable[[], Engine], actor: bytes, spec: ActorSpec, request: Request
-    ) -> None:
-        self._worker = worker = worker_of_process(make_engine, request.namespace)
-        self.id = actor
-        self.spec = spec
-        self.failure: bytes | None = None
-        self._started = threading.Event()
-        self._turn = Turn()
-        self._host = ActorHost(
-            actor,
-            spec,
-            send=self._on_message,
-            executor=worker.executor,
-            output=worker.output,
-            owner=worker.open(request),
-            leave=self._leave,
-            exit_soon=lambda _code: None,
-        )
-        if worker.engine.runs_one_task:  # otherwise the process also runs tasks and other actors
-            worker.session.hooks.hosted_actor = OwnActor(actor, spec)
-        self.is_concurrent = self._host.is_concurrent
-        if spec["asynchronous"]:  # the thread runs the event loop of the actor
-            threading.Thread(target=self._create, name="rustray-actor", daemon=True).start()
-            self._started.wait()
-        else:
-            self._create()
-
-    def _create(self) -> None:
-        token = running.set(self._host.background)
-        try:
-            with self._worker.taking(self._turn):
-                self._host.construct()
-        except _ConstructorFailed:
-            self._started.set()
-        finally:
-            running.reset(token)
-
-    def _on_message(self, message: object) -> None:
-        if isinstance(message, ActorFailed):
-            self.failure = message.error
-        if isinstance(message, ActorFailed | ActorConstructed):
-            if self.is_concurrent:  # its calls may run for ever
-                self._turn.give_way()
-            self._started.set()
-
-    def _leave(self, _code: int) -> NoReturn:
-        raise _ConstructorFailed
-
-    def submit(self, request: Request) -> EngineChannel:
-        """Start a call. Pass its channel to `finish` when the status is ready."""
-        worker = self._worker
-        host = self._host
-        channel = worker.open(request)
-        if self.failure is not None:
-            text = (
-                f"Actor {host.name} is dead: its constructor failed. {error_packing.error_text(self.failure)}"
-            )
-            error = error_packing.pack_system_error(ActorDiedError(text, actor_id=self.id), self.failure)
-            channel.answer(TaskAnswer(request.call.number, Failure(error)), 0.0)
-        elif not host.take(channel, [request.call]):
-            with worker.taking(self._turn):
-                worker.run(channel, request, host.find, worker.engine.runs_one_task)
-        return channel
-
-    def finish(self, channel: EngineChannel, returns: int) -> list[object]:
-        return with_separate_values(self._worker.close(channel), returns)
-
-    def cancel(self, channel: EngineChannel, request: Request) -> None:
-        self._host.cancel(channel, request.call.number)
-
-
-class _ConstructorFailed(BaseException):
-    """Ends `ActorHost.construct`, because the constructor of the actor has failed."""

@@ -1,0 +1,111 @@
+"""Runs an actor of RustRay inside an actor of Ray or Dask."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import NoReturn
+
+from rustray._base.errors import ActorDiedError, error_packing
+from rustray._base.wire.messages.client_node import ActorConstructed, ActorFailed
+from rustray._base.wire.messages.specs import ActorSpec
+from rustray._base.wire.messages.tasks import Failure, TaskAnswer
+from rustray._pickling.serialization.local.turns import Turn
+from rustray._runtime.client.records import OwnActor
+from rustray._runtime.engines import Engine
+from rustray._runtime.engines.channel import EngineChannel
+from rustray._runtime.engines.records import Request, Status
+from rustray._runtime.engines.worker import worker_of_process
+from rustray._runtime.worker.actor import ActorHost
+from rustray._runtime.worker.channel import running
+
+
+class HostedActor:
+    """An actor in a process of the engine. `failure` is the packed error of its constructor, or None."""
+
+    def __init__(
+        self, make_engine: Callable[[], Engine], actor: bytes, spec: ActorSpec, request: Request
+    ) -> None:
+        self._worker = worker = worker_of_process(make_engine, request.namespace)
+        self.id = actor
+        self.spec = spec
+        self.failure: bytes | None = None
+        self._started = threading.Event()
+        self._turn = Turn()
+        self._owner = worker.open(request)
+        self._host = ActorHost(
+            actor,
+            spec,
+            send=self._on_message,
+            executor=worker.executor,
+            output=worker.output,
+            owner=self._owner,
+            enter=lambda: worker.enter(self._owner),
+            leave=self._leave,
+            exit_soon=lambda _code: None,
+        )
+        if worker.engine.runs_one_task:  # otherwise the process also runs tasks and other actors
+            worker.session.hooks.hosted_actor = OwnActor(actor, spec)
+        self.is_concurrent = self._host.is_concurrent
+        if spec["asynchronous"]:  # the thread runs the event loop of the actor
+            threading.Thread(target=self._create, name="rustray-actor", daemon=True).start()
+            self._started.wait()
+        else:
+            self._create()
+        if not worker.engine.runs_one_task:  # in a shared process, each call applies the environment again
+            worker.environment.remove(self._owner.lease)
+
+    def _create(self) -> None:
+        token = running.set(self._host.background)
+        try:
+            with self._worker.taking(self._turn):
+                self._host.construct()
+        except _ConstructorFailed:
+            self._started.set()
+        finally:
+            running.reset(token)
+
+    def _on_message(self, message: object) -> None:
+        if isinstance(message, ActorFailed):
+            self.failure = message.error
+        if isinstance(message, ActorFailed | ActorConstructed):
+            if self.is_concurrent:  # its calls may run for ever
+                self._turn.give_way()
+            self._started.set()
+
+    def _leave(self, _code: int) -> NoReturn:
+        raise _ConstructorFailed
+
+    def submit(self, request: Request) -> EngineChannel:
+        """Start a call. Pass its channel to `finish` when the status is ready."""
+        worker = self._worker
+        host = self._host
+        channel = worker.open(request)
+        channel.environment = self._owner.environment
+        if self.is_concurrent and not worker.engine.runs_one_task:
+            # Such calls may run for ever, and this thread must not wait. So they take no turn.
+            channel.status.add_done_callback(lambda _status: worker.environment.remove(channel.lease))
+            worker.environment.add(channel.lease, channel.environment)
+            worker.environment.use_if_free()
+        if self.failure is not None:
+            text = (
+                f"Actor {host.name} is dead: its constructor failed. {error_packing.error_text(self.failure)}"
+            )
+            error = error_packing.pack_system_error(ActorDiedError(text, actor_id=self.id), self.failure)
+            channel.answer(TaskAnswer(request.call.number, Failure(error)), 0.0)
+        elif not host.take(channel, [request.call]):
+            if worker.engine.runs_one_task:
+                worker.run(channel, request, host.find, is_alone=True)
+            else:
+                worker.run_in_turn(channel, request, host.find, self._turn)
+        return channel
+
+    def finish(self, channel: EngineChannel) -> Status:
+        return self._worker.close(channel)
+
+    def cancel(self, channel: EngineChannel, request: Request) -> None:
+        self._host.cancel(channel, request.call.number)
+
+
+class _ConstructorFailed(BaseException):
+    """Ends `ActorHost.construct`, because the constructor of the actor has failed."""
