@@ -1,7 +1,7 @@
 """Named values: `put(value, name=...)`, versions, aliases, snapshots, transactions and `watch`.
 
 The names belong to the cluster. So a value outlives the program that stored it, and the next program finds it. Each
-`put` of a new value creates the next version. docs/objects.md has examples.
+`put` of a new value creates the next version. docs/named-values.md has examples.
 """
 
 from __future__ import annotations

@@ -64,7 +64,7 @@ class MapState:
     has_ended
         Whether nothing changes any more. `changed` is notified for this and for each piece.
     watched
-        The number of files on which saved values depend.
+        The files on which saved values depend.
     cancel
         Stops the map. repeat: runs it again for one input, for a debugger.
     outputs
@@ -92,7 +92,7 @@ class MapState:
         self.repeat: Callable[[Any], object] | None = None
         self.counts: Counter[Origin] = Counter()
         self.resume_hint = ""
-        self.watched = 0
+        self.watched: set[str] = set()
         self.started = started
         self._ended = ended
         self._saved_s = 0.0
@@ -233,10 +233,10 @@ class MapState:
         if self.total is None:
             parts[0] += " done"
         if self.watched:
-            parts.append(f"{counted(self.watched, 'file')} watched")
+            parts.append(f"{counted(len(self.watched), 'file')} watched")
         if self.has_ended and reused:
             saved = [f"saved {short_duration(self._saved_s)}"] if self._saved_s >= 0.1 else []
-            return ", ".join([*reused, f"{computed:,} computed", *parts[1:], *saved])
+            return ", ".join([parts[0], *reused, f"{computed:,} computed", *parts[1:], *saved])
         parts += reused
         if computed:
             parts.append(rate_text(computed / seconds))

@@ -205,11 +205,20 @@ def test_results_that_are_one_object_arrive_as_one(notebook: Notebook) -> None:
     assert notebook.run("rows is same, len(rows[0])").value == "(True, 2097152)"
 
 
+def test_a_cell_names_its_files_and_forces_a_resume(notebook: Notebook, tmp_path: Path) -> None:
+    notebook.run(f"def files_of(n): return f'{tmp_path}/{{n}}.txt'")
+    line = "%%remote --map 'n in range(3)' -o ratios --keep-errors --depends-on files_of"
+    notebook.run(f"{line}\n6 // n")
+    (tmp_path / "2.txt").touch()
+    shown = notebook.run(f"{line} --resume force\n-n")
+    assert shown.value == "[0, 6, -2]" and "2.txt is new" in shown.card
+
+
 def test_a_cached_cell(notebook: Notebook) -> None:
     cell = "%%remote --map 'n in range({})' -o scaled --cache\nif n == 1: continue\nn * factor"
     notebook.run("factor = 2")
     assert notebook.run(cell.format(3)).value == "[0, 4]"
-    assert "scaled: 3 from the cache, 1 computed" in notebook.run(cell.format(4)).card
+    assert "scaled: 4 of 4 done, 3 from the cache, 1 computed" in notebook.run(cell.format(4)).card
     notebook.run("factor = 3")
     shown = notebook.run(cell.format(4))
     assert shown.value == "[0, 6, 9]" and "`factor` has changed" in shown.card
