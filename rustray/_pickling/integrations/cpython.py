@@ -6,7 +6,7 @@ import functools
 import struct
 import sys
 from collections.abc import Iterable
-from types import FunctionType
+from types import CellType, FunctionType
 from typing import Any
 
 _WORD = struct.calcsize("P")
@@ -24,15 +24,15 @@ def addresses(entries: tuple[object, ...]) -> bytes:
 
 
 class Fields:
-    """Reads the versions of dicts, and all fields of functions. It keeps these objects alive."""
+    """Reads the versions of dicts, and all fields of functions and cells. It keeps these objects alive."""
 
-    def __init__(self, tables: Iterable[dict[object, object]], functions: Iterable[FunctionType]) -> None:
+    def __init__(
+        self, tables: Iterable[dict[object, object]], fixed: Iterable[FunctionType | CellType]
+    ) -> None:
         self._tables = list(tables)
-        self._functions = list(functions)
+        self._fixed = list(fixed)
         sizes = {id(table) + _HEADER + _WORD: 8 for table in self._tables}
-        sizes |= {
-            id(function) + _HEADER: FunctionType.__basicsize__ - _HEADER for function in self._functions
-        }
+        sizes |= {id(value) + _HEADER: type(value).__basicsize__ - _HEADER for value in self._fixed}
         start = end = min(sizes, default=id(self))
         layout = []
         for address, size in sorted(sizes.items()):
@@ -41,9 +41,9 @@ class Fields:
         self._layout = struct.Struct("".join(layout))
         self._start = start
 
-    def read(self) -> tuple[bytes, ...]:
+    def read(self) -> bytes:
         # No variable may keep this array, because a debugger would try to read all of it.
-        return self._layout.unpack_from(_memory_type().from_address(self._start))
+        return b"".join(self._layout.unpack_from(_memory_type().from_address(self._start)))
 
 
 @functools.cache

@@ -119,6 +119,8 @@ class Bindings:
     ----------
     enters_modules
         Whether to search the code of local modules too. A snapshot needs only their names.
+    skips
+        Returns whether not to search one local package.
     limit
         The search stops after this many functions and classes.
 
@@ -134,13 +136,20 @@ class Bindings:
         All that was passed to `add`, and the code that it uses, by id.
     """
 
-    def __init__(self, *, enters_modules: bool = True, limit: int = sys.maxsize) -> None:
+    def __init__(
+        self,
+        *,
+        enters_modules: bool = True,
+        skips: Callable[[str], bool] = lambda _package: False,
+        limit: int = sys.maxsize,
+    ) -> None:
         self.variables: list[Variable] = []
         self.namespaces: list[Any] = []
         self.modules: dict[str, None] = {}
         self.submodules: dict[str, None] = {}
         self.code: dict[int, Any] = {}
         self._enters_modules = enters_modules
+        self._skips = skips
         self._limit = limit
         self._found: dict[tuple[int, str | int], Variable] = {}
         self._waiting: list[object] = []
@@ -190,7 +199,7 @@ class Bindings:
         if local.is_copied:
             return True
         self.modules[local.name] = None
-        return self._enters_modules
+        return self._enters_modules and not self._skips(local.package)
 
     def _visit(self, value: Any) -> None:
         home = homes.home_of(value)
@@ -293,7 +302,7 @@ class Bindings:
         if not members or "*" in members:
             self._waiting.append(local.module)
         for member in filterfalse(is_internal, members):
-            if self._enters_modules:
+            if self._enters(local):
                 self._follow(local.module, member)
             else:
                 self._waiting.append(sys.modules.get(f"{name}.{member}"))
@@ -305,7 +314,7 @@ class Bindings:
         self._variable(sys.modules, name)  # the driver may import it before the next call
         if dependencies.unimported(name) is not None:
             self.modules[name] = None
-            if self._enters_modules:
+            if self._enters_modules and not self._skips(name.partition(".")[0]):
                 for used in sorted(dependencies.closure([name])):
                     # The closure of each of these modules is a part of this one.
                     self._waiting.append(self._variable(sys.modules, used).value)

@@ -27,6 +27,7 @@ from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.nodes import ATOMS, UNCHANGING, Kind, is_internal
 from rustray._pickling.serialization.local.scopes import Scope
 from rustray._pickling.serialization.pickler import DigestPickler
+from rustray._pickling.serialization.random_generators import GENERATORS
 
 _UNCHANGING = UNCHANGING | {
     "rustray._runtime.api.actors.ActorHandle",
@@ -46,6 +47,8 @@ _PLAIN = frozenset(
     }
 )
 """The classes of libraries whose instances do not change themselves when they are read."""
+_DECIDED_BY_VALUE = frozenset({*GENERATORS, "ndarray", "function"})
+"""The pickler treats the instances of these classes differently from each other."""
 LONG_ITEMS = 1000
 """From this length, a container of numbers and strings is compared by identity, which is faster than its hash."""
 
@@ -73,6 +76,7 @@ class _Hasher(DigestPickler):
         self._ignored = ignored
         self._is_plain = is_plain
         self._bindings = bindings
+        self._ordinary: set[int] = set()  # the ids of the classes that need no reducer
         self.immutable: list[object] | None = None
         """If the caller keeps this list, immutable data adds only its id."""
 
@@ -94,12 +98,13 @@ class _Hasher(DigestPickler):
         if value is int:
             return NotImplemented
         kind = type(value)
-        # These two cases only save time, because a model has hundreds of arrays and classes.
+        # The first cases only save time, because a model has hundreds of arrays and instances.
+        if id(kind) in self._ordinary and id(value) not in homes.nodes and id(value) not in self._ignored:
+            return NotImplemented
         if self._bindings is None and issubclass(kind, type):
             return int, (id(value),)
-        if is_bare_array(value, kind) and value.flags.c_contiguous and value.dtype.kind in "biufc":
-            if value.base is None or writable_map(value) is None:
-                return int, (value.dtype, value.shape, PickleBuffer(value))
+        if is_bare_array(value, kind) and value.ndim and value.flags.c_contiguous and not _writes_file(value):
+            return int, (value.dtype, value.shape, PickleBuffer(value.view("u1")))
         if self.immutable is not None and kind.__name__ == "ArrowStringArray":
             # pandas replaces the Arrow array of a column for each change.
             self.immutable.append(value.__arrow_array__())
@@ -112,7 +117,10 @@ class _Hasher(DigestPickler):
             return int, (id(value),)
         if self._is_plain and not _is_plain(type(value)):
             return int, (id(value),)
-        return super().reducer_override(value)
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented and kind.__name__ not in _DECIDED_BY_VALUE:
+            self._ordinary.add(id(kind))
+        return reduced
 
     def _name_of(self, code: object) -> int:
         return id(code)
@@ -136,6 +144,11 @@ class _DeepHasher(_Hasher):
 
     def _is_imported(self, value: object) -> bool:
         return id(value) in homes.nodes and homes.nodes[id(value)].kind is Kind.HANDLE
+
+
+def _writes_file(array: Any) -> bool:
+    """Return whether the array is a writable memory map, which is pickled without its data."""
+    return hasattr(array.base, "__len__") and writable_map(array) is not None
 
 
 def _is_plain(kind: type) -> bool:

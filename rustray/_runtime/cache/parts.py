@@ -25,11 +25,13 @@ from rustray._pickling.serialization.bindings import ABSENT, Bindings, is_code, 
 from rustray._pickling.serialization.class_states import GENERATED
 from rustray._pickling.serialization.classes import is_pickled_by_value, state_of
 from rustray._pickling.serialization.global_names import global_names
+from rustray._pickling.serialization.local import homes
 from rustray._pickling.serialization.local.nodes import is_internal
-from rustray._pickling.serialization.modules import DISPATCHER
+from rustray._pickling.serialization.modules import DISPATCHER, is_local
 from rustray._pickling.serialization.pickler import reduce_dispatcher
 from rustray._runtime.cache import Uncacheable, modules
 from rustray._runtime.cache.bytecode import CodeFacts, read_code
+from rustray._runtime.cache.packages import LargePackage, is_large
 from rustray._runtime.cache.values import ValueHasher
 
 _IGNORED = GENERATED | {"__doc__", "__static_attributes__"}
@@ -68,7 +70,9 @@ class PartHasher(ValueHasher):
         self._known: dict[Hashable, tuple[str, object]] = {}
         self._titles: Counter[str] = Counter()
         self._is_own: dict[str, bool] = {}
-        self._bindings = Bindings()
+        self._is_large = functools.cache(is_large)
+        self._large: list[LargePackage] = []
+        self._bindings = Bindings(skips=self._is_large)
         self._bound = 0
 
     def add(self, title: str, value: object, identity: Hashable = None, is_code: bool = False) -> str:
@@ -146,6 +150,8 @@ class PartHasher(ValueHasher):
     def _add_object(self, value: Any, kind: type) -> None:
         if kind is _Body:
             value.add()
+        elif paths := [path for package in self._large if (path := package.path_of(value))]:
+            self._write("imported", paths[0])
         elif kind is CodeType:
             self._add_bytecode(value, {})
         elif kind is CellType:
@@ -190,7 +196,9 @@ class PartHasher(ValueHasher):
             return self._add_module(value)
         module = str(value.__module__)
         is_compiled = isinstance(value, type) and value.__flags__ & _IMMUTABLE
-        if (not self._use_module(module) and is_importable(value)) or is_compiled:
+        # The driver may have replaced a function of a large package by one with the same name.
+        is_patch = is_local(module) and homes.home_of(value) is None
+        if (not self._use_module(module) and is_importable(value) and not is_patch) or is_compiled:
             self._write("installed", module, value.__qualname__)
             self._use_loaded(module)
         else:
@@ -270,7 +278,22 @@ class PartHasher(ValueHasher):
                 self._use_file(name, spec.origin, spec.parent or "")
         return self._is_own[name]
 
+    def _use_large_package(self, name: str) -> None:
+        self._is_own[name] = False  # from now on, its code counts by its names, as installed code does
+        package = LargePackage(name)
+        self._large.append(package)
+        self.parts[f"the package {name}"] = package.imported.source
+        self.add_plain(f"the data of the package {name}", package.imported.data)
+        self.add(f"a variable of the package {name}", (package.edits, package.generators))
+        self.doubt = self.doubt or package.imported.doubt
+        for imported in package.imported.imports:
+            if self._use_module(imported) and imported in sys.modules:
+                self._bindings.add(sys.modules[imported])
+
     def _use_package(self, name: str) -> bool:
+        if self._is_large(name):
+            self._use_large_package(name)
+            return False
         is_own = modules.is_own(name)
         if not is_own:
             self.libraries.add(name)

@@ -78,7 +78,7 @@ def unimported(name: str) -> Source | None:
     return Source(text, spec.origin, spec.submodule_search_locations is not None)
 
 
-def _used_by(name: str, source: Source) -> set[str]:
+def used_by(name: str, source: Source) -> set[str]:
     used = set(_imported_names(source.text, name if source.is_package else name.rpartition(".")[0]))
     if (local := modules.find(name)) is not None:
         used |= local.uses | local.changed_by
@@ -104,7 +104,7 @@ def closure(roots: Iterable[str], *, with_unimported: bool = True) -> dict[str, 
                 found[name] = source
             else:
                 continue
-            following |= _used_by(name, found[name])
+            following |= used_by(name, found[name])
             if (strings := _dynamic_names(found[name].text)) is not None:
                 # The code may build any name in its own package, or in a package that it names.
                 packages = {name.partition(".")[0], *(string.partition(".")[0] for string in strings)}
@@ -133,7 +133,7 @@ def dependents(names: Collection[str]) -> set[str]:
     """Return these modules, and the imported modules that may refer to their objects."""
     users: dict[str, list[str]] = {}
     for local in modules.all_local():
-        for used in (*_used_by(local.name, local.source), local.name.rpartition(".")[0]):
+        for used in (*used_by(local.name, local.source), local.name.rpartition(".")[0]):
             users.setdefault(used, []).append(local.name)
     found = list(names)
     for name in found:  # the list grows during the loop

@@ -63,7 +63,7 @@ class ImportedData:
     def load(self) -> object:
         with contextlib.suppress(DeserializationError):
             node = self.path.resolve()
-            if _signature(node) == self.signature:
+            if signature_of(node) == self.signature:
                 return node.value
         return serialization.deserialize(self.copy, self.buffers)
 
@@ -87,7 +87,7 @@ def reduce_library_marker(value: object) -> Reduced | None:
 def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
     path = scope.path_of(node)
     if node.kind in (Kind.OBJECT, Kind.OPAQUE) and not scope.belongs_to_library(node):
-        if (signature := _signature(node)) is not None:
+        if (signature := signature_of(node)) is not None:
             with contextlib.suppress(SerializationError):
                 packed = serialization.serialize(node.value)
                 if not packed.refs:
@@ -97,7 +97,7 @@ def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
     return Imported(path)
 
 
-def _signature(root: Node) -> bytes | None:
+def signature_of(root: Node) -> bytes | None:
     """Hash the data that the import has put into an object. Return None if a copy could not replace it."""
     digest = portable_hash()
     found = [root]

@@ -456,3 +456,25 @@ def test_what_resume_makes_of_a_difference(program: str, state: State) -> None:
 def test_a_classmethod_of_a_library_leads_to_none_of_its_variables() -> None:
     fingerprint, _key = describe("import pathspec\nf = pathspec.PathSpec.from_lines")
     assert not [part for part in fingerprint.variables if "pathspec" in part]
+
+
+@pytest.mark.parametrize(
+    ("program", "source"),
+    [
+        ("", "def load(): return «1|2»"),
+        ("", "TABLE = {'n': open('n.txt').read()}"),
+        ("m._rate = «1|2»", "_rate = 1"),
+        ("m.load = functools.wraps(m.load)(lambda: «1|2»)", "def load(): pass"),
+    ],
+)
+def test_a_large_package_counts_by_its_source_its_data_and_its_edits(
+    program: str, source: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rustray._runtime.cache.packages.LARGE_BYTES", 50_000)
+    digests = []
+    for which in (1, 1, 2):
+        write({"m.py": f"{version(source, which)}\n{'#' * 50_000}", "n.txt": str(which)})
+        fingerprint = describe(f"import functools, m\n{version(program, which)}\nf = lambda x: m.load()")[0]
+        assert "the package m" in fingerprint.parts and not fingerprint.doubt
+        digests.append(fingerprint.digest)
+    assert digests[0] == digests[1] != digests[2]

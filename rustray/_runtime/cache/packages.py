@@ -1,0 +1,113 @@
+"""Describes a local package of the size of a library as a whole: by its source, its data and the driver's edits.
+
+Following its functions one by one, as for smaller modules, would take seconds for each map.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from hashlib import sha256
+from pathlib import Path
+from typing import NamedTuple
+
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.local import baseline, dependencies, homes
+from rustray._pickling.serialization.local.imports import imports_for
+from rustray._pickling.serialization.local.labels import describe_leaf
+from rustray._pickling.serialization.local.nodes import ATOMS, Kind
+from rustray._pickling.serialization.local.references import signature_of
+from rustray._pickling.serialization.local.selection import select
+from rustray._runtime.cache import STARTED
+
+LARGE_BYTES = 1 << 20
+"""A package is large if the driver has imported this much of its source."""
+
+
+def is_large(package: str) -> bool:
+    members = (local for local in modules.recorded.copy().values() if local.package == package)
+    return package in sys.modules and sum(len(local.source.text) for local in members) >= LARGE_BYTES
+
+
+class Imported(NamedTuple):
+    """What the import of a package has given.
+
+    Attributes
+    ----------
+    source, data
+        The hashes of its files, and of the variables of its modules. An import may read data from anywhere.
+    imports
+        The names in its `import` statements that belong to other packages.
+    doubt
+        The reason why the cache cannot rely on `source`, or "".
+    """
+
+    source: bytes
+    data: bytes
+    imports: list[str]
+    doubt: str
+
+
+class LargePackage:
+    """`edits` has the place, the kind, the key and the value of each edit that workers get."""
+
+    def __init__(self, name: str) -> None:
+        self._scope = scope = imports_for(
+            local.name for local in modules.all_local() if local.package == name
+        ).scope
+        changes = scope.find_changes()
+        self._replaced = changes.replaced
+        sent = select(changes, scope, can_pickle=lambda _edits: True).sent
+        self.edits = [
+            (repr(scope.place_of(edit)), type(edit).__name__, edit.key, edit.value) for edit in sent
+        ]
+        self.generators = [generator.value for generator in scope.generators.values()]
+        self.imported = _describe_import(name, baseline.version)
+
+    def path_of(self, value: object) -> str | None:
+        """Return the path of an object that the description covers, or None."""
+        node = homes.nodes.get(id(value))
+        if node is None or node not in self._scope.parents or id(value) in self._replaced:
+            return None
+        return repr(self._scope.path_of(node)) if callable(value) else None
+
+
+def _describe_import(package: str, version: int) -> Imported:
+    members = [local for local in modules.all_local() if local.package == package]
+    texts = {local.source.file: local.source.text for local in members}
+    doubt = ""
+    for folder in vars(sys.modules[package]).get("__path__", ()):
+        for file in Path(folder).rglob("*"):
+            if (
+                file.suffix in (".py", ".so")
+                and str(file) not in texts
+                and "tests" not in file.relative_to(folder).parts
+            ):
+                texts[str(file)] = file.read_bytes()
+                if os.stat(file).st_ctime > STARTED:
+                    doubt = f"{file} was edited, and only tasks import it. Import it here"
+    source = sha256(b"".join(sha256(texts[file]).digest() for file in sorted(texts)))
+    used = {name for local in members for name in dependencies.used_by(local.name, local.source)}
+    imports = sorted(name for name in used if name.partition(".")[0] != package)
+    return Imported(source.digest(), _hash_data(package, version), imports, doubt)
+
+
+@functools.lru_cache(maxsize=16)
+def _hash_data(package: str, _version: int) -> bytes:
+    digest = sha256()
+    members = {local.name: local for local in modules.all_local() if local.package == package}
+    waiting = [homes.nodes[id(members[name].module)] for name in sorted(members)]
+    seen = set(waiting)
+    for owner in waiting:  # the list grows during the loop
+        for name, value in sorted(owner.state.attributes.items()):
+            node = homes.nodes.get(id(value))
+            if type(value) in ATOMS or (node is None and type(value) in (tuple, frozenset)):
+                digest.update(f"{name}={describe_leaf(value)}".encode())
+            elif node is not None and node not in seen:
+                seen.add(node)
+                if node.kind is Kind.CLASS:
+                    waiting.append(node)
+                elif node.kind in (Kind.OBJECT, Kind.OPAQUE) and not homes.belongs_to_library(node):
+                    digest.update(signature_of(node) or b"")
+    return digest.digest()
