@@ -20,7 +20,7 @@ nav:
       - Keep results as named values: docs/named-values.md
       - docs/cache.md
       - Start and stop clusters: docs/cluster.md
-      - Use Slurm or several servers: docs/engines.md
+      - Use Slurm or several servers: docs/slurm.md
       - Use your Dask or Ray cluster: docs/ray-and-dask.md
       - docs/how-to/testing.md
       - docs/diagnose.md

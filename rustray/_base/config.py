@@ -191,7 +191,7 @@ JOB_COMMAND = Setting(
     "job_command",
     _string,
     "",
-    "A command that runs a program once on each machine of a [batch job](engines.md#inside-a-batch-job), such as "
+    "A command that runs a program once on each machine of a [batch job](slurm.md#inside-a-batch-job), such as "
     "`mpirun --pernode`. Slurm needs none.",
 )
 TOKEN_FILE = Setting("token_file", _path, "", "A file with the cluster's token, which only you can read.")

@@ -132,7 +132,7 @@ def init(
 
         - None: the cluster in the environment variable RUSTRAY_ADDRESS. If it is not set, start a new cluster, which
           ends with this process. In a batch job with several machines, it has a node on each of them, unless you give
-          resources. See docs/engines.md.
+          resources. See docs/slurm.md.
         - "auto": the cluster in RUSTRAY_ADDRESS, or else the newest cluster on this machine.
         - "local": always start a new cluster on this machine.
         - the name of a cluster on this machine: see `rustray.clusters`.
