@@ -32,7 +32,7 @@ import time
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from rustray._base.errors import DurableStoreError, OutcomeUnknownError
@@ -44,7 +44,8 @@ APPLICATION_ID = int.from_bytes(b"RRay")
 FORMAT = 2
 """The format of all files in the folder. It is the `user_version` of the index."""
 _MARSHAL_FORMAT = 1
-"""It differs only in its records, which `marshal` has written. They stay as they are until their name changes."""
+"""It differs only in its records, which `marshal` has written. Such a store keeps its format, because only the
+version that has created it can unpickle some of its values."""
 _MARSHAL_DICT = (b"{", b"\xfb")
 """The first byte of such a record. No map of MessagePack begins with it."""
 MAX_IN_INDEX = 64 << 10
@@ -249,13 +250,13 @@ class DurableStore:
                 return False
             if not self._index.revision:
                 self._sync_parents()
-            database.execute(f"PRAGMA user_version = {FORMAT}")
+            (store_format,) = database.execute("PRAGMA user_version").fetchone()
             revision = self._index.revision + 1
             rows = []
             removed = set[bytes]()
             for record in write["records"]:
                 removed |= self._keys(database, record["namespace"], record["name"]) - _own_keys(record)
-                data = disk_format.encode(record)
+                data = _pack(record, store_format)
                 row = _row_name(record["namespace"], record["name"]), revision, zlib.crc32(data), data
                 database.execute("REPLACE INTO records VALUES (?, ?, ?, ?)", row)
                 rows.append((record, zlib.crc32(data)))
@@ -420,6 +421,12 @@ def _code(error: Exception) -> int:
 
 def _row_name(namespace: str, name: str) -> bytes:
     return json.dumps([namespace, name]).encode()
+
+
+def _pack(record: DurableRecord, store_format: int) -> bytes:
+    if store_format == _MARSHAL_FORMAT:
+        return marshal.dumps(dict[str, Any](record), 4)
+    return disk_format.encode(record)
 
 
 def _unpack(data: bytes, checksum: int) -> DurableRecord:

@@ -63,7 +63,9 @@ def test_a_folder_of_the_user_with_the_same_name_is_not_changed(tmp_path: Path) 
     assert os.listdir(tmp_path) == ["notes"]
 
 
-def test_a_store_of_format_1_is_still_used(folder: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_store_of_format_1_stays_readable_for_both_versions(
+    folder: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with monkeypatch.context() as earlier:
         earlier.setattr("rustray._base.wire.disk_format.encode", marshal.dumps)
         Cluster(folder).commit({"a": b"1"})
@@ -73,7 +75,11 @@ def test_a_store_of_format_1_is_still_used(folder: str, monkeypatch: pytest.Monk
     Cluster(folder).commit({"b": b"2"})
     assert (Cluster(folder).get("a"), Cluster(folder).get("b")) == (b"1", b"2")
     with contextlib.closing(sqlite3.connect(f"{folder}/index.sqlite")) as database:
-        assert database.execute("PRAGMA user_version").fetchone() == (2,)  # earlier versions now refuse it
+        assert database.execute("PRAGMA user_version").fetchone() == (1,)
+        assert {marshal.loads(data)["name"] for (data,) in database.execute("SELECT data FROM records")} == {
+            "a",
+            "b",
+        }
 
 
 def test_another_format_is_reported(folder: str) -> None:
