@@ -15,6 +15,7 @@ It also restores members of enums, `__slots__`, and the markers in dataclasses, 
 from __future__ import annotations
 
 import contextlib
+import copyreg
 import marshal
 import pickle
 import sys
@@ -195,6 +196,8 @@ def reduce_class(cls: type, complete: bool) -> Reduced:
     """Return how to pickle a class by value, as `__reduce__` does. With `complete`, do not use its last pickle."""
     if cls.__module__ == "pint" and hasattr(cls, "_REGISTRY"):
         return tuple(integration("pint").reduce_class(cls))
+    if modules.is_local(cls.__module__) and (reducer := copyreg.dispatch_table.get(type(cls))) is not None:
+        return reducer(cls)  # the package creates classes while it runs, and says how, as DEAP does
     check_class(cls)
     identity = identity_of(cls)
     received = _received.get(cls)

@@ -87,7 +87,7 @@ def variables_of(module: object) -> dict[str, Any]:
 class Source(NamedTuple):
     """A version of a module. `reloads` counts the earlier imports, because each import may read other data.
 
-    `folder` is the working directory of the import.
+    `folder` and `argv` are the working directory and the command line of the import.
     """
 
     text: bytes
@@ -95,6 +95,7 @@ class Source(NamedTuple):
     is_package: bool
     reloads: int = 0
     folder: str = ""
+    argv: tuple[str, ...] = ()
 
 
 import_numbers = itertools.count()
@@ -165,7 +166,13 @@ def find(name: object) -> LocalModule | None:
         return None
     if is_local_spec(name, spec) and spec.name == name and (text := read_file(spec.origin)) is not None:
         # RustRay has not seen this import.
-        source = Source(text, spec.origin, spec.submodule_search_locations is not None, count_imports(name))
+        source = Source(
+            text,
+            spec.origin,
+            spec.submodule_search_locations is not None,
+            count_imports(name),
+            argv=tuple(map(str, sys.argv)),
+        )
         return record(sys.modules[name], spec, source, next(import_numbers))
     _others[name] = spec
     return None

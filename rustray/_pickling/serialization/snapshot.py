@@ -130,6 +130,11 @@ class _Attempt:
         else:
             bindings.add_cell(self._cell, self._value)
 
+    def _start_with_data(self, bindings: Bindings) -> None:
+        self._start(bindings)
+        if self._cell is None:
+            bindings.add_values([self._value])
+
     def check_modules(self) -> None:
         if not self._covered.issuperset(self.bindings.modules):
             raise _MoreModules
@@ -158,7 +163,12 @@ class _Attempt:
 
         scope = self._imports.scope
         changes = scope.find_changes()
-        selection = select(changes, scope, lambda edits: self._can_pickle(edits, scope, changes))
+        selection = select(
+            changes,
+            scope,
+            lambda edits: self._can_pickle(edits, scope, changes),
+            Reach(self._start_with_data).may_call,
+        )
         edits = _EditPickler(self, scope, changes)
         with collecting() as refs:
             edits.dump(selection.sent)

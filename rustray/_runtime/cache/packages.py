@@ -58,7 +58,7 @@ class LargePackage:
         ).scope
         changes = scope.find_changes()
         self._replaced = changes.replaced
-        sent = select(changes, scope, can_pickle=lambda _edits: True).sent
+        sent = select(changes, scope, can_pickle=lambda _edits: True, may_call=lambda _code: False).sent
         self.edits = [
             (repr(scope.place_of(edit)), type(edit).__name__, edit.key, edit.value) for edit in sent
         ]

@@ -43,8 +43,8 @@ STORED_BYTES = 1 << 20
 ADDITIONS_KEPT = 16
 NOTABLE_S = 1.0
 LEFT_BEHIND = (
-    "rustray: Workers do not get the change of {}, which cannot be serialized. If tasks need it, make it in a "
-    "function with @rustray.setup."
+    "rustray: Workers do not get the change of {}, because it cannot be serialized completely. If tasks need it, "
+    "make it in a function with @rustray.setup."
 )
 SLOW_VARIABLE = (
     "`{}` can change in place, so each call of .remote() reads all of it. This has taken {:.1f} s so far. "

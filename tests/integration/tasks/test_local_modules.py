@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import os
 import pickle
 import sys
 from pathlib import Path
@@ -280,7 +281,7 @@ def test_an_import_runs_in_its_folder_and_its_failure_is_named(load: Load, tmp_p
     with contextlib.chdir(tmp_path):
         module = load("import pathlib\nRATE = pathlib.Path('rate.txt').read_text()\ndef run(x): return RATE")
     assert everywhere(module.run) == ["4", "4"]
-    module = load("import sys\nif sys.argv == ['rustray-worker']: sys.exit(2)\ndef run(): pass")
+    module = load(f"import os, sys\nif os.getpid() != {os.getpid()}: sys.exit(2)\ndef run(): pass")
     with pytest.raises(RustRayError, match="cannot import own_.*SystemExit"):
         rustray.get(rustray.remote(module.run).remote())
 

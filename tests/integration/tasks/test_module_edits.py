@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import sys
 from pathlib import Path
 
 import pytest
@@ -146,13 +147,14 @@ def test_a_module_keeps_what_it_loads_until_the_driver_edits_it(load: Load, tmp_
     "damage",
     [
         *("config.RATE = 9", "setattr(config, 'SEED', 9)", "config.PARAMS['a'] = 9", "config.WEIGHTS[0] = 9"),
-        *("config.configure(9)", "params.clear()", "config.ROWS.append(9)"),
+        *("config.configure(9)", "config.set_rate(9)", "params.clear()", "config.ROWS.append(9)"),
     ],
 )
 def test_a_setting_that_a_task_changes_does_not_reach_the_next_task(load: Load, damage: str) -> None:
     module = load(
         "import numpy\nRATE, SEED, PARAMS, WEIGHTS, _mode = 1, None, {'a': 1}, numpy.ones(1), 1\n"
         "def configure(mode):\n    global _mode\n    _mode = mode\n"
+        "def set_rate(rate):\n    global RATE\n    RATE = rate\n"
         "def read(x): return repr((RATE, SEED, PARAMS, WEIGHTS, ROWS, _mode))"
     )
     module.configure(2)
@@ -225,3 +227,29 @@ def test_what_setup_creates_is_no_edit_and_survives_each_reset(tmp_path: Path) -
             assert rustray.map(work, [0], progress=False) == [(False, db.RATE, 1)]
     """
     assert "cannot be serialized" not in run_program(program, folder=tmp_path)
+
+
+def test_a_worker_repeats_work_whose_result_is_not_an_edit(
+    load: Load, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("stat.OWN_MARK", None, raising=False)
+    module = load(
+        "import stat\n_ready = False\ndef run(x):\n    global _ready\n    if not _ready:\n"
+        "        stat.OWN_MARK = 1\n        _ready = True\n    return stat.OWN_MARK"
+    )
+    module.run(0)
+    assert everywhere(module.run) == [1, 1]
+
+
+def test_a_reset_also_restores_a_generator_that_a_task_has_used_up(load: Load) -> None:
+    module = load(
+        "RATE, _rows, _source = 1, [], (n for n in range(3))\n"
+        "def run(x):\n    _rows.extend(_source)\n    return RATE * len(_rows)"
+    )
+    for module.RATE in range(4):
+        assert everywhere(module.run) == [3 * module.RATE] * 2
+
+
+def test_an_import_sees_the_command_line_of_the_driver(load: Load) -> None:
+    module = load("import sys\nARGUMENTS = list(sys.argv)\ndef run(x): return ARGUMENTS")
+    assert everywhere(module.run) == [sys.argv] * 2

@@ -17,12 +17,14 @@ from rustray._pickling.serialization.local.edits import (
     AttributeEdit,
     Edit,
     ReplaceItems,
+    SetAttribute,
+    SetItem,
     difference,
     target_of,
 )
-from rustray._pickling.serialization.local.nodes import Node, State
+from rustray._pickling.serialization.local.nodes import ATOMS, UNKNOWN, Node, State
 from rustray._pickling.serialization.local.scopes import Scope
-from rustray._pickling.serialization.local.writers import functions_around, writers_of
+from rustray._pickling.serialization.local.writers import functions_around, habits_of, is_lazy, writers_of
 
 
 class Guard:
@@ -54,6 +56,9 @@ class Guard:
             )
         return self._is_disturbed
 
+    def has_applied(self, edit: Edit) -> bool:
+        return target_of(edit) in self._targets
+
     def changed_by_tasks(self, scope: Scope) -> list[Node]:
         """Return the opaque objects that a task has written to, as in `model.WEIGHTS[0] = 1`."""
         if not self.task_names:
@@ -83,7 +88,9 @@ class Guard:
         # A property `rate` usually stores its value as `_rate`.
         if name in self.task_names or name.removeprefix("_") in self.task_names:
             return True
-        if target_of(edit) in self._targets and (place.is_public or not isinstance(edit, ReplaceItems)):
+        if self.has_applied(edit) and (place.is_public or not isinstance(edit, ReplaceItems)):
+            return True
+        if _comes_from_setter(edit, before, scope):
             return True
         if not place.is_public or type(edit.owner) is FunctionType:
             return False
@@ -93,3 +100,24 @@ class Guard:
             if not (is_data and isinstance(edit.owner, ModuleType)):
                 return False
         return not writers_of(name, functions_around(edit, scope))
+
+
+def _comes_from_setter(edit: Edit, before: State, scope: Scope) -> bool:
+    """Return whether a function such as `set_rate` has replaced a value. Lazy loads and counters do not count."""
+    if isinstance(edit, SetAttribute):
+        old = before.attributes.get(edit.key, UNKNOWN)
+    elif isinstance(edit, SetItem) and isinstance(before.items, dict):
+        old = before.items.get(edit.key, UNKNOWN)
+    else:
+        return False
+    is_simple = type(edit.value) in ATOMS or (old is not None and isinstance(edit.owner, ModuleType))
+    if old is UNKNOWN or not is_simple:
+        return False
+    name = scope.place_of(edit).names[-1]
+    functions = functions_around(edit, scope)
+    writers = writers_of(name, functions)
+    if not writers or any(name in habits_of(code).counted for code in writers):
+        return False
+    was_empty = type(old) in ATOMS and not old
+    lazy = [is_lazy(code, functions) for code in writers]
+    return not (any(lazy) if was_empty else all(lazy))

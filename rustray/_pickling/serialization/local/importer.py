@@ -141,6 +141,7 @@ def _read_source(spec: ModuleSpec) -> Source:
         is_package=spec.submodule_search_locations is not None,
         reloads=modules.count_imports(spec.name),
         folder=working_directory(),
+        argv=tuple(map(str, sys.argv)),
     )
 
 
@@ -155,6 +156,9 @@ class _Loader(SourceFileLoader):
             return super().exec_module(module)
         source = self.carried or _read_source(spec)
         with _recording(module, spec, source._replace(file=self.path)), contextlib.ExitStack() as stack:
+            if self.carried is not None and source.argv:  # the module may parse the driver's arguments
+                stack.callback(setattr, sys, "argv", sys.argv)
+                sys.argv = list(source.argv)
             # The module may read files by relative paths.
             if (
                 source.file == self.path

@@ -263,9 +263,9 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
         _remove([other for other in _layers if not layer.names.isdisjoint(other.below)], protected)
         scope = layer.scope
         kept = scope_of(layer.below).parents
+        spoiled = {node.module for node in _beyond_repair(layer) if node not in kept}
         _restore(scope, kept)
         clear_caches(scope, kept)
-        spoiled = {node.module for node in _beyond_repair(layer) if node not in kept}
         if late := {name for name, local in modules.recorded.copy().items() if local.is_late}:
             spoiled |= late & dependencies.dependents(layer.names)
         layer.shared = {}
@@ -275,13 +275,17 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
 
 
 def _beyond_repair(layer: Layer) -> list[Node]:
-    """Return the objects that only a new import can restore: compiled functions, and arrays that have changed."""
+    """Return the objects that only a new import can restore, such as compiled functions and changed arrays."""
     scope = layer.scope
     spoiled = [node for node in scope.wrappers if type(node.value).__module__.partition(".")[0] in _COMPILERS]
     arrays = [node for node in scope.opaque if class_name(type(node.value)) == "numpy.ndarray"]
     spoiled += [node for node in arrays if read_contents(node.value).digest != node.digest]
     if layer.guard is not None:
         spoiled += layer.guard.changed_by_tasks(scope)
+        # A module that has changed itself may also have filled a database, or used up a generator.
+        own = [edit for edit in scope.entry_edits() if not layer.guard.has_applied(edit)]
+        changed = {homes.nodes[id(edit.owner)].module for edit in own}
+        spoiled += [node for node in scope.stateful if node.module in changed]
     return spoiled
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import gc
 from collections.abc import Callable
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 
 from rustray._pickling.serialization.bindings import Bindings, is_code
 from rustray._pickling.serialization.local import homes
@@ -54,6 +54,13 @@ class Reach:
 
     def may_read(self, value: object) -> bool:
         return self._result is None or id(value) in self._result[1]
+
+    def may_call(self, code: CodeType) -> bool:
+        if self._result is None:
+            return True
+        return any(
+            type(found) is FunctionType and found.__code__ == code for found in self._result[0].code.values()
+        )
 
     def reached(self, classes: frozenset[type]) -> frozenset[type]:
         if self._result is None:

@@ -226,6 +226,23 @@ class Scope:
         return {id(value) for value in values if type(value) is str and value.isidentifier()}
 
     @functools.cached_property
+    def stateful(self) -> list[Node]:
+        """The objects whose changes can be neither seen nor undone, such as a database connection or a generator."""
+        handles = [node for node in self.parents if node.kind is Kind.HANDLE]
+        ignored = (
+            "_thread",
+            "threading",
+            "_contextvars",
+            "logging",
+            "weakref",
+            "_weakrefset",
+            "_abc",
+            "_struct",
+        )
+        handles = [node for node in handles if type(node.value).__module__ not in ignored]
+        return [node for node in handles if not self.belongs_to_library(node)]
+
+    @functools.cached_property
     def classes(self) -> frozenset[type]:
         return frozenset(node.value for node in self.parents if node.kind is Kind.CLASS)
 

@@ -7,20 +7,28 @@ An edit stays behind if it does not survive a pickle. So do the edits that belon
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from io import BytesIO
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from rustray._pickling.integrations import NotSendable, class_name
+from rustray._pickling.serialization.global_names import code_names
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.local import homes
-from rustray._pickling.serialization.local.edits import Edit, SetAttribute
+from rustray._pickling.serialization.local.edits import Edit, ReplaceItems, SetAttribute
 from rustray._pickling.serialization.local.labels import describe_leaf
 from rustray._pickling.serialization.local.nodes import ATOMS, layout_of
 from rustray._pickling.serialization.local.reach import Reach
 from rustray._pickling.serialization.local.scopes import Changes, Path, Scope
-from rustray._pickling.serialization.local.writers import functions_around, written_with
+from rustray._pickling.serialization.local.writers import (
+    functions_around,
+    habits_of,
+    is_lazy,
+    with_callees,
+    writers_of,
+    written_with,
+)
 from rustray._pickling.serialization.pickler import ByValuePickler
 from rustray._pickling.serialization.unpicklable import find_unpicklable
 
@@ -48,7 +56,10 @@ class Selection(NamedTuple):
             )
 
 
-def select(changes: Changes, scope: Scope, can_pickle: Callable[[object], bool]) -> Selection:
+def select(
+    changes: Changes, scope: Scope, can_pickle: Callable[[object], bool], may_call: Callable[[CodeType], bool]
+) -> Selection:
+    """`may_call` returns whether the task can reach a function."""
     settings = {edit for edit in changes.edits if _is_public_variable(edit, scope)}
 
     def arrive(edits: Sequence[Edit]) -> bool:
@@ -60,6 +71,11 @@ def select(changes: Changes, scope: Scope, can_pickle: Callable[[object], bool])
     for edit in {scope.place_of(edit): edit for edit in failed}.values():
         behind |= dict.fromkeys(_companions(edit, changes.edits, scope))
     sent = [edit for edit in changes.edits if edit not in behind]
+    # Many edits have the same place, such as the entries of a cache.
+    places = {scope.place_of(edit): edit for edit in sent}
+    records = {place for place, edit in places.items() if _records_unseen_work(edit, places, scope, may_call)}
+    behind |= dict.fromkeys(edit for edit in sent if scope.place_of(edit) in records)
+    sent = [edit for edit in sent if edit not in behind]
     return Selection(
         sent, list(dict.fromkeys(map(scope.place_of, behind))), [edit for edit in failed if edit in settings]
     )
@@ -93,6 +109,38 @@ def _companions(failed: Edit, edits: Sequence[Edit], scope: Scope) -> list[Edit]
         if other.names[-1] in together or (is_same_variable and (has_new_class or not other.is_public)):
             companions.append(edit)
     return companions
+
+
+def _records_unseen_work(
+    edit: Edit, sent: Mapping[Path, Edit], scope: Scope, may_call: Callable[[CodeType], bool]
+) -> bool:
+    """Return whether an edit only says that some work is done, while the result is in a library or a connection.
+
+    Without this edit, the task does the work itself.
+    """
+    place = scope.place_of(edit)
+    name = place.names[-1]
+    handles = {scope.path_of(node).names[-1] for node in scope.stateful if node.module == place.module}
+    if edit.value is not True and (place.is_public or not handles or not isinstance(edit, ReplaceItems)):
+        return False
+    functions = functions_around(edit, scope)
+    writers = writers_of(name, functions)
+    if edit.value is True:
+        writers = [code for code in writers if name in habits_of(code).raised and is_lazy(code, functions)]
+    else:
+        writers = [code for code in writers if not handles.isdisjoint(code_names(code))]
+    for writer in filter(may_call, writers):
+        used = set().union(*map(code_names, with_callees(writer, functions)))
+        # If another edit comes from this work, repeating the work would make that edit twice.
+        others = (
+            code
+            for other_place, other in sent.items()
+            if other_place != place
+            for code in writers_of(other_place.names[-1], functions_around(other, scope))
+        )
+        if not any(code == writer or code.co_name in used for code in others):
+            return True
+    return False
 
 
 class _TooLarge(Exception):

@@ -7,7 +7,9 @@ import functools
 import inspect
 import warnings
 from collections.abc import Collection
+from itertools import pairwise
 from types import CodeType
+from typing import NamedTuple
 
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.global_names import code_names, with_inner
@@ -45,6 +47,33 @@ def written_names(code: CodeType) -> frozenset[str]:
     return frozenset(names)
 
 
+class Habits(NamedTuple):
+    """The names that a function has `tested` with `if`, `raised` with `= True`, and `counted` with `+=`."""
+
+    tested: set[str]
+    raised: set[str]
+    counted: set[str]
+
+
+@functools.lru_cache(maxsize=20_000)
+def habits_of(code: CodeType) -> Habits:
+    habits = Habits(set(), set(), set())
+    steps = [
+        step for step in dis.get_instructions(code) if step.opname not in ("TO_BOOL", "EXTENDED_ARG", "SWAP")
+    ]
+    for first, second in pairwise(steps):
+        if first.opname in _LOADS and second.opname.startswith("POP_JUMP"):
+            habits.tested.add(first.argval)
+        elif second.opname in _ASSIGNMENTS and first.argval is True:
+            habits.raised.add(second.argval)
+        elif first.opname == "BINARY_OP" and first.argrepr.endswith("="):
+            if second.opname in _ASSIGNMENTS:
+                habits.counted.add(second.argval)
+            elif second.opname in _ITEM_ASSIGNMENTS:
+                habits.counted.update(written_names(code))
+    return habits
+
+
 @functools.lru_cache(maxsize=256)
 def _functions_in(text: bytes) -> list[CodeType]:
     try:
@@ -78,3 +107,18 @@ def written_with(name: str, functions: Collection[CodeType]) -> set[str]:
     for writer in found:  # the list grows during the loop
         found += [code for code in functions if writer.co_name in code_names(code) and code not in found]
     return set().union(*map(written_names, found))
+
+
+def is_lazy(writer: CodeType, functions: Collection[CodeType]) -> bool:
+    """Return whether a function, or its caller, first tests whether the work is done, as in `if _model is None`."""
+    callers = [code for code in functions if writer.co_name in code_names(code)]
+    return any(
+        habits_of(code).tested & (written_names(code) | written_names(writer)) for code in (writer, *callers)
+    )
+
+
+def with_callees(function: CodeType, functions: Collection[CodeType]) -> list[CodeType]:
+    found = [function]
+    for caller in found:  # the list grows during the loop
+        found += [code for code in functions if code.co_name in code_names(caller) and code not in found]
+    return found
