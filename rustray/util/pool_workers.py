@@ -54,7 +54,9 @@ def _freeze(value: object, name: str, pickler: Any = ByValuePickler) -> object:
         pickled, buffers, refs = serialization.serialize_with(partial(dumps, pickler=pickler), value, name)
     context = session.code.context((), definitions) if definitions else None
     # Proxies of a Manager need the key that a child process would inherit.
-    authkey = bytes(multiprocessing.current_process().authkey) if b"RebuildProxy" in pickled else None
+    authkey = (
+        bytes(multiprocessing.current_process().authkey) if imported("multiprocessing.managers") else None
+    )
     if len(pickled) + sum(map(len, buffers)) >= STORED_BYTES:
         load = partial(_load, pickled, list(map(pickle.PickleBuffer, buffers)), refs, context, authkey)
         return session.tasks.arguments.put(load)

@@ -16,7 +16,7 @@ from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
 from rustray._pickling.serialization.annotations import CLASS_ANNOTATIONS, identify_annotations
 from rustray._pickling.serialization.global_names import global_names, with_inner
 
-Snapshot = list[object]
+StateKey = list[object]
 """Objects and ids. Two snapshots of an unchanged class are equal."""
 
 _CONSTANTS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis), range})
@@ -46,9 +46,9 @@ def method_code(value: object) -> types.CodeType | None:
     return value.__code__ if type(value) is types.FunctionType else None
 
 
-def identify_methods(attributes: dict[str, object]) -> Snapshot:
+def identify_methods(attributes: dict[str, object]) -> StateKey:
     """Return the code of all methods, and the ids of the global variables that they use."""
-    items: Snapshot = []
+    items: StateKey = []
     for name, value in attributes.items():
         parts = (value.fget, value.fset, value.fdel) if type(value) is property else (value,)
         for part in parts:
@@ -60,13 +60,13 @@ def identify_methods(attributes: dict[str, object]) -> Snapshot:
     return items
 
 
-def take_snapshot(cls: type) -> Snapshot | None:
+def take_snapshot(cls: type) -> StateKey | None:
     """Return a snapshot of the current state of a class, or None if only a new pickle can show a change."""
-    items: Snapshot = []
+    items: StateKey = []
     return items if _add_class(cls, items, set()) else None
 
 
-def _add_class(cls: type, items: Snapshot, seen: set[int]) -> bool:
+def _add_class(cls: type, items: StateKey, seen: set[int]) -> bool:
     if id(cls) in seen:
         return True
     seen.add(id(cls))
@@ -99,7 +99,7 @@ def _add_class(cls: type, items: Snapshot, seen: set[int]) -> bool:
     return True
 
 
-def _add_function(function: object, items: Snapshot, seen: set[int]) -> bool:
+def _add_function(function: object, items: StateKey, seen: set[int]) -> bool:
     if type(function) is not types.FunctionType:
         return False
     if id(function) in seen:
@@ -126,7 +126,7 @@ def _add_function(function: object, items: Snapshot, seen: set[int]) -> bool:
     return True
 
 
-def _add_reference(value: object, items: Snapshot, seen: set[int]) -> bool:
+def _add_reference(value: object, items: StateKey, seen: set[int]) -> bool:
     """Add an object that a method uses. Return False if it is not code, because other code may replace its value."""
     if isinstance(value, types.ModuleType):
         items.append(id(value))
@@ -148,7 +148,7 @@ def is_constant(value: object) -> bool:
     return _add_constant(value, [])
 
 
-def _add_constant(value: object, items: Snapshot) -> bool:
+def _add_constant(value: object, items: StateKey) -> bool:
     kind = type(value)
     items.append(kind)  # 1 equals True
     if type(value) is tuple or type(value) is frozenset:
@@ -160,5 +160,5 @@ def _add_constant(value: object, items: Snapshot) -> bool:
 
 @functools.lru_cache(maxsize=10_000)
 def _writes_globals(code: types.CodeType) -> bool:
-    instructions = (one for part in with_inner(code) for one in dis.get_instructions(part))
-    return any(one.opname in ("STORE_GLOBAL", "DELETE_GLOBAL") for one in instructions)
+    instructions = (step for part in with_inner(code) for step in dis.get_instructions(part))
+    return any(step.opname in ("STORE_GLOBAL", "DELETE_GLOBAL") for step in instructions)

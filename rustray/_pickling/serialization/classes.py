@@ -46,7 +46,7 @@ from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.annotations import add_class_annotations
 from rustray._pickling.serialization.class_states import (
     GENERATED,
-    Snapshot,
+    StateKey,
     identify_methods,
     is_constant,
     method_code,
@@ -97,10 +97,10 @@ class _Defined:
 
     revision: int = 0
     """Increases when the class is pickled after a change. An unchanged class always has the same pickle."""
-    methods: Snapshot | None = None
+    methods: StateKey | None = None
     attributes: dict[str, tuple[int, bytes | None]] = field(default_factory=dict)
     """Name -> version, and digest of the value (None once it is deleted). Methods are not here."""
-    snapshot: Snapshot | None = None
+    snapshot: StateKey | None = None
     packed: bytes = b""
     """The pickle of the class as it was at `snapshot`."""
 
@@ -311,9 +311,10 @@ def _update(cls: type, arrived: _Copy) -> None:
                 if received.methods.get(name) is current:
                     changed[name] = value
                     received.methods[name] = code
-        for name in received.methods.keys() - state.keys() if revision >= received.revision else ():
-            if received.methods.pop(name) is method_code(cls.__dict__.get(name)):
-                delattr(cls, name)
+        if revision >= received.revision:
+            for name in received.methods.keys() - state.keys():
+                if received.methods.pop(name) is method_code(cls.__dict__.get(name)):
+                    delattr(cls, name)
         for name, version in versions.items():
             if name not in state and version > applied.get(name, -1) and name in cls.__dict__:
                 delattr(cls, name)
@@ -443,7 +444,9 @@ def _enum_arguments(cls: type[Enum]) -> tuple[object, ...]:
     arguments = cls.__bases__, cls.__name__, cls.__qualname__, cls.__module__, members, boundary
     # A member of `class Unit(str, Enum)` is a string. With its own `__new__`, this text may differ from its value.
     data_type: Any = next((kind for kind in (int, float, str, bytes) if issubclass(cls, kind)), None)
-    data = {name: data_type.__getnewargs__(each)[0] for name, each in cls.__members__.items() if data_type}
+    data = {
+        name: data_type.__getnewargs__(member)[0] for name, member in cls.__members__.items() if data_type
+    }
     return (*arguments, data) if data and data != members else arguments
 
 
@@ -512,9 +515,10 @@ def reuse_classes(digests: dict[str, bytes]) -> None:
         for identity, digest in digests.items()
         if id(by_identity.get(identity)) not in present
     }
-    for cls in classes if unknown else ():
-        if (identity := unknown.get(_class_digest(cls))) is not None:
-            by_identity[identity] = cls
+    if unknown:
+        for cls in classes:
+            if (identity := unknown.get(_class_digest(cls))) is not None:
+                by_identity[identity] = cls
 
 
 def _main_classes() -> list[type]:

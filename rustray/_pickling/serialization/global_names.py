@@ -121,7 +121,7 @@ def _names_in_classes(code: CodeType) -> Iterator[str]:
                 yield instruction.argval
     elif "__classdict__" in code.co_freevars:  # annotations and type parameters inside a class
         instructions = dis.get_instructions(code)
-        yield from (one.argval for one in instructions if one.opname == "LOAD_FROM_DICT_OR_GLOBALS")
+        yield from (step.argval for step in instructions if step.opname == "LOAD_FROM_DICT_OR_GLOBALS")
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield from _names_in_classes(constant)

@@ -70,4 +70,8 @@ class Receiver:
 
     def _items(self) -> list[tuple[tuple[int, str], object]]:
         namespaces = self._namespaces.items()
-        return [((number, name), value) for number, each in namespaces for name, value in each.copy().items()]
+        return [
+            ((number, name), value)
+            for number, variables in namespaces
+            for name, value in variables.copy().items()
+        ]

@@ -218,7 +218,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, value: Any) -> object:
         kind = type(value)
         if noted_code.found is not None and issubclass(kind, _CODE):
-            _note_own(value, noted_code.found)
+            _note_local(value, noted_code.found)
         if kind is FunctionType:
             if self._is_importable(value):
                 return NotImplemented
@@ -288,13 +288,13 @@ def can_be_pickled(value: object) -> bool:
 _CODE = FunctionType, type, ModuleType, functools._lru_cache_wrapper
 
 
-def _note_own(code: Any, found: set[object]) -> None:
+def _note_local(code: Any, found: set[object]) -> None:
     """Add what the receiver finds in its own modules: the code itself, or the modules that it imports."""
     if (home := homes.home_of(code)) is not None and not home.is_copied:
         found.add(code)
     elif type(code) is FunctionType and not is_importable(code):
         imports = imported_modules(code.__code__, code.__globals__.get("__package__") or "")
-        found.update(own.module for name, _members in imports if (own := modules.find(name)))
+        found.update(local.module for name, _members in imports if (local := modules.find(name)))
 
 
 def dumps_class(cls: type) -> bytes:

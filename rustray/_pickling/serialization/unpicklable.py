@@ -147,7 +147,9 @@ def _attributes(value: object) -> Iterator[tuple[str, object]]:
         yield f".{name}", item
     for base in type(value).__mro__:
         slots = vars(base).get("__slots__", ())
-        for name in (slots,) if isinstance(slots, str) else slots:
+        if isinstance(slots, str):
+            slots = (slots,)
+        for name in slots:
             if name not in ("__dict__", "__weakref__") and hasattr(value, name):
                 yield f".{name}", getattr(value, name)
 

@@ -94,8 +94,8 @@ def _providers(folder: str, _changed: int) -> dict[str, list[importlib.metadata.
 
 def read_module(name: str, file: str) -> CodeFacts:
     """Read the source of a local module. Raises Uncacheable if workers may have another version of it."""
-    if (own := modules.find(name)) is not None:
-        return _compiled(own.source.text)
+    if (local := modules.find(name)) is not None:
+        return _compiled(local.source.text)
     if os.stat(file).st_ctime > STARTED:
         raise Uncacheable(f"{file} was edited, and only tasks import it. Import it here")
     with open(file, "rb") as source:

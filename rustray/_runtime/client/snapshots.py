@@ -164,7 +164,7 @@ class Snapshots:
     def context(self, generators: Sequence[object], definitions: Collection[object]) -> Packed:
         """Return the context of a call, for `use_context`. `generators` are among the variables of its function."""
         added = self.addition(definitions) if definitions else Taken(Packed(b"", (), ()), [], frozenset())
-        seeds = [[take_seed(one, 1) for one in group] for group in (generators, added.generators)]
+        seeds = [[take_seed(generator, 1) for generator in group] for group in (generators, added.generators)]
         return Packed(pickle.dumps((added.packed.pickle, *seeds), 5), (), added.packed.refs)
 
     def _with_loggers(self, code: Packed) -> Packed:
@@ -217,10 +217,11 @@ class FreshCopy:
         files = opened_files.count
         copy = Copy(self._code, self._is_addition)
         watch = Watch(copy.value, copy.generators, in_worker=True)
-        for variable in watch.unset if kept else ():
-            value = kept.get(variable.name, variable.value)
-            if not isinstance(value, ModuleType):  # the import runs again
-                variable.write(value)
+        if kept:
+            for variable in watch.unset:
+                value = kept.get(variable.name, variable.value)
+                if not isinstance(value, ModuleType):  # the import runs again
+                    variable.write(value)
         # An idle worker must not keep files open.
         if opened_files.count == files:
             self._loaded = copy, watch

@@ -6,11 +6,13 @@ import importlib
 import os
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import rustray
 from rustray.errors import RustRayError
+from rustray.util.multiprocessing import Pool
 from tests.support import local_modules, run_program
 from tests.support.local_modules import Load, everywhere
 from tests.unit.runtime.cache.programs import run
@@ -253,3 +255,19 @@ def test_a_reset_also_restores_a_generator_that_a_task_has_used_up(load: Load) -
 def test_an_import_sees_the_command_line_of_the_driver(load: Load) -> None:
     module = load("import sys\nARGUMENTS = list(sys.argv)\ndef run(x): return ARGUMENTS")
     assert everywhere(module.run) == [sys.argv] * 2
+
+
+def test_a_global_object_may_contain_the_pool_that_runs_the_call() -> None:
+    toolbox = SimpleNamespace(score=abs)
+    with Pool(1) as pool:
+        toolbox.map = pool.map
+        assert toolbox.map(lambda x: toolbox.score(x), [-1]) == [1]
+        with pytest.raises(AttributeError, match="only in the process that has created it"):
+            toolbox.map(lambda x: toolbox.map(abs, [x]), [-1])
+
+
+@pytest.mark.slow
+def test_dill_does_not_take_an_empty_dict_for_the_variables_of_main() -> None:
+    dill = pytest.importorskip("dill")
+    function = run("import dill\ndef f(x): return dill.loads(dill.dumps({'options': {}}))")["f"]
+    assert everywhere(function) == [dill.copy({"options": {}})] * 2
