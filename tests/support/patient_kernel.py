@@ -11,13 +11,13 @@ from collections.abc import Callable
 import rustray
 from rustray._runtime.client import cancellation
 from rustray._runtime.client.session import current
-from rustray._ui.notebook import cell_client, commands, map_owner
+from rustray._ui.notebook import cell_client, commands, map_owner, workspace_completion
 from tests.support import WAIT_S, Gate
 
 
 def raise_limits() -> None:
     def change() -> None:
-        cancellation.KILL_S = WAIT_S
+        cancellation.KILL_S = workspace_completion.ANSWER_S = WAIT_S
         map_owner.OUTPUT_S = cell_client.ANSWER_S = commands.QUERY_TIMEOUT_S = WAIT_S
 
     _call_in_kernel_and_server(change)

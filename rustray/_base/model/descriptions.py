@@ -3,7 +3,7 @@
 A receiver drops the keys that are not declared here.
 """
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.launches import Launch
@@ -18,6 +18,8 @@ class Holder(DemandOwner):
 
     pinned: bool
     leases: int
+    workspace: NotRequired[str]  # then `leases` counts its ranks
+    namespace: NotRequired[str]  # of the workspace, or "" if the waiting job has the same one
 
 
 class DemandAhead(DemandOwner):

@@ -165,7 +165,7 @@ FILE_SERVER_PREFIX = "rustray-files-"
 def is_internal_code(name: str) -> bool:
     """Whether an actor class, a function or a method ("Class.method") belongs to RustRay."""
     # The other calls of a rank are the user's cells.
-    prepares_rank = name in (f"{RANK_CLASS}.prepare", f"{RANK_CLASS}.join")
+    prepares_rank = name in (f"{RANK_CLASS}.prepare", f"{RANK_CLASS}.join", f"{RANK_CLASS}.attributes")
     return prepares_rank or name.partition(".")[0] in (CELL_SERVER_CLASS, "ProjectFileServer")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Iterable, Mapping
 
@@ -228,9 +229,19 @@ def demand_text(lease: DemandFacts) -> str:
         text += f", because {lease['reason']}"
     if lease.get("promised"):
         text += ". A worker is being freed for it"
+    elif workspaces := [row for row in holders if "workspace" in row]:
+        text = ". ".join([text, *(close_text(row["workspace"], row["namespace"]) for row in workspaces)])
     elif holders and all(row["pinned"] for row in holders):
         text += ". Actors keep their resources until they end"
     return ". Starting on ".join([text, *launch_lines(lease.get("launches", ()))])
+
+
+def close_text(workspace: str, namespace: str) -> str:
+    """Return how to free the resources of a workspace. `namespace` is "" for the reader's own one."""
+    command = f"%rustray close {workspace}"
+    if namespace:
+        command += f" --namespace {shlex.quote(namespace)}"
+    return f"The workspace {workspace!r} keeps its resources until you close it: `{command}`"
 
 
 def launch_lines(launches: Iterable[Launch]) -> list[str]:
@@ -252,6 +263,8 @@ def launch_lines(launches: Iterable[Launch]) -> list[str]:
 
 def holder_text(row: Holder) -> str:
     """Return the holder of some resources, such as "2 Counter actors (job 1)" or "1 train() task (job 1)"."""
+    if "workspace" in row:
+        return f"the workspace {row['workspace']!r}"
     what = f"{row['class']} actor" if row["pinned"] else f"{row['class']}() task"
     return f"{counted(row['leases'], what)} (job {row['job']})"
 

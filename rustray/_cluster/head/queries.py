@@ -13,7 +13,7 @@ from rustray._base.errors import ActorNotFoundError, OptionError, SessionError
 from rustray._base.metrics.errors import ErrorLog
 from rustray._base.metrics.task_events import OK, Event, EventPage, TaskEvents
 from rustray._base.model import ids
-from rustray._base.model.descriptions import DemandFacts, Description
+from rustray._base.model.descriptions import DemandFacts, Description, Holder
 from rustray._base.model.ids import ClientNumber, is_internal_name
 from rustray._base.model.rows import (
     ActorRow,
@@ -39,6 +39,7 @@ from rustray._cluster.head.jobs import FunctionEstimates, TaskClasses
 from rustray._cluster.head.launches import Launches
 from rustray._cluster.head.metrics import NodeMetrics
 from rustray._cluster.head.records import Result
+from rustray._cluster.scheduler.placement_groups import bundle_name
 from rustray._cluster.scheduler.records import visible
 from rustray._cluster.scheduler.status import NodeUse
 
@@ -504,10 +505,33 @@ class RemoteQueries(Part):
                 return {**_of_node(link), "delayed": link.delayed}
         return {}
 
+    def _holders(self, key: bytes, missing: dict[str, float]) -> list[Holder]:
+        """Return who holds the resources that a class lacks. The bundles of a workspace become one row."""
+        job = self._state.jobs.get(self._status.job_of(key))
+        workspaces = {
+            bundle_name(group.id, index): group
+            for group in self._state.groups.values()
+            if group.name.startswith(ids.WORKSPACE_PREFIX)
+            for index in range(len(group.bundles))
+        }
+        rows = []
+        by_group: dict[bytes, Holder] = {}
+        for row in self._status.holders(key, missing):
+            group = workspaces.get(row["class"])
+            if group is None:
+                rows.append(row)
+            elif group.id in by_group:
+                by_group[group.id]["leases"] += 1
+            else:
+                row["workspace"] = group.name.removeprefix(ids.WORKSPACE_PREFIX)
+                row["namespace"] = "" if job and job.namespace == group.namespace else group.namespace
+                by_group[group.id] = row
+        return sorted([*by_group.values(), *rows], key=lambda row: -row["leases"])
+
     def _of_lease(self, key: bytes, client: ClientNumber) -> DemandFacts:
         lease = self._status.explain(key, client)
         if lease.get("missing"):
-            lease["holders"] = self._status.holders(key, lease["missing"])[:HOLDERS_SHOWN]
+            lease["holders"] = self._holders(key, lease["missing"])[:HOLDERS_SHOWN]
         if launches := self._launches.current():
             lease["launches"] = launches
         return lease

@@ -231,7 +231,7 @@ class Groups:
         group = bundle.group
         ledger = self._ledger
         key = b"bundle" + group.id + bundle.index.to_bytes(4, "big")
-        name = f"bundle {bundle.index} of placement group {group.id.hex()}"
+        name = bundle_name(group.id, bundle.index)
         constraint = Constraint(node=host.name)
         event = ClassAdded(key, group.job, name, bundle.request, pinned=True, constraint=constraint)
         bundle.host = host
@@ -464,3 +464,8 @@ def _capacity_without_tasks(node: Node) -> dict[str, int]:
 def _add(sums: dict[str, int], amounts: Mapping[str, int]) -> None:
     for name, units in amounts.items():
         sums[name] = sums.get(name, 0) + units
+
+
+def bundle_name(group: bytes, index: int) -> str:
+    """Return the name of the scheduling class that reserves a bundle."""
+    return f"bundle {index} of placement group {group.hex()}"

@@ -9,7 +9,7 @@ from math import inf
 from typing import TypedDict
 
 from rustray._base.model.descriptions import DemandFacts, Holder
-from rustray._base.model.ids import ClientNumber, LeaseNumber, NodeNumber, node_of
+from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber, node_of
 from rustray._base.model.resources import UNIT, Resources
 from rustray._base.model.rows import DemandOwner, LevelRow, WaitingRow
 from rustray._base.text import byte_size
@@ -116,6 +116,10 @@ class SchedulerStatus:
             for name, amount in node["available"].items():
                 free[name] += amount
         return free
+
+    def job_of(self, key: bytes) -> JobNumber:
+        """Return the job of an existing scheduling class."""
+        return self._ledger.classes[key].job.number
 
     def holders(self, key: bytes, resources: Iterable[str]) -> list[Holder]:
         """Return the demands that use these resources on nodes that could run the class, the largest first."""

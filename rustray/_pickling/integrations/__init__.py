@@ -10,6 +10,7 @@ A reducer must never be worse than the library's own pickle. If it cannot be fai
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 Reduced = tuple[object, ...] | str
@@ -19,6 +20,9 @@ Settings = dict[str, Any]
 
 SMALL_BYTES = 64 << 10
 """Up to this size, sharing the memory of a value saves nothing."""
+
+receiving_ranks = ContextVar("rustray_receiving_ranks", default=0)
+"""While values are pickled for a workspace, the number of its ranks."""
 
 
 class NotSendable(TypeError):

@@ -18,7 +18,18 @@ from rustray._pickling.integrations import Reducer
 
 WITH_REDUCERS = frozenset(
     {
-        *("anndata", "astropy", "bokeh", "cvxpy", "h5py", "ipywidgets", "jaxlib", "loguru", "numpy"),
+        *(
+            "accelerate",
+            "anndata",
+            "astropy",
+            "bokeh",
+            "cvxpy",
+            "h5py",
+            "ipywidgets",
+            "jaxlib",
+            "loguru",
+            "numpy",
+        ),
         *("pint", "polars", "pyarrow", "rdkit", "scipy", "sqlalchemy", "sympy", "torch", "traitlets"),
     }
 )

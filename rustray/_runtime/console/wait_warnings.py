@@ -2,7 +2,7 @@
 
 `get` prints a warning
 
-- after half a second if no node has the required resources,
+- after half a second if no node has the required resources, or a workspace holds them,
 - again whenever Slurm has a new reason why that node has not started,
 - after 3 seconds if the cluster has no leading head, or a gateway waits for ssh,
 - after 10 seconds if other jobs or actors hold the required resources.
@@ -132,7 +132,10 @@ class WaitWarnings:
                 if node.state == "pending" and node.reason
             }
         cannot_start = details.get("delayed") or details.get("lease", {}).get("state") == "infeasible"
-        if cannot_start or (after_s == HELD_S and needs_warning(details, self._session.info.get("job", 0))):
+        may_not_end = needs_warning(details, self._session.info.get("job", 0))
+        if may_not_end and any("workspace" in row for row in details["lease"].get("holders", ())):
+            cannot_start = True
+        if cannot_start or (after_s == HELD_S and may_not_end):
             waited = "" if cannot_start else f"get() has been waiting for {after_s:g} s. "
             # A cell or task prints one such warning. Other callers print one per class, actor or reason of a delay.
             subject = (details.get("delayed") or key) if self._place() is None else "tasks"

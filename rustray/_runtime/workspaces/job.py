@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import threading
 import time
 from array import array
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from rustray._base.errors import ActorDiedError, TaskCancelledError
+from rustray._base.errors import ActorDiedError, OptionError, TaskCancelledError
 from rustray._base.errors.error_packing import pack_system_error, read_summary
 from rustray._base.model.ids import make_object_id, number_of, task_id
 from rustray._base.model.inspection import Inspection
@@ -20,6 +21,8 @@ from rustray._base.text.code import line_of
 from rustray._base.wire.messages.queries import InspectWorker
 from rustray._base.wire.messages.tasks import Notice, Printed, Stall
 from rustray._pickling import serialization
+from rustray._pickling.integrations import receiving_ranks
+from rustray._pickling.integrations.ipykernel import is_ending, is_restart
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.client.cancellation import Stopped
@@ -50,13 +53,16 @@ from rustray._runtime.maps.records import (
     Status,
     decode,
 )
+from rustray._runtime.workspaces.rank import UNASSIGNED
 
 TICK_S = 0.1
 """Seconds between two looks at the ranks. After an error, the other ranks have this long to fail by themselves."""
 INSPECT_S = 1.0
 """How long the report of an error waits for the lines of the other ranks, in seconds."""
 INTERRUPT_S = 2.0
-"""A rank is killed if it has not reacted to an interrupt after this many seconds."""
+"""After an error or a time limit, a rank is killed if it has not reacted to the interrupt within this many seconds."""
+QUIET_STOP_S = 0.5
+"""If a stop takes more seconds than this, a line explains the wait."""
 MAX_LINES = 100_000
 """The number of different lines that are compared."""
 
@@ -71,11 +77,43 @@ class Ranks(NamedTuple):
     def name(self, rank: int) -> str:
         return f"{f'Rank {rank} of the' if self.gives_lists else 'The'} workspace {self.workspace!r}"
 
+    @contextlib.contextmanager
+    def receiving(self) -> Iterator[None]:
+        """The values that this block pickles are for these ranks."""
+        token = receiving_ranks.set(len(self.actors))
+        try:
+            yield
+        finally:
+            receiving_ranks.reset(token)
+
+
+def stop_patiently(stop: Callable[[], Stopped], wait: Callable[[], Report]) -> Stopped:
+    """Handle the stop button or Ctrl-C: interrupt a run, and `wait` for its end. A second press kills the ranks.
+
+    `stop` calls `RanksJob.stop`.
+    """
+    try:
+        stopped = stop()
+        if stopped.left and not is_ending():
+            return wait().stopped or Stopped()
+        return stopped
+    except KeyboardInterrupt:
+        # The end of a kernel also begins with an interrupt, and the workspace outlives its kernel.
+        if is_restart() or is_ending():
+            raise
+        return stop()
+
 
 def item_or_ref(ref: ObjectRef) -> Item | ObjectRef:
     """Return the value if it is small, is in this process and contains no refs. Otherwise return the ref."""
     parts = plain_parts(ref)
     return ref if parts is None else Item(*parts, [])
+
+
+def _is_unassigned(ref: ObjectRef) -> bool:
+    """Compare the pickle of a result, because a cell server must not unpickle the user's values."""
+    item = item_or_ref(ref)
+    return isinstance(item, Item) and item.pickle == serialization.serialize(UNASSIGNED).pickle
 
 
 class Repeats:
@@ -113,6 +151,7 @@ class RanksJob:
         self._results: list[list[ObjectRef]] = []  # for each rank: its `Outcome`, the value, the variables
         self._ended: list[int] = []  # ranks, in the order of their ends
         self._stop_as: Status | None = None
+        self._stops = 0
         self._changed = threading.Condition()
         self.layout = request.layout
         self.labels: list[Sequence[object] | Rows] = [[None]]
@@ -134,7 +173,12 @@ class RanksJob:
                     output=partial(self._on_output, rank),
                     observer=request.observer,
                 )
-                refs = session.tasks.submit(actor._channel, template, (request.code, elements, None), {})
+                refs = session.tasks.submit(
+                    actor._channel,
+                    template,
+                    (request.code, request.process_context.settings, elements, None),
+                    {},
+                )
                 self._results.append(refs)
                 self._tasks.append(task_of(refs[1]))  # type: ignore[arg-type]
                 when_ready(refs[1], partial(self._on_ended, rank))
@@ -144,17 +188,29 @@ class RanksJob:
             self.refs = [session.objects.new_ref(Entry(id, owned=True, task=self._tasks[0])) for id in ids]
             threading.Thread(target=self._run, name="rustray-map-ranks", daemon=True).start()
 
-    def report(self, received: int, timeout: float) -> Report:
+    def report(self, received: int, timeout: float | None) -> Report:
         self._wait(lambda: not self.is_busy, timeout)
         return replace(self.state, pieces=self.state.pieces[received:])
 
     def stop(self) -> Stopped:
-        self._stop_as = Status.STOPPED
-        self._wait(lambda: not (self.refs and self.is_busy), None)
+        """Interrupt the ranks, and wait a moment. If some are `left`, a second call kills them."""
+        with self._changed:
+            self._stops += 1
+            self._stop_as = Status.STOPPED
+            self._changed.notify_all()
+        self._wait(lambda: not (self.refs and self.is_busy), None if self._must_kill else INTERRUPT_S)
+        if self.refs and self.is_busy:
+            return Stopped(
+                left=max(1, len(self._running())), functions=("a second stop kills the workspace",)
+            )
         return self.state.stopped or Stopped()
 
     def time_out(self) -> None:
         self._stop_as = Status.TIMED_OUT
+
+    @property
+    def _must_kill(self) -> bool:
+        return self._stops > 1
 
     @property
     def is_busy(self) -> bool:
@@ -206,14 +262,14 @@ class RanksJob:
         if self._stop_as is None and self._errors():
             self._wait(lambda: not self._running(), TICK_S)
             error = self._first_error()
-        stopped = self._stop_ranks()
+        stopped = self._stop_ranks(is_patient=error is None and self._stop_as is Status.STOPPED)
         if error is None and (stopped.killed or self._errors()):
             error = pack_system_error(TaskCancelledError.of(self.layout.name))
         report = Report(Status.DONE, [self._piece(error, time.monotonic() - began)], stopped=stopped)
         if error is not None and read_summary(error).cancelled:
             report = Report(self._stop_as or Status.STOPPED, stopped=stopped)
         for position, entry in enumerate(entries_of(self.refs), 1):
-            self._settle(entry, [refs[position] for refs in self._results], error)
+            self._settle(entry, position, error)
         self._results = []
         with self._changed:
             self.state = report
@@ -253,21 +309,38 @@ class RanksJob:
         self._wait(lambda: len(lines) == len(running), INSPECT_S)
         return [f"Rank {rank} is at {lines[rank]}." for rank in running if lines.get(rank)]
 
-    def _stop_ranks(self) -> Stopped:
+    def _stop_ranks(self, is_patient: bool) -> Stopped:
         running = self._running()
         for task in running.values():
             self._session.tasks.cancel(task, force=False, recursive=True)
-        self._wait(lambda: not self._running(), INTERRUPT_S)
+        if is_patient:
+            self._wait_for_second_stop()
+        else:
+            self._wait(lambda: not self._running(), INTERRUPT_S)
         stuck = self._running()
         for rank in stuck:
             self._ranks.actors[rank]._channel.kill(no_restart=True)
             self._note(
-                f"{self._ranks.name(rank)} has not reacted to the interrupt and was killed. Its variables are gone. "
-                "The next run starts it again."
+                f"{self._ranks.name(rank)} has not ended after the interrupt and was killed. "
+                "Its variables are gone. The next run starts it again."
             )
         # The next run must not find the old process.
         self._wait(lambda: not self._running(), INTERRUPT_S)
         return Stopped(interrupted=len(running) - len(stuck), killed=len(stuck))
+
+    def _wait_for_second_stop(self) -> None:
+        """Wait until the ranks have ended, or the user gives up. An interrupted training may save a checkpoint."""
+
+        def is_over() -> bool:
+            return self._must_kill or not self._running()
+
+        self._wait(is_over, QUIET_STOP_S)
+        if not is_over():
+            self._note(
+                f"Interrupted the workspace {self._ranks.workspace!r}, and waiting for its code to end. Stop it again "
+                "to kill it, which drops its variables."
+            )
+            self._wait(is_over, None)
 
     def _piece(self, error: bytes | None, seconds: float) -> Piece:
         outcomes = (decode(refs[0]) for refs in self._results if is_inline(refs[0]))
@@ -276,12 +349,21 @@ class RanksJob:
         value = tuple(range(len(self.layout.outputs)))  # see `PlainCell.__call__`
         return Piece([0], Outcome([value], array("d", [seconds]), errors, drawn={0: drawn}), 0, errors)
 
-    def _settle(self, entry: Entry, refs: list[ObjectRef], error: bytes | None) -> None:
+    def _settle(self, entry: Entry, position: int, error: bytes | None) -> None:
         """Give one result the values of all ranks. They are not unpickled here, and large ones are not copied."""
         objects = self._session.objects
+        refs = [results[position] for results in self._results]
+        is_variable = position > 1
+        if is_variable and all(map(_is_unassigned, refs)):
+            # As in other cells, the variable gets the value of the cell.
+            refs = [results[1] for results in self._results]
+            if all(map(_is_unassigned, refs)):
+                name = self.layout.outputs[position - 1]
+                missing = OptionError(f"%%remote -o {name}: the cell has not assigned {name}.")
+                return objects.settle(entry, ERROR, pack_system_error(missing))
         if any(error_of(ref) or not is_ready(ref) for ref in refs):
             return objects.settle(entry, ERROR, error)
-        values = [OnArrival(decode, item_or_ref(ref)) for ref in refs]
+        values = [None if _is_unassigned(ref) else OnArrival(decode, item_or_ref(ref)) for ref in refs]
         packed = serialization.serialize(values if self._ranks.gives_lists else values[0], "the result")
         objects.set_contents(entry, self._session.sharing.share(packed.refs))
         objects.settle(entry, VALUE, inline(packed))

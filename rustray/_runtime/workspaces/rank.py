@@ -6,6 +6,7 @@ same dict, but only until the next cell is prepared.
 
 from __future__ import annotations
 
+import functools
 import gc
 import json
 import os
@@ -17,6 +18,8 @@ from typing import Any, NamedTuple
 
 from rustray import kv
 from rustray._pickling import serialization
+from rustray._pickling.integrations.settings.cell_settings import keeping_changes
+from rustray._pickling.integrations.settings.task_settings import task_settings
 from rustray._pickling.integrations.torch_store import listen_on_loopback
 from rustray._pickling.serialization import Packed
 from rustray._pickling.serialization.global_names import global_names
@@ -24,6 +27,9 @@ from rustray._pickling.serialization.snapshot import keep_changes, lasting
 from rustray._runtime.worker.channel import running
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
 from rustray.util import get_node_ip_address
+
+UNASSIGNED = "\0rustray: unassigned"
+"""The result of a rank for a variable of `-o` that it lacks, or for the value of a cell without one."""
 
 
 class RankMachine(NamedTuple):
@@ -89,6 +95,7 @@ class WorkspaceRank:
 
     def __init__(self, key: str) -> None:
         self._key = key
+        self._settings = ""
         self._recorded = recorded_names(key)
         # The variables of an earlier process. They still hide the notebook's, which would silently take their place.
         self._lost = self._recorded.copy()
@@ -114,13 +121,25 @@ class WorkspaceRank:
             machine = self._machine._replace(port=probe.getsockname()[1])
         return Names(self._recorded | own_names(), read, machine)
 
+    def attributes(self, path: str) -> list[str]:
+        """Return the attributes of a dotted name such as "model.layer", for the Tab key."""
+        name, *parts = path.split(".")
+        try:
+            return dir(functools.reduce(getattr, parts, lasting[name]))
+        except Exception:  # a misspelt name, or a property of the user's class
+            return []
+
     def _give_back(self) -> None:
         for name in borrowed.keys() - own_names():
             lasting.pop(name, None)
         borrowed.clear()
 
-    def run(self, code: Packed, *arguments: object) -> object:
-        """Call the `maps.batch.BatchRunner` in `code`."""
+    def run(self, code: Packed, settings: str, *arguments: object) -> object:
+        """Call the `maps.batch.BatchRunner` in `code`. `settings` is described at `Changes`."""
+        if settings != self._settings:
+            # The variables may need them, as a JAX array with 64 bits does. The workspace's own settings follow later.
+            task_settings.enter(settings)
+            self._settings = settings
         self._give_back()
         keep_changes()
         _before.update(lasting)
@@ -139,10 +158,11 @@ class WorkspaceRank:
                 kv.put(self._key, json.dumps(sorted(self._recorded)).encode())
 
 
-def without_exit(function: Callable[..., object], *arguments: object) -> object:
-    """Call the user's code. `sys.exit` would end the process with all its variables."""
+def run_user_code(function: Callable[..., object], *arguments: object) -> object:
+    """Call the user's code, and keep its settings. `sys.exit` would end the process with all its variables."""
     try:
-        return function(*arguments)
+        with keeping_changes():
+            return function(*arguments)
     except SystemExit as error:
         if type(error) is not SystemExit:  # the worker must end
             raise
@@ -160,5 +180,5 @@ class FunctionInWorkspace:
         self.results: dict[int, object] = {}
 
     def __call__(self, _element: object) -> tuple[int, ...]:
-        self.results[1] = without_exit(self._function, lasting)
+        self.results[1] = run_user_code(self._function, lasting)
         return (0,)

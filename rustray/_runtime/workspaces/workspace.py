@@ -31,12 +31,13 @@ from rustray._base.model import option_checks as check
 from rustray._base.model.ids import WORKSPACE_PREFIX
 from rustray._base.model.options import TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy
-from rustray._base.text import amounts
+from rustray._base.text import amounts, close_text
 from rustray._base.wire.messages.queries import FindGroup, ListGroups, ListLaunches, ListNodes
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.cache.fingerprints import Subject
+from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, auto_init, current
@@ -47,7 +48,7 @@ from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Layout, MapRequest
 from rustray._runtime.maps.run import MapRun, Work
 from rustray._runtime.maps.state import MapState
-from rustray._runtime.workspaces.job import Ranks, RanksJob
+from rustray._runtime.workspaces.job import Ranks, RanksJob, stop_patiently
 from rustray._runtime.workspaces.rank import (
     FunctionInWorkspace,
     Names,
@@ -65,6 +66,8 @@ from rustray.util.placement_group import (
 
 QUIET_S = 3.0
 """After this many seconds, a line shows what a run is waiting for."""
+PENDING_S = 0.5
+"""The same for a workspace that lacks resources."""
 
 Options = dict[str, Any]
 """The arguments of `Workspace` besides its name."""
@@ -149,24 +152,28 @@ class Workspace:
             def drop_results(self) -> None:
                 refs.extend(self.refs)
 
+            def stop(self) -> Stopped:
+                return stop_patiently(super().stop, wait=lambda: self.report(0, timeout=None))
+
         def start(session: Session, request: MapRequest, _state: object) -> RanksJob:
             show = output_of(session).sink or (lambda *_output: None)
             return Job(session, replace(request, ranks=ranks), show, lambda: None, keeps=False)
 
         subject = Subject(name, function, settings=read_settings())
-        MapRun(
-            current(),
-            start,
-            Work(subject, function, FunctionInWorkspace, content=None),
-            Inputs([None]),
-            layout,
-            TaskOptions(),
-            resume=False,
-            seed=None,
-            block=True,
-            keep=None,
-            card=_NoCard(MapState(layout, time.time()), uuid.uuid4().hex),
-        ).run()
+        with ranks.receiving():
+            MapRun(
+                current(),
+                start,
+                Work(subject, function, FunctionInWorkspace, content=None),
+                Inputs([None]),
+                layout,
+                TaskOptions(),
+                resume=False,
+                seed=None,
+                block=True,
+                keep=None,
+                card=_NoCard(MapState(layout, time.time()), uuid.uuid4().hex),
+            ).run()
         return core.get(refs.pop())
 
     def close(self) -> None:
@@ -276,9 +283,7 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
             }
             actors.append(core.remote(**placed)(WorkspaceRank).remote(key))
     refs = [actor.prepare.remote() for actor in actors]
-    if core.wait(refs, num_returns=len(refs), timeout=QUIET_S)[1]:
-        reason = placement_group_table(group)["reason"] or "it is starting, or an earlier run has not ended"
-        advise(f"Waiting for the workspace {name!r}: {reason}. rustray.status() shows what is in use.")
+    _explain_wait(name, group, refs)
     names: list[Names] = core.get(refs)
     if ranks.gives_lists:
         # Each run gets a new port. On the old one, `init_process_group` would read the addresses of the old group.
@@ -290,6 +295,21 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
     _used[name] = options
     own = {name for one in names for name in one.own}
     return Prepared(ranks, own, {name for one in names for name in one.read} - own, is_new)
+
+
+def _explain_wait(name: str, group: PlacementGroup, refs: list[ObjectRef]) -> None:
+    """Print what the ranks are waiting for. If they lack resources, only the user may be able to free them."""
+    if not core.wait(refs, num_returns=len(refs), timeout=PENDING_S)[1]:
+        return
+    if reason := placement_group_table(group)["reason"]:
+        sentences = [f"Waiting for the workspace {name!r}: {reason}"]
+        for row in current().requests.query(ListGroups(None)):
+            if row["name"].startswith(WORKSPACE_PREFIX) and row["state"] == "CREATED":
+                namespace = "" if row["namespace"] == current().info["namespace"] else row["namespace"]
+                sentences.append(close_text(row["name"].removeprefix(WORKSPACE_PREFIX), namespace))
+        _note(". ".join(sentences))
+    elif core.wait(refs, num_returns=len(refs), timeout=QUIET_S - PENDING_S)[1]:
+        advise(f"Waiting for the workspace {name!r}: it is starting, or an earlier run has not ended.")
 
 
 def rank_variables(machines: Sequence[RankMachine], rank: int) -> dict[str, str]:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import functools
 import inspect
 import re
 import sys
 import traceback
 from argparse import ArgumentTypeError
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, cast
@@ -17,7 +18,13 @@ from typing import TYPE_CHECKING, Any, cast
 from IPython.core import magic
 from IPython.core.magic import Magics, cell_magic, magics_class
 
-from rustray._base.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, TaskError
+from rustray._base.errors import (
+    ActorAlreadyExistsError,
+    ActorDiedError,
+    OptionError,
+    SerializationError,
+    TaskError,
+)
 from rustray._base.model.option_checks import suggestion, unknown_name
 from rustray._base.text.command_line import Parser, parse_line
 from rustray._pickling.serialization.global_names import names_in_text
@@ -318,7 +325,8 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
         value = run_map(shell, session, cell, options, own, repeat)
     else:
         session.cell_repeats[name] = repeat
-        value = run_cell(shell, session, cell, options.copy(), prepared.ranks if prepared else None)
+        with _sending_to(prepared):
+            value = run_cell(shell, session, cell, options.copy(), prepared.ranks if prepared else None)
     if prepared and prepared.ranks.gives_lists and type(value) is list and all(one is None for one in value):
         value = None
     note_unreturned(name, code.binds.difference(wanted), code.imports, workspace)
@@ -336,6 +344,23 @@ def _prepare_workspace(options: CellOptions) -> Prepared:
     if prepared.is_new:
         print(f"rustray: Started the workspace {name!r}. To free its resources: %rustray close {name}")
     return prepared
+
+
+@contextlib.contextmanager
+def _sending_to(prepared: Prepared | None) -> Iterator[None]:
+    """Name the notebook's variable that a workspace cannot receive."""
+    if prepared is None:
+        yield
+        return
+    try:
+        with prepared.ranks.receiving():
+            yield
+    except SerializationError as error:
+        if not isinstance(error, TaskError) and (variable := re.match(r"\['(\w+)'\]", error.path)):
+            error.add_note(
+                f"Run the line that creates `{variable[1]}` with %%remote -w {prepared.ranks.workspace}"
+            )
+        raise
 
 
 def _overlay(shell: InteractiveShell, code: CellCode, prepared: Prepared) -> Overlay:

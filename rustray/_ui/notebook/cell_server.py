@@ -226,7 +226,8 @@ class CellServer:
         cell = self._cell_of(oid)
         if cell is not None and cell.job.refs and (task := task_of(cell.job.refs[0])) is not None:
             if isinstance(cell.job, RanksJob):  # its first rank may have ended
-                await self.stop(cell.id)
+                if (await self.stop(cell.id)).left and force:
+                    await self.stop(cell.id)
             self._session.tasks.cancel(task, force, recursive)
 
     def _cell_of(self, oid: bytes) -> Record | None:

@@ -20,6 +20,7 @@ from rustray._ui.notebook.commands import Text
 from rustray._ui.notebook.connect import already_connected
 from rustray._ui.notebook.line_magic import RUSTRAY, ConsoleMagics
 from rustray._ui.notebook.named_cells import named_cells
+from rustray._ui.notebook.workspace_completion import complete_in_workspace
 
 if TYPE_CHECKING:
     from IPython.core.completer import CompletionContext
@@ -148,7 +149,15 @@ def attach_completer(shell: InteractiveShell) -> None:
         text = context.text_until_cursor
         magic = magic_at(text, context.cursor_line)
         if magic is None:
-            return {"completions": [], "suppress": False}
+            typed, names = complete_in_workspace(context.full_text, text)
+            if not names:
+                return {"completions": [], "suppress": False}
+            return {
+                "completions": [SimpleCompletion(text=name, type="instance") for name in names],
+                "matched_fragment": typed,
+                # A variable of the workspace hides the notebook's variable with its attributes.
+                "suppress": "." in typed,
+            }
         candidates = complete(*magic, lambda kind: commands.names(kind, shell.user_ns))
         return {
             "completions": [SimpleCompletion(text=name, type="keyword") for name in candidates],

@@ -33,13 +33,14 @@ from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Report, Status, decode
 from rustray._runtime.maps.run import MapRun
 from rustray._runtime.maps.state import MapState
-from rustray._runtime.workspaces.job import Ranks
+from rustray._runtime.workspaces.job import Ranks, stop_patiently
 from rustray._ui.notebook import map_owner
-from rustray._ui.notebook.cell_client import cell_client, result_of
+from rustray._ui.notebook.cell_client import ANSWER_S, cell_client, result_of
 from rustray._ui.notebook.cell_server import CellEnd
 from rustray._ui.notebook.map_cell import Cell, CellOptions
 from rustray._ui.notebook.named_cells import named_cells
-from rustray._ui.notebook.worker_cell import PlainCell, WorkspaceCell
+from rustray._ui.notebook.worker_cell import PlainCell
+from rustray._ui.notebook.workspace_cell import WorkspaceCell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -201,7 +202,13 @@ class _Owner(map_owner.ServerOwner):
         return self._progress
 
     def stop(self) -> Stopped:
-        stopped = super().stop()
+        if self._ranks is not None and self._block:
+            stopped = stop_patiently(
+                stop=lambda: core.get(self._client.server.stop.remote(self._id), timeout=ANSWER_S),
+                wait=lambda: result_of(self._output[0]).report,
+            )
+        else:
+            stopped = super().stop()
         core.wait(self._output, timeout=map_owner.OUTPUT_S)
         return stopped
 

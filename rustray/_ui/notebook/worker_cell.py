@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import ast
 import builtins
-import dis
 import functools
 import inspect
 import linecache
-import sys
 import traceback
 from collections.abc import Mapping, Sequence
 from types import CodeType, ModuleType
@@ -17,14 +15,10 @@ from typing import Any
 from rustray._base.errors import OptionError
 from rustray._base.errors.frames import ENDED_GLOBALS
 from rustray._base.system.modules import imported
-from rustray._pickling.serialization.bindings import Bindings
-from rustray._pickling.serialization.changes import has_changed, hash_variables
-from rustray._pickling.serialization.snapshot import lasting
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.maps.records import encode
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.process_state import after_task
-from rustray._runtime.workspaces import rank
 
 VALUE_NAME = "__cell_value__"
 ELEMENTS_NAME = "__cell_elements__"
@@ -35,10 +29,6 @@ CARRIED = (
     "The cell reads `{0}` before it assigns it, but elements run in parallel and cannot pass a variable on. Make each "
     "element's part the value of the cell, and combine the parts afterwards, for example with sum(). For a value of "
     "one element, assign `{0}` first or use another name. To load it once in each worker, write `if {0} is None:`."
-)
-CHANGED = (
-    "rustray: This cell has changed its copy of the notebook's `{0}`. The next cell gets a new copy, without the "
-    "change. To keep a variable in the workspace, assign it there first, as in `x = x`."
 )
 
 
@@ -104,44 +94,6 @@ class PlainCell:
         return tuple(map(ids.index, ids))
 
 
-class WorkspaceCell:
-    """The `maps.shared.Build` of a cell with `-w`. `PlainCell` describes the parameters and `results`."""
-
-    def __init__(
-        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
-    ) -> None:
-        rank.borrow(variables)
-        _prepare(source, file, lasting)
-        self._code = compiled(source, file)
-        self._wanted = wanted
-        self._waited_for = waited_for
-        self.results: dict[int, object] = {}
-
-    def __call__(self, _element: object) -> None:
-        bindings = Bindings()
-        bindings.hide(lasting, lasting)  # `borrowed` has those that belong to the notebook
-        bindings.add_cell(self._code, rank.borrowed)
-        hashes = hash_variables(bindings)
-        # Ordinary variables are faster, and are enough if the cell assigns no name of the notebook.
-        stores = {one.argval for one in dis.get_instructions(self._code) if one.opname == "STORE_NAME"}
-        local = lasting if stores.isdisjoint(rank.borrowed) else rank.Assignments()
-        try:
-            rank.without_exit(_execute, self._code, lasting, local)
-            variables = _wanted(self._wanted, lasting)
-        except BaseException:
-            self.results = {at: lasting[name] for at, name in enumerate(self._wanted, 2) if name in lasting}
-            raise
-        finally:
-            value = lasting.pop(VALUE_NAME, None)
-            is_drawing = show_figures(value)
-        results = [None if self._waited_for and is_drawing else value, *map(variables.get, self._wanted)]
-        self.results = dict(enumerate(results, 1))
-        own = rank.own_names()
-        for variable, digest in hashes:
-            if variable.name not in own and has_changed(variable, digest):
-                print(CHANGED.format(variable.name), file=sys.stderr)
-
-
 def _is_data(name: str, value: object) -> bool:
     return not (name.startswith("__") or callable(value) or type(value) is ModuleType)
 
@@ -167,7 +119,7 @@ class MappedCell:
         self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
         self._space |= variables
         del self._space[GLOBALS_NAME]
-        _prepare(source, file, self._space)
+        prepare_globals(source, file, self._space)
         self._own = own | {VALUE_NAME, ELEMENTS_NAME, FINISHED_NAME}
         self._drop_own()  # functions of the notebook bring the global variables that they read
 
@@ -180,7 +132,7 @@ class MappedCell:
         space = self._space
         space[ELEMENTS_NAME] = (element,)
         try:
-            _execute(self._code, space)
+            execute(self._code, space)
             if FINISHED_NAME not in space:
                 return ()
             value = space.get(VALUE_NAME)
@@ -213,12 +165,12 @@ def run(
     Return the value of the last expression (None if the cell does not end with an expression), and {wanted: value}.
     """
     code = compiled(source, file)
-    _prepare(source, file, names)
-    _execute(code, names)
+    prepare_globals(source, file, names)
+    execute(code, names)
     return names.get(VALUE_NAME), _wanted(wanted, names)
 
 
-def _prepare(source: str, file: str, space: dict[str, object]) -> None:
+def prepare_globals(source: str, file: str, space: dict[str, object]) -> None:
     # Tracebacks are converted to text on the worker, and need the source lines there.
     linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
     space |= {"__name__": "__main__", "__builtins__": builtins}
@@ -230,7 +182,7 @@ def _prepare(source: str, file: str, space: dict[str, object]) -> None:
         space["get_ipython"] = CellShell(space).get_ipython
 
 
-def _execute(code: CodeType, space: dict[str, object], local: Mapping[str, object] | None = None) -> None:
+def execute(code: CodeType, space: dict[str, object], local: Mapping[str, object] | None = None) -> None:
     pending = eval(code, space, local)
     if code.co_flags & inspect.CO_COROUTINE:
         import asyncio  # here: it takes 40 ms

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import os
 import signal
 from collections.abc import Iterator
@@ -9,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import eventually, is_running
-from tests.support.notebook import OPEN, Notebook, Shown
+from tests.support import Gate, eventually, is_running
+from tests.support.notebook import OPEN, PATIENT, Notebook, Shown
 
 pytestmark = pytest.mark.slow
 
@@ -164,6 +165,101 @@ def test_the_stop_button_and_the_time_limit_keep_the_variables(notebook: Noteboo
     assert cell(notebook, "step").value == "[1, 1]"
 
 
+def test_the_first_stop_waits_for_a_checkpoint_and_the_second_kills(
+    notebook: Notebook, tmp_path: Path
+) -> None:
+    def interrupt_training(gate_name: str) -> tuple[str, Gate]:
+        gate = notebook.make_gate(tmp_path / gate_name)
+        # The sleep outlasts the time after which ranks are killed for an error.
+        source = "try:\n    gate.wait()\nfinally:\n    time.sleep(2.5)\n    gate.wait()\n    saved = True"
+        running = notebook.start(f"%%remote -w w -o saved\n{source}")
+        gate.wait_for_waiters()
+        notebook.interrupt()
+        notebook.read_text("Stop it again to kill it")
+        return running, gate
+
+    running, gate = interrupt_training("first")
+    gate.open()
+    assert "1 interrupted" in notebook.finish(running).error
+    assert notebook.run("saved").value == cell(notebook, "saved").value == "True"
+    running, gate = interrupt_training("second")
+    notebook.interrupt()
+    assert "1 killed" in notebook.finish(running).error
+    assert "These variables are gone: saved" in cell(notebook, "pass").text["stderr"]
+
+
+def test_settings_stay_until_the_notebook_changes_the_same_one(notebook: Notebook) -> None:
+    notebook.run("import decimal, logging, warnings, numpy as np")
+    cell(
+        notebook,
+        "decimal.getcontext().prec = 5\nnp.set_printoptions(precision=2)\nlogging.basicConfig(level='INFO')\n"
+        "warnings.filterwarnings('ignore', 'noisy')",
+    )
+    source = "logging.info('step')\nwarnings.warn('noisy')\nstr(decimal.Decimal(2) / 3), np.array([1 / 3])"
+    for change, digits in [
+        ("pass", "0.66667"),
+        ("warnings.filterwarnings('ignore', 'other'); logging.getLogger('other').setLevel(40)", "0.66667"),
+        ("decimal.getcontext().rounding = 'ROUND_DOWN'; np.set_printoptions(linewidth=90)", "0.66666"),
+        ("decimal.setcontext(decimal.Context(prec=3))", "0.667"),
+    ]:
+        notebook.run(change)
+        shown = cell(notebook, source)
+        assert (shown.value, shown.text["stderr"]) == (f"('{digits}', array([0.33]))", "INFO:root:step\n")
+    assert notebook.run("decimal.setcontext(decimal.Context())\n_").value == "('0.667', array([0.33333333]))"
+
+
+def test_init_printing_stays(notebook: Notebook) -> None:
+    pytest.importorskip("sympy")
+    cell(notebook, "import sympy\nsympy.init_printing(use_latex='mathjax')")
+    assert cell(notebook, "[sympy.sqrt(2)]").value == "[√2]"
+
+
+def test_a_last_value_that_cannot_be_pickled_is_shown(notebook: Notebook) -> None:
+    source = "import sqlite3\nsqlite3.connect(':memory:').execute('select 1')"
+    assert str(cell(notebook, source).value).startswith("<sqlite3.Cursor")
+    assert "has stayed in its workspace" in notebook.run("_.fetchall()").error
+    assert "cannot pickle" in notebook.run(f"%%remote -w w -o rows\n{source}").error
+
+
+def test_a_variable_that_only_some_ranks_have(notebook: Notebook) -> None:
+    cell(notebook, RANK + "if rank == 0:\n    best = 42\nrank + 1", "--ranks 2 -o best total")
+    assert notebook.run("best, total").value == "([42, None], [1, 2])"
+    shown = notebook.run("%%remote -w w -o never\nif rank > 1:\n    never = 1")
+    assert "has not assigned never" in shown.error + shown.text["stderr"]
+
+
+def test_the_tab_key_completes_the_variables_of_the_workspace(notebook: Notebook) -> None:
+    def completed(typed: str) -> set[str]:
+        source = f"%%remote -w w\n{typed}"
+        reply = notebook.client.complete(source, reply=True, timeout=notebook.cell_s)["content"]
+        return {(source[: reply["cursor_start"]] + match).splitlines()[1] for match in reply["matches"]}
+
+    notebook.run(f"{PATIENT}\nlayer_count = layer_names = 1")
+    cell(notebook, "layer_names = ['input']")
+    cell(notebook, "layer_sizes = [1]")
+    assert completed("1 + layer_") == {"1 + layer_count", "1 + layer_names", "1 + layer_sizes"}
+    assert completed("len(layer_names.re") == {"len(layer_names.remove", "len(layer_names.reverse"}
+    assert completed("layer_count.bit_l") == {"layer_count.bit_length"}
+
+
+@pytest.mark.parametrize("work", ["rustray.map(abs, [1])", "%%remote -w other\n1"])
+def test_work_that_waits_for_a_workspace_names_it(notebook: Notebook, work: str) -> None:
+    cell(notebook, "pass", "--ranks 2 --num-cpus 2")
+    running = notebook.start(work)
+    notebook.read_text("`%rustray close w`")
+    notebook.interrupt()
+    text = notebook.finish(running).text["stderr"]
+    assert text.count("%rustray close") == 1 and "waiting for 10 s" not in text
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("accelerate"), reason="needs Accelerate")
+def test_ranks_refuse_the_state_of_accelerate(notebook: Notebook) -> None:
+    notebook.run("import accelerate\naccelerator = accelerate.Accelerator(cpu=True)")
+    error = notebook.run("%%remote -w w --ranks 2\naccelerator.num_processes").error
+    assert "each rank would train alone" in error and "`accelerator`" in error
+    assert notebook.run("rustray.get(rustray.put(accelerator.state)).num_processes").value == "1"
+
+
 def test_background_cells_run_in_order_and_can_be_explained(notebook: Notebook, tmp_path: Path) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
     cell(notebook, "step = 1\ngate.wait()", "--ranks 2 -b --name first")
@@ -195,7 +291,7 @@ def test_a_rank_that_waits_in_all_reduce_is_killed_after_an_error(notebook: Note
     shown = notebook.run("%%remote -w w\nassert rank == 0, 'bad batch'\ndist.all_reduce(torch.ones(1))")
     assert "AssertionError: bad batch" in shown.error
     assert "Rank 0 is at Cell In[" in shown.text["stderr"] and "]:3." in shown.text["stderr"]
-    assert "Rank 0 of the workspace 'w' has not reacted" in shown.text["stderr"]
+    assert "Rank 0 of the workspace 'w' has not ended" in shown.text["stderr"]
     assert cell(notebook, "'rank' in globals()").value == "[False, True]"
 
 

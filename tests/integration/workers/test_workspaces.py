@@ -120,7 +120,7 @@ def test_an_error_interrupts_the_other_ranks_and_kills_those_that_do_not_react(
         assert workspace.run(lambda space: space.get("model")) == [1, 1, None]
     printed = capsys.readouterr().err
     assert "Rank 1 of the workspace 'failing' has failed: KeyError: 'first'. Rank 0 is at " in printed
-    assert "Rank 2 of the workspace 'failing' has not reacted" in printed
+    assert "Rank 2 of the workspace 'failing' has not ended" in printed
     assert (
         "Rank 2 of the workspace 'failing' starts again in a new process. These variables are gone: model."
         in printed

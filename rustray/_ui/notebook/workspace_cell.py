@@ -1,0 +1,67 @@
+"""Runs a cell with `-w` in one rank of its workspace."""
+
+from __future__ import annotations
+
+import builtins
+import dis
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+from rustray._pickling.serialization.bindings import Bindings
+from rustray._pickling.serialization.changes import has_changed, hash_variables
+from rustray._pickling.serialization.snapshot import lasting
+from rustray._runtime.workspaces import rank
+from rustray._ui.notebook.worker_cell import VALUE_NAME, compiled, execute, prepare_globals, show_figures
+from rustray._ui.notebook.workspace_value import display_shell, pack_value
+
+CHANGED = (
+    "rustray: This cell has changed its copy of the notebook's `{0}`. The next cell gets a new copy, without the "
+    "change. To keep a variable in the workspace, assign it there first, as in `x = x`."
+)
+
+
+class WorkspaceCell:
+    """The `maps.shared.Build` of a cell with `-w`. `worker_cell.PlainCell` describes the parameters and `results`."""
+
+    def __init__(
+        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
+    ) -> None:
+        rank.borrow(variables)
+        prepare_globals(source, file, lasting)
+        # As in a kernel. SymPy's `init_printing` finds the formatters in this way.
+        vars(builtins).setdefault("get_ipython", display_shell)
+        self._code = compiled(source, file)
+        self._wanted = wanted
+        self._waited_for = waited_for
+        self.results: dict[int, object] = {}
+
+    def __call__(self, _element: object) -> None:
+        bindings = Bindings()
+        bindings.hide(lasting, lasting)  # `borrowed` has those that belong to the notebook
+        bindings.add_cell(self._code, rank.borrowed)
+        hashes = hash_variables(bindings)
+        # Ordinary variables are faster, and are enough if the cell assigns no name of the notebook.
+        stores = {step.argval for step in dis.get_instructions(self._code) if step.opname == "STORE_NAME"}
+        local = lasting if stores.isdisjoint(rank.borrowed) else rank.Assignments()
+        try:
+            rank.run_user_code(execute, self._code, lasting, local)
+        finally:
+            # A failed cell also returns its variables.
+            self.results = {at: lasting.get(name, rank.UNASSIGNED) for at, name in enumerate(self._wanted, 2)}
+            value = lasting.pop(VALUE_NAME, rank.UNASSIGNED)
+            is_drawing = show_figures(value)
+        self.results = {1: self._result(value, is_drawing), **self.results}
+        own = rank.own_names()
+        for variable, digest in hashes:
+            if variable.name not in own and has_changed(variable, digest):
+                print(CHANGED.format(variable.name), file=sys.stderr)
+
+    def _result(self, value: object, is_drawing: bool) -> object:
+        # A variable of `-o` that no rank has gets the value. Then it must be the real value, or an error.
+        may_be_assigned = any(name not in lasting for name in self._wanted)
+        if value is None or value is rank.UNASSIGNED or may_be_assigned:
+            return value
+        if self._waited_for and is_drawing:
+            return None
+        return pack_value(value, is_shown=self._waited_for)
