@@ -1,4 +1,4 @@
-"""One process of a workspace. Its variables are in `snapshot.lasting`, the global variables of all its cells.
+"""One process of a workspace. Its variables are in `copies.lasting`, the global variables of all its cells.
 
 The workspace *owns* the names that its cells have assigned. The notebook's variables are *borrowed*: they are in the
 same dict, but only until the next cell is prepared.
@@ -21,9 +21,9 @@ from rustray._pickling import serialization
 from rustray._pickling.integrations.settings.cell_settings import keeping_changes
 from rustray._pickling.integrations.settings.task_settings import task_settings
 from rustray._pickling.integrations.torch_store import listen_on_loopback
-from rustray._pickling.serialization import Packed
+from rustray._pickling.serialization import Packed, modules
+from rustray._pickling.serialization.copies import keep_changes, lasting
 from rustray._pickling.serialization.global_names import global_names
-from rustray._pickling.serialization.snapshot import keep_changes, lasting
 from rustray._runtime.worker.channel import running
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
 from rustray.util import get_node_ip_address
@@ -47,6 +47,7 @@ class Names(NamedTuple):
 
     own: set[str]
     read: set[str]
+    modules: list[str]  # the local modules that the rank has imported
     machine: RankMachine
 
 
@@ -119,7 +120,8 @@ class WorkspaceRank:
         with socket.socket() as probe:
             probe.bind(("", 0))
             machine = self._machine._replace(port=probe.getsockname()[1])
-        return Names(self._recorded | own_names(), read, machine)
+        imported = [local.name for local in modules.all_local()]
+        return Names(self._recorded | own_names(), read, imported, machine)
 
     def attributes(self, path: str) -> list[str]:
         """Return the attributes of a dotted name such as "model.layer", for the Tab key."""

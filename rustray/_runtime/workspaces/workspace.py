@@ -77,11 +77,12 @@ _used: dict[str, Options] = {}
 
 
 class Prepared(NamedTuple):
-    """A workspace that is ready for a run. `own` and `read` are described at `Names`."""
+    """A workspace that is ready for a run. `own`, `read` and `modules` are described at `Names`."""
 
     ranks: Ranks
     own: set[str]
     read: set[str]
+    modules: list[str]
     is_new: bool
 
 
@@ -306,7 +307,9 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
         )
     _used[name] = options
     own = {name for one in names for name in one.own}
-    return Prepared(ranks, own, {name for one in names for name in one.read} - own, is_new)
+    read = {name for rank in names for name in rank.read} - own
+    modules = list(dict.fromkeys(name for rank in names for name in rank.modules))
+    return Prepared(ranks, own, read, modules, is_new)
 
 
 def _explain_wait(name: str, group: PlacementGroup, refs: list[ObjectRef]) -> None:

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import builtins
 import dis
+import importlib
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from types import ModuleType
 from typing import Any
 
-from rustray._pickling.serialization.bindings import Bindings
-from rustray._pickling.serialization.changes import has_changed, hash_variables
-from rustray._pickling.serialization.snapshot import lasting
+from rustray._pickling.integrations.autoreload import autoreloaded
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.copies import lasting
 from rustray._runtime.workspaces import rank
+from rustray._ui.notebook.variables.digests import digest
 from rustray._ui.notebook.worker_cell import VALUE_NAME, compiled, execute, prepare_globals, show_figures
 from rustray._ui.notebook.workspace_value import display_shell, pack_value
 
+AUTORELOAD_NAME = "__cell_autoreload__"
+"""The variable with the modules to reload if their files have changed, because the notebook has `%autoreload`."""
+SHELL_NAME = "__cell_shell__"
 CHANGED = (
     "rustray: This cell has changed its copy of the notebook's `{0}`. The next cell gets a new copy, without the "
     "change. To keep a variable in the workspace, assign it there first, as in `x = x`."
@@ -27,8 +33,11 @@ class WorkspaceCell:
     def __init__(
         self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
     ) -> None:
+        self._autoreloaded = variables.pop(AUTORELOAD_NAME, ())
         rank.borrow(variables)
         prepare_globals(source, file, lasting)
+        if "get_ipython()" in source:  # all cells share one shell, which keeps its extensions
+            lasting["get_ipython"] = lasting.setdefault(SHELL_NAME, lasting["get_ipython"]()).get_ipython
         # As in a kernel. SymPy's `init_printing` finds the formatters in this way.
         vars(builtins).setdefault("get_ipython", display_shell)
         self._code = compiled(source, file)
@@ -37,15 +46,15 @@ class WorkspaceCell:
         self.results: dict[int, object] = {}
 
     def __call__(self, _element: object) -> None:
-        bindings = Bindings()
-        bindings.hide(lasting, lasting)  # `borrowed` has those that belong to the notebook
-        bindings.add_cell(self._code, rank.borrowed)
-        hashes = hash_variables(bindings)
+        # Changes inside a module stay in the workspace.
+        digests = {
+            name: digest(value) for name, value in rank.borrowed.items() if not isinstance(value, ModuleType)
+        }
         # Ordinary variables are faster, and are enough if the cell assigns no name of the notebook.
         stores = {step.argval for step in dis.get_instructions(self._code) if step.opname == "STORE_NAME"}
         local = lasting if stores.isdisjoint(rank.borrowed) else rank.Assignments()
         try:
-            rank.run_user_code(execute, self._code, lasting, local)
+            rank.run_user_code(self._execute, local)
         finally:
             # A failed cell also returns its variables.
             self.results = {at: lasting.get(name, rank.UNASSIGNED) for at, name in enumerate(self._wanted, 2)}
@@ -53,9 +62,21 @@ class WorkspaceCell:
             is_drawing = show_figures(value)
         self.results = {1: self._result(value, is_drawing), **self.results}
         own = rank.own_names()
-        for variable, digest in hashes:
-            if variable.name not in own and has_changed(variable, digest):
-                print(CHANGED.format(variable.name), file=sys.stderr)
+        for name, before in digests.items():
+            if name not in own and name in lasting and digest(lasting[name]) != before:
+                print(CHANGED.format(name), file=sys.stderr)
+
+    def _execute(self, local: Mapping[str, object]) -> None:
+        names = set(self._autoreloaded)
+        if SHELL_NAME in lasting:
+            names.update(autoreloaded(lasting[SHELL_NAME], list(modules.recorded)))
+        for module in modules.all_local():
+            if module.name in names and modules.read_file(module.source.file) not in (
+                None,
+                module.source.text,
+            ):
+                importlib.reload(module.module)
+        execute(self._code, lasting, local)
 
     def _result(self, value: object, is_drawing: bool) -> object:
         # A variable of `-o` that no rank has gets the value. Then it must be the real value, or an error.

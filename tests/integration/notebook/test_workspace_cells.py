@@ -5,6 +5,8 @@ from __future__ import annotations
 import importlib.util
 import os
 import signal
+import time
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -109,6 +111,68 @@ def test_variables_and_reloads_of_local_modules_arrive(notebook: Notebook, tmp_p
     file.write_text("RATE = 4\ndef rate():\n    return -RATE\n")
     notebook.run("importlib.reload(helper)")
     assert cell(notebook, "helper.rate()").value == "-4"
+
+
+LAYERS = """
+import functools
+{constant}
+def logged(function):
+    @functools.wraps(function)
+    def wrapper():
+        return function()
+    return wrapper
+@logged
+def decorated():
+    return {version}
+def version():
+    return {version}
+class Base:
+    def run(self):
+        return 0
+class Model(Base):
+    def run(self):
+        return super().run() + {version}
+"""
+AUTORELOAD = "%reload_ext autoreload\n%autoreload 2"
+RELOAD = "import importlib\nimportlib.reload(layers);"
+
+
+@pytest.mark.parametrize(
+    ("is_in_notebook", "at_start", "after_edit"),
+    [
+        pytest.param(True, "", RELOAD, id="reload in the notebook"),
+        pytest.param(True, "", f"%%remote -w w\n{RELOAD}", id="reload in the workspace"),
+        pytest.param(True, AUTORELOAD, "", id="autoreload in the notebook"),
+        pytest.param(False, AUTORELOAD, "", id="autoreload of a module that the notebook lacks"),
+        pytest.param(True, f"%%remote -w w\n{AUTORELOAD}", "", id="autoreload in the workspace"),
+    ],
+)
+def test_existing_objects_get_edited_code(
+    notebook: Notebook, tmp_path: Path, is_in_notebook: bool, at_start: str, after_edit: str
+) -> None:
+    name = f"layers_{uuid.uuid4().hex}"
+    file = tmp_path / f"{name}.py"
+    file.write_text(LAYERS.format(version=0, constant=""))
+    notebook.run(f"import sys\nsys.path.append({str(tmp_path)!r})")
+    if is_in_notebook:
+        notebook.run(f"import {name} as layers")
+    try:
+        assert not notebook.run(at_start).error
+        cell(
+            notebook,
+            f"import {name} as layers\nfrom {name} import version, decorated\nmodel = layers.Model()",
+        )
+        # IPython 9 patches functions in place, unless the edit has also changed the top level of the module.
+        for version, constant in enumerate(["", "RATE = 1", "RATE = 1"], 1):
+            file.write_text(LAYERS.format(version=version, constant=constant))
+            os.utime(file, (time.time() + 10 * version,) * 2)
+            assert not notebook.run(after_edit).error
+            shown = cell(
+                notebook, "[layers.version(), version(), model.run(), layers.decorated(), decorated()]"
+            )
+            assert (shown.value, shown.text["stderr"]) == (str([version] * 5), "")
+    finally:
+        notebook.run("%autoreload 0")
 
 
 def test_ranks_give_lists_and_equal_output_appears_once(notebook: Notebook) -> None:
