@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import sys
 import weakref
 from collections.abc import Iterable, Iterator
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
+
+_CACHED: type = type(functools.cache(len))
 
 
 def autoreloaded(shell: Any, names: Iterable[str]) -> list[str]:
@@ -20,29 +23,52 @@ def autoreloaded(shell: Any, names: Iterable[str]) -> list[str]:
     return [name for name in chosen if name not in reloader.skip_modules]
 
 
+class _Place(NamedTuple):
+    """The variable of a definition. `depth` counts the decorators around it."""
+
+    module: ModuleType
+    name: str
+    depth: int
+
+
+def _layers(value: Any) -> list[Any]:
+    """Return a class, or a function followed by the functions that it wraps. Return [] for other values."""
+    if issubclass(type(value), type):
+        return [value]
+    layers: list[Any] = []
+    while type(value) in (FunctionType, _CACHED) and value not in layers:
+        layers.append(value)
+        value = vars(value).get("__wrapped__")
+    return layers
+
+
 class OldDefinitions:
     """The functions and classes from before a reload. Variables and instances may still refer to them."""
 
     def __init__(self) -> None:
-        self._places: weakref.WeakKeyDictionary[Any, tuple[ModuleType, str]] = weakref.WeakKeyDictionary()
+        self._places: weakref.WeakKeyDictionary[Any, _Place] = weakref.WeakKeyDictionary()
 
     @contextlib.contextmanager
     def reloading(self, module: ModuleType) -> Iterator[None]:
         """Give the module's present definitions the code of the reload in this block."""
         for name, value in vars(module).copy().items():
-            if issubclass(type(value), type | FunctionType) and value.__module__ == module.__name__:
+            for depth, layer in enumerate(_layers(value)):
                 # An alias such as `activation = relu` may get another function, which must not replace `relu`.
-                if value.__name__ == name or vars(module).get(value.__name__) is not value:
-                    self._places[value] = module, name
+                own_name = getattr(layer, "__name__", name)
+                is_alias = own_name != name and layer in _layers(vars(module).get(own_name))
+                if layer.__module__ == module.__name__ and not is_alias:
+                    self._places[layer] = _Place(module, name, depth)
         yield
         self.update(only=module)
 
     def update(self, only: ModuleType | None = None) -> None:
         """Give the old definitions and their instances the present code, as `%autoreload` does."""
-        for old, (module, name) in list(self._places.items()):
-            new = vars(module).get(name, old)
-            if new is old or only not in (None, module):
+        for old, (module, name, depth) in list(self._places.items()):
+            layers = _layers(vars(module).get(name))
+            if only not in (None, module) or depth >= len(layers) or (new := layers[depth]) is old:
                 continue
+            if type(old) is _CACHED:
+                old.cache_clear()
             try:
                 from IPython.extensions.autoreload import update_generic
 
