@@ -39,6 +39,7 @@ from rustray._pickling.serialization.local.selection import select
 from rustray._pickling.serialization.local.writers import written_names
 from rustray._pickling.serialization.pickler import PER_WORKER, ByValuePickler, OnArrival
 from rustray._pickling.serialization.random_generators import GeneratorSearch
+from rustray._pickling.serialization.setup_values import reduce_setup_value
 
 PIECE_BYTES = 4 << 20
 """A long pickle is divided, so that the object store can keep its unchanged beginning."""
@@ -259,6 +260,8 @@ class _Pickler(ByValuePickler):
     def reducer_override(self, value: Any) -> object:
         if value is os.environ:
             return getattr, (os, "environ")
+        if (of_setup := reduce_setup_value(value)) is not None:
+            return of_setup
         if is_code(value) or type(value) is FunctionType:
             return self._reduce_code(value)
         if (local := homes.owner_of(value)) is not None:

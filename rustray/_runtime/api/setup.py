@@ -15,12 +15,12 @@ from typing import TypeVar
 from rustray._base.errors import OptionError, SerializationError
 from rustray._base.system.modules import is_importing
 from rustray._pickling import serialization
-from rustray._pickling.serialization import snapshot
+from rustray._pickling.serialization import setup_values, snapshot
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client import setup_steps
 from rustray._runtime.client.process_context import working_directory
 from rustray._runtime.client.session import current_or_none
-from rustray._runtime.client.setup_steps import HOOK, Step, call_step, worker_steps
+from rustray._runtime.client.setup_steps import HOOK, AssignedVariable, Step, call_step, worker_steps
 
 F = TypeVar("F", bound=Callable[[], object])
 
@@ -100,20 +100,35 @@ def add_step(name: str, title: str, function: Callable[[], object], run_here: Ca
     code = b""
     if not is_importing(getattr(function, "__module__", "")):
         code = _snapshot(function, title)
-    key = run_and_hash(name, function, partial(call_step, run_here))
+    earlier = os.environ.copy()
+    with setup_values.assigned_by(function):
+        key = run_and_hash(name, function, partial(call_step, run_here))
+    assigned = [
+        AssignedVariable.since(variable, earlier.get(variable)) for variable in _changed_since(earlier)
+    ]
     step = Step(
-        name, title, version=uuid.uuid4().hex, code=code, key=key, host=os.uname().nodename, folder=folder
+        name,
+        title,
+        version=uuid.uuid4().hex,
+        code=code,
+        key=key,
+        host=os.uname().nodename,
+        folder=folder,
+        assigned=assigned,
     )
-    variables = set(os.environ.items())
+    variables = os.environ.copy()
 
     def describe() -> Step:
         nonlocal step
         if not step.code:
             step = step._replace(code=_snapshot(function, title))
-        changed = variables.symmetric_difference(os.environ.copy().items())
-        return step._replace(outdated=frozenset(name for name, _value in changed))
+        return step._replace(outdated=_changed_since(variables))
 
     setup_steps.register(name, describe)
+
+
+def _changed_since(earlier: dict[str, str]) -> frozenset[str]:
+    return frozenset(name for name, _value in earlier.items() ^ os.environ.copy().items())
 
 
 def use_hook(hook: Callable[[], object] | str | None) -> None:

@@ -23,7 +23,7 @@ from rustray._base.errors import RuntimeEnvSetupError
 from rustray._pickling import serialization
 from rustray._pickling.integrations.settings import cell_settings
 from rustray._pickling.integrations.settings.task_settings import task_settings
-from rustray._pickling.serialization import Packed, copies
+from rustray._pickling.serialization import Packed, copies, setup_values
 from rustray._pickling.serialization.local import layers
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client import process_context
@@ -43,6 +43,21 @@ class StepKey(NamedTuple):
     doubt: str
 
 
+class AssignedVariable(NamedTuple):
+    """An environment variable that a step has changed in the driver. Its new value may be a secret, so it is hashed."""
+
+    name: str
+    before: str | None
+    after: bytes
+
+    @classmethod
+    def since(cls, name: str, before: str | None) -> AssignedVariable:
+        return cls(name, before, hashlib.sha256(ascii(os.environ.get(name)).encode()).digest())
+
+    def has_arrived(self) -> bool:
+        return self == self.since(self.name, self.before)
+
+
 class Step(NamedTuple):
     """One version of a setup function or cell.
 
@@ -56,6 +71,8 @@ class Step(NamedTuple):
         The snapshot of a function without parameters.
     host, folder : str
         The driver's machine, and its working directory at the start of the step.
+    assigned : list of AssignedVariable
+        A worker undoes these changes before the step. Otherwise a step that extends `PATH` would do so twice.
     outdated : frozenset of str
         The environment variables that the driver has changed since. The step must not set them back.
     """
@@ -67,6 +84,7 @@ class Step(NamedTuple):
     key: StepKey
     host: str
     folder: str
+    assigned: list[AssignedVariable]
     outdated: frozenset[str] = frozenset()
 
 
@@ -201,13 +219,13 @@ class WorkerSteps:
 
     def _run(self, step: Step) -> None:
         before = contextvars.copy_context()
-        newer = {name: os.environ.get(name) for name in step.outdated}
         self._called_by_import.clear()
-        with self.around_step(), _in_folder_of(step), _settings_of(step):
-            function = copies.Copy(step.code).value
+        with self.around_step(), _in_folder_of(step), _variables_of(step), _settings_of(step):
+            with setup_values.loading_step():
+                function = copies.Copy(step.code).value
             if step.name not in self._called_by_import:
-                call_step(function)
-            _set_variables(newer)
+                with setup_values.assigned_by(function):
+                    call_step(function)
         after = contextvars.copy_context()
         self._context |= {variable: after[variable] for variable in after if variable not in before}
 
@@ -231,6 +249,21 @@ def _settings_of(step: Step) -> Iterator[None]:
     else:
         with task_settings.setting_up(keeps_changes=False):
             yield
+
+
+@contextlib.contextmanager
+def _variables_of(step: Step) -> Iterator[None]:
+    """Handle the environment variables in `Step.assigned` and `Step.outdated`."""
+    newer = {name: os.environ.get(name) for name in step.outdated}
+    arrived = [entry for entry in step.assigned if entry.has_arrived()]
+    of_driver = {entry.name: os.environ.get(entry.name) for entry in arrived}
+    _set_variables({entry.name: entry.before for entry in arrived})
+    yield
+    for entry in arrived:
+        # An import in the step may have set it in the driver, and that import does not run again here.
+        if os.environ.get(entry.name) == entry.before:
+            newer[entry.name] = of_driver[entry.name]
+    _set_variables(newer)
 
 
 def _set_variables(variables: Mapping[str, str | None]) -> None:

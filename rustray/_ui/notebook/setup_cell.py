@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+from collections.abc import Iterable
 from types import CodeType, FunctionType
 from typing import TYPE_CHECKING
 
@@ -24,11 +25,11 @@ def run_setup_cell(shell: InteractiveShell, code: CellCode, number: int, options
         raise OptionError("%%remote: --setup can only be combined with --name. Remove the other options.")
     refuse_left_behind(shell, "--setup", code.reads)
     compiled = _compile(code.source, shell.compile.cache(code.source, number))
-    variables = _variables(shell, code)
+    variables = _variables(shell, code.reads)
 
     def run_here() -> None:
         exec(compiled, shell.user_ns)
-        variables.update(_variables(shell, code))  # the cache hashes them after the step
+        variables.update(_variables(shell, [*code.reads, *code.binds]))  # `add_step` reads them afterwards
 
     # Without an id from the frontend, an edited cell is a further step. Workers then run both, as the notebook has.
     name = options.get("name") or cell_id(shell) or code.source
@@ -37,8 +38,8 @@ def run_setup_cell(shell: InteractiveShell, code: CellCode, number: int, options
     add_step(name, title, FunctionType(compiled, variables), run_here)
 
 
-def _variables(shell: InteractiveShell, code: CellCode) -> dict[str, object]:
-    variables = {name: shell.user_ns[name] for name in code.reads if name in shell.user_ns}
+def _variables(shell: InteractiveShell, names: Iterable[str]) -> dict[str, object]:
+    variables = {name: shell.user_ns[name] for name in names if name in shell.user_ns}
     return variables | {"__name__": "__main__", "get_ipython": worker_setup.get_ipython}
 
 

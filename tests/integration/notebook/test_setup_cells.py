@@ -34,6 +34,8 @@ def test_a_setup_cell_runs_in_the_notebook_and_in_workers() -> None:
             assert label in str(cached)
             notebook.run(STEP)
             assert notebook.run(CACHED).value == cached
+        notebook.run("%%remote --setup\nimport sqlite3\ndb = sqlite3.connect(':memory:')")
+        assert notebook.run("%%remote\ndb.execute('select 7').fetchone()").value == "(7,)"
         notebook.run("%%remote --setup\nimport sys\nassert 'ipykernel' in sys.modules, 'no kernel'")
         error = notebook.run("%%remote\n1").error
         assert "The setup cell In[" in error and "assert 'ipykernel' in sys.modules" in error

@@ -115,7 +115,7 @@ def test_variables_and_reloads_of_local_modules_arrive(notebook: Notebook, tmp_p
 
 
 LAYERS = """
-import functools
+import contextlib, functools
 {constant}
 def logged(function):
     @functools.wraps(function)
@@ -124,6 +124,12 @@ def logged(function):
     return wrapper
 @logged
 def decorated():
+    return {version}
+@contextlib.contextmanager
+def nothing():
+    yield
+@nothing()
+def managed():
     return {version}
 def version():
     return {version}
@@ -169,13 +175,15 @@ def test_existing_objects_get_edited_code(
             os.utime(file, (time.time() + 10 * version,) * 2)
             assert not notebook.run(after_edit).error
             shown = cell(
-                notebook, "[layers.version(), version(), model.run(), layers.decorated(), decorated()]"
+                notebook,
+                "[layers.version(), version(), model.run(), layers.decorated(), decorated(), layers.managed()]",
             )
-            decorated = version
-            if is_in_notebook and at_start == AUTORELOAD:
-                # See findings/autoreload-keeps-the-old-body-of-a-decorated-function.sh.
-                decorated = int(notebook.run("layers.decorated()").value or "")
-            assert (shown.value, shown.text["stderr"]) == (str([version] * 3 + [decorated] * 2), "")
+            assert (shown.value, shown.text["stderr"]) == (str([version] * 6), "")
+            if is_in_notebook and "%%remote" not in at_start + after_edit:
+                in_tasks = notebook.run(
+                    "rustray.map(lambda _: layers.decorated() + layers.managed(), [0])[0]"
+                )
+                assert in_tasks.value == str(2 * version)
     finally:
         notebook.run("%autoreload 0")
 

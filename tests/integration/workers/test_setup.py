@@ -225,3 +225,31 @@ def test_an_error_in_a_library_names_the_missing_plugin(tmp_path: Path) -> None:
     pytest.importorskip("hdf5plugin")
     output = run_program(COMPRESSED, folder=tmp_path)
     assert output.count("has imported hdf5plugin, but this worker has not. If h5py") == 1
+
+
+INITIALIZER = """
+    import os, sqlite3
+    import rustray
+
+    def read(_):
+        return db.execute("select * from owner").fetchone() == (os.getpid(),), os.environ["FLAGS"]
+
+    rustray.init(num_cpus=1)
+    for flags in "x", "xx":
+
+        @rustray.setup
+        def connect():
+            global db
+            db = sqlite3.connect(":memory:")
+            db.execute(f"create table owner as select {os.getpid()}")
+            os.environ["FLAGS"] = os.environ.get("FLAGS", "") + "x"
+
+        task = rustray.remote(read)
+        values = [read(0), *rustray.get([task.remote(0), task.remote(0)]), *rustray.map(read, [0, 1])]
+        assert values == [(True, flags)] * 5, values
+"""
+
+
+@pytest.mark.slow
+def test_a_step_opens_a_connection_and_extends_a_variable_once(tmp_path: Path) -> None:
+    run_program(INITIALIZER, folder=tmp_path)

@@ -11,6 +11,7 @@ import os
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from types import FunctionType
 from typing import Any
 
 from rustray._pickling.serialization import modules
@@ -213,10 +214,14 @@ def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> Nod
     return node
 
 
+def _is_mutable(node: Node) -> bool:
+    if type(node.value) is FunctionType:  # `%autoreload` also changes the wrappers of a library's decorators
+        return True
+    return node.kind in _MUTABLE_KINDS and type(node.value) not in (tuple, frozenset)
+
+
 def _add_batches(new: Iterable[Node]) -> list[Batch]:
-    mutable = [
-        node for node in new if node.kind in _MUTABLE_KINDS and type(node.value) not in (tuple, frozenset)
-    ]
+    mutable = list(filter(_is_mutable, new))
     added = [Batch(mutable[start : start + BATCH_NODES]) for start in range(0, len(mutable), BATCH_NODES)]
     batches.extend(added)
     return added

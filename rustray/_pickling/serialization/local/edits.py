@@ -28,6 +28,10 @@ class SetAttribute:
         cls = type(self.owner)
         if issubclass(cls, type):
             type.__setattr__(self.owner, self.key, self.value)
+        elif cls is FunctionType and self.key.startswith("<"):
+            # `%autoreload` has replaced the closure of a decorated function, which Python itself does not allow.
+            cell = self.owner.__closure__[self.owner.__code__.co_freevars.index(self.key[1:-1])]
+            cell.cell_contents = self.value.cell_contents if type(self.value) is CellType else self.value
         elif cls is FunctionType or cls is CellType:
             setattr(self.owner, self.key, self.value)
         elif self.key == "__class__":
