@@ -17,10 +17,11 @@ nav:
       - docs/how-to/local-modules.md
       - docs/how-to/ssh.md
       - docs/libraries.md
-      - Keep results as named values: docs/objects.md
+      - Keep results as named values: docs/named-values.md
       - docs/cache.md
       - Start and stop clusters: docs/cluster.md
-      - Use Slurm, SSH, Ray or Dask: docs/engines.md
+      - Use Slurm or several servers: docs/engines.md
+      - Use your Dask or Ray cluster: docs/ray-and-dask.md
       - docs/how-to/testing.md
       - docs/diagnose.md
       - docs/troubleshooting.md
@@ -58,7 +59,7 @@ nav:
       - CONTRIBUTING.md
       - ARCHITECTURE.md
       - docs/object-references.md
-      - docs/protocol.md
+      - docs/internal-messages.md
       - docs/patches.md
       - The sidebar of JupyterLab: jupyter_ext/labextension/README.md
 

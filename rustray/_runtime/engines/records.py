@@ -6,9 +6,10 @@ counts the references to its own objects, so a process only has to keep the sour
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypedDict
+from typing import Any, SupportsIndex, TypedDict
 
 from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages.specs import Position
@@ -61,6 +62,26 @@ Sources = Mapping[bytes, Source]
 """Sources by the id of their object."""
 
 
+class Buffer:
+    """Bytes that pickle does not copy. Unlike a `PickleBuffer`, it can be pickled again after it was received."""
+
+    __slots__ = ("raw",)
+
+    def __init__(self, raw: bytes | memoryview | pickle.PickleBuffer) -> None:
+        self.raw = raw
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[object, ...]:
+        return Buffer, (pickle.PickleBuffer(self.raw) if int(protocol) >= 5 else bytes(self.raw),)
+
+
+@dataclass(frozen=True)
+class LargeValue:
+    """A value in the store of the engine. `sources` belong to the references in it."""
+
+    parts: Sequence[Buffer]  # its pickle, and then the buffers of this pickle
+    sources: Sources
+
+
 @dataclass(frozen=True)
 class Origin:
     """Events of a task go to the process at `address`, as events of its task `number`.
@@ -71,6 +92,19 @@ class Origin:
     address: str | None
     number: int
     is_nested: bool = False
+
+
+@dataclass(frozen=True)
+class Environment:
+    """The working directory, environment variables and settings of a task's submitter. See `Changes`.
+
+    `folder` is "" if the engine chooses the working directory. `proof` is for `project.folders.is_shared`.
+    """
+
+    folder: str = ""
+    proof: str = ""
+    variables: tuple[tuple[str, str | None], ...] = ()
+    settings: str = ""
 
 
 @dataclass
@@ -84,6 +118,7 @@ class Request:
     call: Call
     sources: Sources
     awaited: Sequence[bytes] = ()
+    environment: Environment = Environment()  # a call uses the environment of its actor instead
 
 
 @dataclass(frozen=True)
@@ -100,7 +135,15 @@ class Timed:
     path: str
 
 
-Event = TaskNotice | Yielded | Timed | Position
+@dataclass(frozen=True)
+class Note:
+    """A line for the user. The submitter prints only the first note about each `subject`."""
+
+    subject: str
+    text: str
+
+
+Event = TaskNotice | Yielded | Timed | Position | Note
 """A `Position` reports that the task does not stop at its time limit."""
 
 

@@ -17,6 +17,7 @@ from rustray._base.errors import OptionError, SerializationError
 from rustray._base.errors.frames import ENDED_GLOBALS
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import host
+from rustray._pickling.integrations.worker_setup import import_ipython
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.maps.records import decode, encode
@@ -238,7 +239,7 @@ def prepare_globals(source: str, file: str, space: dict[str, object]) -> None:
     linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
     space |= {"__name__": "__main__", "__builtins__": builtins}
     if "get_ipython()" in source:
-        import IPython  # noqa: F401  # here, because it takes a second. The worker then imports its file for IPython
+        import_ipython()  # the worker then imports its file for IPython
 
         from rustray._pickling.integrations.ipython import CellShell
 

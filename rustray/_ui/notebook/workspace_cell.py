@@ -61,6 +61,8 @@ class WorkspaceCell:
             value = lasting.pop(VALUE_NAME, rank.UNASSIGNED)
             is_drawing = show_figures(value)
         self.results = {1: self._result(value, is_drawing), **self.results}
+        if value is not None and value is not rank.UNASSIGNED:
+            vars(builtins)["_"] = value  # as at Python's prompt
         own = rank.own_names()
         for name, before in digests.items():
             if name not in own and name in lasting and digest(lasting[name]) != before:

@@ -295,6 +295,7 @@ def test_a_last_value_that_cannot_be_pickled_is_shown(notebook: Notebook) -> Non
     source = "import sqlite3\nsqlite3.connect(':memory:').execute('select 1')"
     assert str(cell(notebook, source).value).startswith("<sqlite3.Cursor")
     assert "has stayed in its workspace" in notebook.run("_.fetchall()").error
+    assert cell(notebook, "_.fetchall()").value == "[(1,)]"
     assert "cannot pickle" in notebook.run(f"%%remote -w w -o rows\n{source}").error
 
 

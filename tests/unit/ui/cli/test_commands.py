@@ -7,8 +7,9 @@ import sys
 
 import pytest
 
-from rustray._cluster.head.commands import NODE_LEFT
-from rustray._ui.cli import main, shell_parser, status
+from rustray._base.model.rows import NODE_LEFT
+from rustray._base.text.cluster import recently_gone
+from rustray._ui.cli import main, shell_parser
 from rustray.errors import OptionError
 from tests.support.registry import register
 
@@ -40,15 +41,6 @@ def test_a_name_with_or_without_its_option(command: str) -> None:
     assert parser.parse_args([command, "--name", "work"]).name == "work"
 
 
-def test_status_shows_the_pids_of_heads_on_this_machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    head = register("head", address="127.0.0.1:1")
-    register(address="h:9")
-    monkeypatch.setattr(status, "reachable", lambda addresses: dict.fromkeys(addresses, True))
-    heads = status._heads(["127.0.0.1:1", "h:9"], "127.0.0.1:1")
-    assert [row["pid"] for row in heads] == [head.pid, None]
-    assert [status._head(row) for row in heads] == [f"127.0.0.1:1 (leader, pid {head.pid})", "h:9 (follower)"]
-
-
 def test_status_shows_stopped_nodes_for_a_minute_and_dead_ones_longer() -> None:
     rows = [
         {"name": name, "removed": 1000.0 - age, "cause": cause}
@@ -59,7 +51,7 @@ def test_status_shows_stopped_nodes_for_a_minute_and_dead_ones_longer() -> None:
             ("died long ago", 901.0, "it was silent for 3 s"),
         )
     ]
-    assert [row["name"] for row in status.recently_gone(rows, 1000.0)] == ["left", "died"]
+    assert [row["name"] for row in recently_gone(rows, 1000.0)] == ["left", "died"]
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux has names of processes")
