@@ -41,7 +41,7 @@ def test_own_variables_hide_those_of_the_notebook_and_are_not_sent(notebook: Not
     assert (shown.value, shown.text) == ("(20, 30)", {"stdout": "", "stderr": ""})
     assert notebook.run("model.locked()").value == "False"
     cell(notebook, "only_there = 1")
-    assert "%%remote -w w -o only_there" in notebook.run("only_there").text["stderr"]
+    assert "%rustray get only_there" in notebook.run("only_there").text["stderr"]
     assert cell(notebook, "pass", "-o only_there").value is None
     assert notebook.run("only_there").value == "1"
 
