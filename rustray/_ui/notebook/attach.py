@@ -161,7 +161,10 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     state = MapState(layout, cell.started, cell.ended)
     state.add_inputs([decode(item) for chunk in chunks for item in chunk])
     state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
-    card = (MapCard if cell.mapped else CellCard)(state, cell.cell, label)
+    if cell.mapped:
+        card = MapCard(state, cell.cell, label)
+    else:
+        card = CellCard(state, cell.cell, label)
     owner = ServerOwner(client, cell.cell, state)
     if cell.ended is None:
         owner.show_output()

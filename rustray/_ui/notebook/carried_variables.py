@@ -47,8 +47,10 @@ def _steps(node: ast.AST) -> Iterator[ast.stmt]:
     A loop also appears as a whole, before its parts.
     """
     if isinstance(node, ast.expr):
-        is_target = isinstance(getattr(node, "ctx", None), ast.Store)
-        yield ast.Assign([node], ast.Constant(None), lineno=0) if is_target else ast.Expr(node)
+        if isinstance(getattr(node, "ctx", None), ast.Store):
+            yield ast.Assign([node], ast.Constant(None), lineno=0)
+        else:
+            yield ast.Expr(node)
     elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
         yield node
     elif isinstance(node, ast.stmt) and not (hasattr(node, "body") or isinstance(node, ast.Match)):

@@ -241,8 +241,9 @@ def _new_client(session: Session) -> CellClient:
 
 def _home_node(session: Session) -> str:
     """Return the kernel's node. A gateway cannot host actors, so use the oldest node, which scaling stops last."""
-    nodes = session.requests.query(ListNodes()) if session.info.get("on_gateway") else []
-    return nodes[0]["name"] if nodes else session.info["node"]
+    if session.info.get("on_gateway") and (nodes := session.requests.query(ListNodes())):
+        return nodes[0]["name"]
+    return session.info["node"]
 
 
 def _leave(client: CellClient) -> None:

@@ -116,8 +116,9 @@ class CellServer:
     async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
         """Start a background cell, and return the refs of its value and of the variables of `-o`."""
         # Ranks must have this cell before the kernel prepares the next one. So it must not wait for connections.
-        for actor in request.ranks.actors if request.ranks else ():
-            await actor.__ray_ready__.remote()
+        if request.ranks is not None:
+            for actor in request.ranks.actors:
+                await actor.__ray_ready__.remote()
         if request.id in self._refused:
             raise TaskCancelledError(f"{request.layout.name} was stopped before it started.")
         record = self._start_cell(request, chunk, timeout)
@@ -183,10 +184,13 @@ class CellServer:
         return record.job
 
     async def add_inputs(self, cell: str, chunk: Chunk) -> None:
-        known = [one for piece in chunk.known for one in decode(piece.outcome).values]
-        items = [*known, *([] if chunk.is_plain else chunk.items), chunk.source]
-        added = chunk.added.packed.refs if chunk.added else ()
-        self._session.sharing.hold_now([*refs_in(items), *refs_in(chunk.labels), *added])
+        items = [value for piece in chunk.known for value in decode(piece.outcome).values]
+        if not chunk.is_plain:
+            items += chunk.items
+        refs = [*refs_in([*items, chunk.source]), *refs_in(chunk.labels)]
+        if chunk.added is not None:
+            refs += chunk.added.packed.refs
+        self._session.sharing.hold_now(refs)
         if isinstance(job := self._job(cell), MapJob):
             job.add(chunk)
 
@@ -271,7 +275,10 @@ class CellServer:
         return self._cells[cell].log() if cell in self._cells else TaskLog([])
 
     async def log_of_object(self, oid: bytes) -> TaskLog:
-        return TaskLog([]) if (cell := self._cell_of(oid)) is None else cell.log()
+        record = self._cell_of(oid)
+        if record is None:
+            return TaskLog([])
+        return record.log()
 
     # -- the end ---------------------------------------------------------------------------------------
 
@@ -293,11 +300,8 @@ class CellServer:
             await asyncio.sleep(min(10.0, self._grace_s / 4))
             if isinstance(self._kernel, Channel) and not self._kernel.connection.closed:
                 self._last_query = time.monotonic()
-            if (
-                time.monotonic() - self._last_query > self._grace_s
-                and not self._running()
-                and await self._save()
-            ):
+            is_idle = time.monotonic() - self._last_query > self._grace_s and not self._running()
+            if is_idle and await self._save():
                 get_runtime_context().current_actor.end.remote()
                 return
 

@@ -77,29 +77,35 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     """
     tree = ast.parse(source, file)
     skips = _Skips()
-    _compile(skips.visit(copy.deepcopy(tree)) if given else tree, source, file)
+    if given:
+        _compile(skips.visit(copy.deepcopy(tree)), source, file)
+    else:
+        _compile(tree, source, file)
     always_binds = set(given)
     reads = dict.fromkeys(_reads(tree.body, always_binds))
     if _LOOKUP.search(source):  # as in `if "model" not in globals():`
-        reads |= dict.fromkeys(sorted(set().union(*map(names_in_expression, _texts(tree))).difference(given)))
+        reads |= dict.fromkeys(
+            sorted(set().union(*map(names_in_expression, _strings(tree))).difference(given))
+        )
     statements = list(with_magic_code(tree.body))
     binds = frozenset().union(*(names_of(statement)[1] for statement in statements))
     nodes = list(top_level(statements))
-    made = [s for s in tree.body if isinstance(s, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)]
+    made = [
+        node for node in tree.body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
+    ]
+    ends_with_expression = bool(tree.body) and isinstance(tree.body[-1], ast.Expr)
     return CellCode(
         source,
         reads=tuple(reads),
-        mentions=frozenset().union(*map(names_in_text, _texts(tree))).difference(reads, binds),
+        mentions=frozenset().union(*map(names_in_text, _strings(tree))).difference(reads, binds),
         binds=binds,
         always_binds=frozenset(always_binds),
         deletes=deleted_names(nodes),
         targets=Targets(binds, edited_names(nodes), tuple(imports(nodes))),
-        made=tuple(dict.fromkeys(one.name for one in made)),
-        classes=tuple(dict.fromkeys(one.name for one in made if isinstance(one, ast.ClassDef))),
+        made=tuple(dict.fromkeys(node.name for node in made)),
+        classes=tuple(dict.fromkeys(node.name for node in made if isinstance(node, ast.ClassDef))),
         only_defines=_only_defines(tree),
-        has_value=bool(tree.body)
-        and isinstance(tree.body[-1], ast.Expr)
-        and not source.rstrip().endswith(";"),
+        has_value=ends_with_expression and not source.rstrip().endswith(";"),
         may_skip=skips.found,
     )
 
@@ -134,7 +140,7 @@ def _compile(tree: ast.Module, source: str, file: str) -> None:
         raise
 
 
-def _texts(tree: ast.Module) -> Iterator[str]:
+def _strings(tree: ast.Module) -> Iterator[str]:
     for node in ast.walk(tree):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
             yield node.value
@@ -150,8 +156,10 @@ def with_magic_code(statements: Iterable[ast.stmt]) -> Iterator[ast.stmt]:
     for statement in statements:
         for call in ast.walk(statement):
             if isinstance(call, ast.Call) and ast.unparse(call.func).startswith("get_ipython()."):
-                is_magic = ast.unparse(call.func).endswith("_magic")  # its first argument is the magic's name
-                for text in call.args[is_magic:]:
+                arguments = call.args
+                if ast.unparse(call.func).endswith("_magic"):
+                    arguments = arguments[1:]  # the first one is the name of the magic
+                for text in arguments:
                     yield from with_magic_code(_magic_code(str(ast.literal_eval(text))))
         yield statement
 
@@ -347,7 +355,10 @@ class _MagicNames(ast.NodeTransformer):
         if code:
             names = sorted({name for statement in code for name in names_of(statement)[0]})
             unused = ast.parse(f"lambda: [{', '.join(names)}]").body[0]
-            node.body.insert(ast.get_docstring(node) is not None, ast.copy_location(unused, node.body[0]))
+            position = 0
+            if ast.get_docstring(node) is not None:
+                position = 1
+            node.body.insert(position, ast.copy_location(unused, node.body[0]))
         return node
 
     visit_AsyncFunctionDef = visit_FunctionDef

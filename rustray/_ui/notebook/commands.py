@@ -54,19 +54,27 @@ def dashboard(panels: tuple[str, ...] = ()) -> object:
 
 
 def nodes(all: bool = False) -> Table:
-    return state.list_nodes(filters=() if all else (("state", "=", "ALIVE"),))
+    if all:
+        return state.list_nodes()
+    return state.list_nodes(filters=(("state", "=", "ALIVE"),))
 
 
 def tasks(all: bool = False) -> Table:
-    return state.list_tasks(detail=True) if all else state.summarize_tasks()
+    if all:
+        return state.list_tasks(detail=True)
+    return state.summarize_tasks()
 
 
 def actors(all: bool = False) -> Table:
-    return state.list_actors(detail=True) if all else state.list_actors(filters=(("state", "!=", "DEAD"),))
+    if all:
+        return state.list_actors(detail=True)
+    return state.list_actors(filters=(("state", "!=", "DEAD"),))
 
 
 def jobs(all: bool = False) -> Table:
-    return state.list_jobs(filters=() if all else (("status", "=", "RUNNING"),))
+    if all:
+        return state.list_jobs()
+    return state.list_jobs(filters=(("status", "=", "RUNNING"),))
 
 
 class Text(str):
@@ -213,11 +221,13 @@ def _restore(variables: dict[str, object], names: Sequence[str]) -> None:
 
 def explain(evaluate: Evaluate, what: str = "") -> Explanation:
     """Explain a cell or a function by its name, or the value of an expression. By default, explain all tasks."""
-    result = running_shell().user_ns.get(CELLS, {}).get(what) if what else None
+    if not what:
+        return explain_task("")
+    result = running_shell().user_ns.get(CELLS, {}).get(what)
     if isinstance(result, ObjectRef | Map):
         return explain_task(result)
     try:
-        value = evaluate(what) if what else ""
+        value = evaluate(what)
     except (OptionError, SyntaxError) as error:  # the name of a cell need not be valid Python
         try:
             return explain_task(what)
@@ -305,7 +315,9 @@ def names(kind: str, space: Space) -> list[str]:
 
 def _session() -> Session | None:
     session = current_or_none()
-    return None if session is None or session.ended is not None else session
+    if session is None or session.ended is not None:
+        return None
+    return session
 
 
 def _actors() -> list[str]:

@@ -63,7 +63,9 @@ def _unregister(ipython: InteractiveShell) -> None:
 
 def _with_body(lines: list[str]) -> list[str]:
     """Add an empty line to a cell such as `%%remote --help`, because IPython rejects a cell magic without a body."""
-    return [*lines, "\n"] if len(lines) == 1 and lines[0].startswith(("%%remote", "%%actor")) else lines
+    if len(lines) == 1 and lines[0].startswith(("%%remote", "%%actor")):
+        return [*lines, "\n"]
+    return lines
 
 
 def prepare_connection(shell: InteractiveShell, cluster: str) -> Text:
@@ -93,7 +95,9 @@ def complete(parser: Parser, typed: str, names: Names) -> list[str]:
     if not words:
         return _starting_with(last, parser.commands)
     command = parser.commands.get(words[0])
-    return [] if command is None else _arguments(command, words[1:], last, names)
+    if command is None:
+        return []
+    return _arguments(command, words[1:], last, names)
 
 
 def split(typed: str) -> tuple[list[str], str]:
@@ -108,7 +112,9 @@ def _arguments(parser: Parser, words: Sequence[str], last: str, names: Names) ->
     previous = options.get(words[-1]) if words else None
     if previous is not None and previous.nargs != 0:  # the word at the cursor is the value of this option
         kind = parser.live_names.get(previous.dest)
-        return _starting_with(last, names(kind)) if kind else []
+        if kind:
+            return _starting_with(last, names(kind))
+        return []
     used = {options[flag].dest for word in words if (flag := word.partition("=")[0]) in options}
     completions = _starting_with(last, (flag for flag, action in options.items() if action.dest not in used))
     if last.startswith("-"):
@@ -164,7 +170,7 @@ def attach_completer(shell: InteractiveShell) -> None:
 
 def detach_completer(shell: InteractiveShell) -> None:
     matchers = getattr(shell.Completer, "custom_matchers", [])
-    matchers[:] = [one for one in matchers if getattr(one, "matcher_identifier", "") != __name__]
+    matchers[:] = [matcher for matcher in matchers if getattr(matcher, "matcher_identifier", "") != __name__]
 
 
 def magic_at(text: str, line: int) -> tuple[Parser, str] | None:
@@ -173,7 +179,8 @@ def magic_at(text: str, line: int) -> tuple[Parser, str] | None:
     `line` is the number of the line in the cell. Cell magics are on line 0.
     """
     if line == 0 and (match := _CELL_MAGIC.fullmatch(text)):
-        return REMOTE if match[1] == "remote" else ACTOR, match[2]
+        parser = {"remote": REMOTE, "actor": ACTOR}[match[1]]
+        return parser, match[2]
     if match := _LINE_MAGIC.fullmatch(text):
         return RUSTRAY, match[1]
     return None

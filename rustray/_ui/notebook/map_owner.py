@@ -66,7 +66,9 @@ class ServerOwner:
 
 def uploader(session: Session) -> Keep | None:
     """Return the function that stores the large variables of cells, or None if the kernel's own node keeps them."""
-    return cell_client(session).keep if session.info.get("on_gateway") else None
+    if session.info.get("on_gateway"):
+        return cell_client(session).keep
+    return None
 
 
 def start_in_server(session: Session, request: MapRequest, state: MapState) -> Owner:

@@ -80,8 +80,10 @@ def _saved(session: Session, record: Record) -> SavedCell:
     # Large inputs are left out.
     labels: list[Sequence[object] | Rows] = []
     for chunk in job.labels:
-        items = [None] * len(chunk) if isinstance(chunk, Rows) else chunk
-        labels.append([None if refs_in([one]) else one for one in items])
+        if isinstance(chunk, Rows):
+            labels.append([None] * len(chunk))
+        else:
+            labels.append([None if refs_in([label]) else label for label in chunk])
     ended = EndedMap(job.layout, labels, dataclasses.replace(report, pieces=pieces))
     return SavedCell(record.state(), record.log(), [_raw(session, ref) for ref in job.refs], ended)
 
