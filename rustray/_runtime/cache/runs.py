@@ -44,7 +44,7 @@ def other_notebooks_hint(store: str, identity: str) -> str:
 
 
 def _folder_of(program: str, store: str, identity: str) -> str:
-    return os.path.join(store, "runs", sha256(ascii((program, identity)).encode()).hexdigest()[:32])
+    return os.path.join(store, "runs-2", sha256(ascii((program, identity)).encode()).hexdigest()[:32])
 
 
 class Run:
@@ -99,8 +99,10 @@ class Run:
 
 def unfinished(store: str, folder: str) -> list[Run]:
     """Return the runs in a folder, the newest first."""
+    if not os.path.isdir(folder):
+        return []
     runs = []
-    for name in sorted(os.listdir(folder), reverse=True) if os.path.isdir(folder) else ():
+    for name in sorted(os.listdir(folder), reverse=True):
         path = os.path.join(folder, name)
         # Another process may be writing the file, or may have removed it.
         with contextlib.suppress(OSError, EOFError, TypeError, ValueError), open(path, "rb") as file:
