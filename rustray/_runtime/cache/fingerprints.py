@@ -29,6 +29,8 @@ from rustray._runtime.client.session import current_or_none
 KEY_BYTES = 20
 MAX_NAME = 1000
 """A longer string is hashed."""
+RECORD_FORMAT = 2
+"""Increase it between releases if cached pickles no longer load, for example after a class has moved."""
 _WITHOUT_EFFECT = frozenset({"logging", "warnings"})
 """Imports change these settings, and values do not depend on them."""
 _WITHOUT_DEFAULTS = frozenset({"altair", "bokeh.io.state", "plotly.io", "rdkit.Chem", "xarray"})
@@ -194,7 +196,9 @@ def _title(name: str) -> str:
 
 def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Mapping[str, Settings]) -> None:
     hasher.add_plain("the version of Python", (sys.version, os.uname().machine), is_code=True)
-    hasher.add_plain("the version of RustRay", sys.modules["rustray"].__version__, is_code=True)
+    hasher.add_plain(
+        "the version of RustRay", (sys.modules["rustray"].__version__, RECORD_FORMAT), is_code=True
+    )
     hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type), is_code=True)
     hasher.add_plain("the working directory", os.getcwd())
     unused = _WITHOUT_EFFECT | {

@@ -74,7 +74,6 @@ RUSTRAY.add_command(
     "attach",
     attach,
     "Show the background and unfinished cells of this notebook's earlier kernels, and get their results.",
-    python="rustray._ui.notebook.attach.attach()",
 )
 
 adoption = RUSTRAY.add_command(

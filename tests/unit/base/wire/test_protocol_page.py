@@ -1,4 +1,4 @@
-"""docs/protocol.md is current. To write it again, run `python -m tests.unit.base.wire.test_protocol_page`."""
+"""docs/internal-messages.md is current. To write it again, run `python -m tests.unit.base.wire.test_protocol_page`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rustray._base.wire import messages
 from rustray._base.wire.codec import decoder_of
 from rustray._base.wire.messages import Invalid, Message, messages_of
 
-PAGE = Path(__file__).resolve().parents[4] / "docs" / "protocol.md"
+PAGE = Path(__file__).resolve().parents[4] / "docs" / "internal-messages.md"
 
 INTRODUCTION = """# Messages between processes
 
