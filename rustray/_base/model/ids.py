@@ -167,7 +167,7 @@ def is_internal_code(name: str) -> bool:
     if name.endswith(".__ray_ready__"):  # RustRay adds this method to each actor
         return True
     # The other calls of a rank are the user's cells.
-    prepares_rank = name in (f"{RANK_CLASS}.prepare", f"{RANK_CLASS}.join")
+    prepares_rank = name in (f"{RANK_CLASS}.prepare", f"{RANK_CLASS}.join", f"{RANK_CLASS}.attributes")
     return prepares_rank or name.partition(".")[0] in (CELL_SERVER_CLASS, "ProjectFileServer")
 
 

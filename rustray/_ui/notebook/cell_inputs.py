@@ -7,6 +7,8 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING
 
 from rustray._base.errors import OptionError
+from rustray._pickling.integrations.autoreload import autoreloaded
+from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.global_names import names_in_text
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
@@ -17,6 +19,7 @@ from rustray._ui.notebook.variables.left_behind import left_behind
 from rustray._ui.notebook.variables.parts import SIMPLE
 from rustray._ui.notebook.variables.records import FORWARDED_NAME
 from rustray._ui.notebook.worker_cell import GLOBALS_NAME
+from rustray._ui.notebook.workspace_cell import AUTORELOAD_NAME
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -57,7 +60,13 @@ def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -
     # The cell may not call these functions. So their variables need not allow a pickle, like those in strings.
     mentions = (_mentions(shell, code) | prepared.read) - own
     refuse_left_behind(shell, "-w", [*reads, *(mentions - code.always_binds)], own)
-    return Overlay(_collect(shell, reads, mentions), shell.user_ns, own)
+    variables = _collect(shell, reads, mentions)
+    # The snapshot has the notebook's version of a shared module. The workspace reloads its other modules itself.
+    shared = list(filter(modules.find, prepared.modules))
+    variables[AUTORELOAD_NAME] = autoreloaded(
+        shell, (name for name in prepared.modules if name not in shared)
+    )
+    return Overlay(variables, shell.user_ns, own, shared)
 
 
 def refuse_left_behind(

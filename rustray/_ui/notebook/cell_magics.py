@@ -6,15 +6,22 @@ import argparse
 import contextlib
 import functools
 import inspect
+import re
 import traceback
 from argparse import ArgumentTypeError
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from IPython.core import magic
 from IPython.core.magic import Magics, cell_magic, magics_class
 
-from rustray._base.errors import ActorAlreadyExistsError, ActorDiedError, OptionError, TaskError
+from rustray._base.errors import (
+    ActorAlreadyExistsError,
+    ActorDiedError,
+    OptionError,
+    SerializationError,
+    TaskError,
+)
 from rustray._base.model.option_checks import suggestion, time_span, unknown_name
 from rustray._base.text.command_line import Parser, parse_line
 from rustray._runtime.api import core
@@ -318,7 +325,8 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
         else:
             cell = Cell(code, file, wanted, name, cell_inputs.for_plain_cell(shell, code), returns_variables)
         session.cell_repeats[name] = repeat
-        value = run_cell(shell, session, cell, options.copy(), prepared.ranks if prepared else None)
+        with _sending_to(prepared):
+            value = run_cell(shell, session, cell, options.copy(), prepared.ranks if prepared else None)
     if prepared and prepared.ranks.gives_lists and type(value) is list and all(one is None for one in value):
         value = None
     table = left_behind(shell.user_ns)
@@ -341,6 +349,23 @@ def _prepare_workspace(options: CellOptions) -> Prepared:
     if prepared.is_new:
         print(f"rustray: Started the workspace {name!r}. To free its resources: %rustray close {name}")
     return prepared
+
+
+@contextlib.contextmanager
+def _sending_to(prepared: Prepared | None) -> Iterator[None]:
+    """Name the notebook's variable that a workspace cannot receive."""
+    if prepared is None:
+        yield
+        return
+    try:
+        with prepared.ranks.receiving():
+            yield
+    except SerializationError as error:
+        if not isinstance(error, TaskError) and (variable := re.match(r"\['(\w+)'\]", error.path)):
+            error.add_note(
+                f"Run the line that creates `{variable[1]}` with %%remote -w {prepared.ranks.workspace}"
+            )
+        raise
 
 
 def _repeat(shell: InteractiveShell, options: CellOptions, body: str, *only: object) -> None:

@@ -95,7 +95,7 @@ def test_ranks_get_the_variables_of_torchrun_and_the_gpus_of_their_node(cluster:
 
 @pytest.mark.parametrize("options", [{"ranks": 5}, {"num_cpus": 3}, {"ranks": 3, "num_cpus": 1.25}])
 def test_a_request_that_can_never_be_met_is_an_error(cluster: Cluster, options: dict[str, Any]) -> None:
-    with pytest.raises(InfeasibleError, match="have free capacity for"):
+    with pytest.raises(InfeasibleError, match="have capacity for"):
         rustray.Workspace("large", **options)
     assert not [row for row in placement_group_table().values() if "large" in row["name"]]
 
@@ -120,7 +120,7 @@ def test_an_error_interrupts_the_other_ranks_and_kills_those_that_do_not_react(
         assert workspace.run(lambda space: space.get("model")) == [1, 1, None]
     printed = capsys.readouterr().err
     assert "Rank 1 of the workspace 'failing' has failed: KeyError: 'first'. Rank 0 is at " in printed
-    assert "Rank 2 of the workspace 'failing' has not reacted" in printed
+    assert "Rank 2 of the workspace 'failing' has not ended" in printed
     assert (
         "Rank 2 of the workspace 'failing' starts again in a new process. These variables are gone: model."
         in printed

@@ -15,7 +15,7 @@ import sys
 import threading
 import warnings
 import zlib
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import decode_source, spec_from_file_location
@@ -31,6 +31,8 @@ from rustray._pickling.serialization.modules import LocalModule, Source
 
 in_use: set[str] = set()
 """In a worker, the modules that have the driver's edits."""
+around_reload: Callable[[ModuleType], contextlib.AbstractContextManager[None]] | None = None
+"""Only a workspace sets this. There, `importlib.reload` also reads the file, and not the driver's source."""
 
 
 @dataclass
@@ -155,6 +157,8 @@ class _Loader(SourceFileLoader):
             return super().exec_module(module)
         source = self.carried or _read_source(spec)
         with _recording(module, spec, source._replace(file=self.path)), contextlib.ExitStack() as stack:
+            if around_reload is not None and spec.name in modules.recorded:
+                stack.enter_context(around_reload(module))
             # The module may read files by relative paths.
             if (
                 source.file == self.path
@@ -199,7 +203,12 @@ class _Finder:
         later: list[Any] = sys.meta_path[sys.meta_path.index(self) + 1 :]
         specs = (finder.find_spec(name, path, target) for finder in later if hasattr(finder, "find_spec"))
         spec: ModuleSpec | None = next(filter(None, specs), None)
-        if (source := self.carried.get(name)) is not None:
+        source = self.carried.get(name)
+        is_own_reload = target is not None and around_reload is not None and not _thread.repeats_driver
+        if source is not None and is_own_reload:
+            # The driver may have found the file in a folder that this process does not search.
+            spec = spec or spec_from_file_location(name, source.file)
+        elif source is not None:
             return _carried_spec(name, source, spec)
         if spec is None:
             is_folder = any(inner.startswith(f"{name}.") for inner in self.carried)
@@ -248,13 +257,13 @@ def pack_sources(sources: Mapping[str, Source]) -> bytes:
 
 
 @functools.lru_cache(maxsize=8)
-def _unpack_sources(packed: bytes) -> dict[str, Source]:
+def unpack_sources(packed: bytes) -> dict[str, Source]:
     return {name: Source(*fields) for name, fields in marshal.loads(zlib.decompress(packed)).items()}
 
 
 def use_sources(packed: bytes) -> list[LocalModule]:
     """Let later imports use these sources. Return the modules that this process has imported in another version."""
-    sources = _unpack_sources(packed)
+    sources = unpack_sources(packed)
     _finder.carried = _finder.carried | sources
     outdated = []
     for name in modules.recorded.copy():
