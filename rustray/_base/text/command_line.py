@@ -16,16 +16,19 @@ _COMMENT = re.compile(r"""('[^']*'|"[^"]*")|(?:^|(?<=\s))#.*""")
 
 
 class _HelpFormatter(argparse.HelpFormatter):
-    """Keeps the paragraphs of a description apart."""
+    """Keeps the paragraphs of a description apart. A paragraph with indented lines stays as it is."""
 
     def __init__(self, prog: str, **options: Any) -> None:
         super().__init__(prog, max_help_position=28, **options)
         self._action_max_length = 15  # argparse underestimates the width of subcommands
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
-        return "\n\n".join(
-            super(_HelpFormatter, self)._fill_text(part, width, indent) for part in text.split("\n\n")
-        )
+        paragraphs = []
+        for paragraph in text.split("\n\n"):
+            if "\n  " not in paragraph:
+                paragraph = super()._fill_text(paragraph, width, indent)
+            paragraphs.append(paragraph)
+        return "\n\n".join(paragraphs)
 
 
 class Parser(argparse.ArgumentParser):

@@ -160,7 +160,8 @@ class ActorClass(Generic[T_co]):
 
     def __call__(self, *args: object, **kwargs: object) -> Any:
         raise TypeError(
-            f"{self.__name__} is an actor class. Create an actor with {self.__name__}.remote(...)."
+            f"{self.__name__} is an actor class. Create an actor with {self.__name__}.remote(...). For an ordinary "
+            "class, define it without @rustray.remote, in a cell without %%remote."
         )
 
     def __getattr__(self, name: str) -> Any:

@@ -22,12 +22,12 @@ from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapReader
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook import connect, saved_cells
+from rustray._ui.notebook.cell_card import CellCard
 from rustray._ui.notebook.cell_client import CellClient, earlier_clients, result_of
 from rustray._ui.notebook.cell_records import CellState
 from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.map_owner import ServerOwner
 from rustray._ui.notebook.named_cells import named_cells
-from rustray._ui.notebook.plain_cell import CellCard
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.records import OUTPUTS
 

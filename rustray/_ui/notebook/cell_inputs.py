@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection, Iterable
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING
@@ -32,6 +33,7 @@ def for_plain_cell(shell: InteractiveShell, code: CellCode) -> dict[str, object]
     mentions = _mentions(shell, code) | code.deletes
     needed = table.needed_by([*code.reads, *mentions])
     forwarded = table.forward(needed)
+    _remind(shell, code.reads)
     mentions.update(*(group.stayed.reads for group in needed.values()))
     reads = [name for name in code.reads if name not in needed]
     variables = _collect(shell, reads, mentions - needed.keys())
@@ -70,11 +72,17 @@ def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -
 
 
 def refuse_left_behind(
-    shell: InteractiveShell, option: str, names: Iterable[str], hidden: Iterable[str] = ()
+    shell: InteractiveShell, option: str, names: Collection[str], hidden: Collection[str] = ()
 ) -> None:
     """Raise OptionError if code with these global names would miss a value that has stayed behind."""
     for name, group in left_behind(shell.user_ns).needed_by(names, hidden).items():
         raise OptionError(f"%%remote {option} needs its variables in the notebook. {group.advice(name)}")
+    _remind(shell, names, hidden)
+
+
+def _remind(shell: InteractiveShell, names: Iterable[str], hidden: Iterable[str] = ()) -> None:
+    if reminder := left_behind(shell.user_ns).reminder(names, hidden):
+        print(f"rustray: {reminder}", file=sys.stderr)
 
 
 def _mentions(shell: InteractiveShell, code: CellCode) -> set[str]:

@@ -15,7 +15,8 @@ from rustray._base.text.command_line import Parser
 from rustray._runtime.api.connect import is_initialized
 from rustray._runtime.console import tracebacks
 from rustray._ui.notebook import commands
-from rustray._ui.notebook.cell_magics import ACTOR, REMOTE, CellMagics
+from rustray._ui.notebook.cell_magics import CellMagics
+from rustray._ui.notebook.cell_options import ACTOR, REMOTE
 from rustray._ui.notebook.commands import Text
 from rustray._ui.notebook.connect import already_connected
 from rustray._ui.notebook.line_magic import RUSTRAY, ConsoleMagics

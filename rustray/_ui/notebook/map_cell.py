@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import ast
 import functools
 import inspect
@@ -15,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict
 from rustray._base.errors import OptionError
 from rustray._base.model import option_checks as check
 from rustray._base.model.options import TaskOptions
-from rustray._base.text.command_line import Parser
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.cache.dependencies import Dependencies
 from rustray._runtime.cache.fingerprints import Subject
@@ -46,7 +46,7 @@ MAP_OPTIONS = {
 """The options that need `--map`."""
 
 
-def add_map_options(parser: Parser) -> None:
+def add_map_options(parser: argparse._ActionsContainer) -> None:
     parser.add_argument(
         "--map",
         dest="loops",
@@ -242,13 +242,17 @@ def run_map(
     iterables: list[Iterable[object]] = [only] if only else [shell.ev(loop.iterable) for loop in loops]
     inputs = Inputs(iterables[0] if len(iterables) == 1 else combinations(iterables))
     target = ", ".join(loop.target for loop in loops)
-    columns = [loop.target for loop in loops] if len(loops) > 1 else loops[0].names
-    outputs = wanted[0] if wanted and wanted[0] not in cell.code.binds else "value", *wanted
+    columns = loops[0].names
+    if len(loops) > 1:
+        columns = tuple(loop.target for loop in loops)
+    value_name = "value"
+    if wanted and wanted[0] not in cell.code.binds:
+        value_name = wanted[0]
     layout = Layout(
         name,
         inputs.total,
-        inputs=tuple(columns),
-        outputs=outputs,
+        inputs=columns,
+        outputs=(value_name, *wanted),
         may_skip=cell.code.may_skip,
         keeps_errors=keeps_errors,
         expected=inputs.expected,
@@ -289,10 +293,9 @@ def run_map(
         if "name" in given or not (block and state.is_success):
             named_cells(shell.user_ns)[name] = results
         # A run without any value does not replace the results of an earlier run.
-        for column, variable in enumerate(
-            wanted if state.done or state.is_success or keeps_errors or not block else (), 1
-        ):
-            shell.user_ns[variable] = results_of(column)
+        if state.done or state.is_success or keeps_errors or not block:
+            for column, variable in enumerate(wanted, 1):
+                shell.user_ns[variable] = results_of(column)
     if block:
         results.wait()
     is_shown = block and has_value and (not results or any(value is not None for value in results))

@@ -1,7 +1,7 @@
 """`%%remote` without `--map`: a map with one element. Only this differs from other maps:
 
 1. The value and the variables of `-o` are results of the task itself. So `-b` can return their refs, a failed cell
-   still has some of them, and the error is the user's own.
+   still has some of them, and the error is the user's own. Without `-o`, see the package `variables`.
 2. One call of the cell server starts the cell and returns its results, because most cells are quick.
 3. The card has no counts, and a cell that is quick or prints has no card.
 """
@@ -13,21 +13,15 @@ import dataclasses
 import math
 import time
 import uuid
-from html import escape
 from typing import TYPE_CHECKING, Any
 
 from rustray._base.errors import GetTimeoutError, RustRayError, TaskCancelledError
-from rustray._base.errors.error_packing import read_summary
 from rustray._base.model.options import TaskOptions
-from rustray._base.text import clock, short_duration, time_left
 from rustray._runtime.api import core
 from rustray._runtime.client.cancellation import Stopped
-from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session
-from rustray._runtime.console.bars import laid_out
 from rustray._runtime.console.cells import CellOutput
-from rustray._runtime.maps.card import MapCard
 from rustray._runtime.maps.inputs import Inputs
 from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Report, Status, decode
@@ -35,11 +29,13 @@ from rustray._runtime.maps.run import MapRun, Work
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import Ranks, stop_patiently
 from rustray._ui.notebook import map_owner
+from rustray._ui.notebook.cell_card import CellCard
 from rustray._ui.notebook.cell_client import ANSWER_S, cell_client, result_of
 from rustray._ui.notebook.cell_server import CellEnd
 from rustray._ui.notebook.map_cell import Cell, CellOptions
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
+from rustray._ui.notebook.variables.left_behind import left_behind
 from rustray._ui.notebook.variables.random_states import STATES_NAME, read_states, write_states
 from rustray._ui.notebook.variables.records import OUTPUTS
 from rustray._ui.notebook.worker_cell import PlainCell, ReturningCell
@@ -48,14 +44,6 @@ from rustray._ui.notebook.workspace_cell import WorkspaceCell
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-CARD_S = 2.0
-"""A cell without output for this many seconds gets a card. A card would disturb the output of other cells."""
-LONG_CELL_S = 10.0
-"""The card of a cell shows its running line after this many seconds."""
-CELL_END_S = 0.3
-"""How long the end of a notebook cell waits for the last report of a background cell whose value is ready."""
-MAX_ERROR = 80
-"""The maximum length of an error message on a card."""
 LARGE_BYTES = 50 << 20
 """If the variables of a cell are larger, a card shows that they are being sent."""
 _LIBRARIES = frozenset({"anndata", "numpy", "pandas", "polars", "pyarrow", "torch", "xarray"})
@@ -73,6 +61,7 @@ def run_cell(
         return _run(shell, session, cell, options, ranks)
     except BaseException:
         write_states(states._replace(of_modules={}), shell.user_ns)  # each map moves the generators on
+        left_behind(shell.user_ns).note_failed(cell.name, cell.code.binds)
         raise
 
 
@@ -235,7 +224,9 @@ class _Owner(map_owner.ServerOwner):
         if not self._block:
             return super().report(received, timeout)
         if not core.wait(self._output, timeout=timeout)[0]:
-            return self._poll() if timeout else self._progress
+            if timeout:
+                return self._poll()
+            return self._progress
         end: CellEnd = result_of(self._output[0])
         CellOutput.show_due(math.inf)  # report suppressed output above the value
         self._results = end.results
@@ -285,94 +276,3 @@ class _Owner(map_owner.ServerOwner):
             except RustRayError as error:
                 failure = failure or error
         return values, failure
-
-
-class CellCard(MapCard):
-    """The card of a cell. For a cell of an earlier kernel, it also shows its start and its variables.
-
-    Attributes
-    ----------
-    quiet_since
-        The monotonic time of the start or of the last output, or None if the card appears at once.
-    is_sending
-        Whether the kernel is sending the variables.
-    value
-        The ref of a background cell.
-    """
-
-    def __init__(self, state: MapState, id: str, label: str = "") -> None:
-        super().__init__(state, id, label)
-        self.quiet_since: float | None = None
-        self.is_sending = False
-        self.value: ObjectRef | None = None
-
-    def note_output(self) -> None:
-        if self.quiet_since is not None:
-            self.quiet_since = time.monotonic()
-
-    def display(self) -> None:
-        is_due = self.quiet_since is None or time.monotonic() - self.quiet_since >= CARD_S
-        if is_due and not (self._shown or (self.quiet_since and self.state.has_ended)):
-            super().display()
-
-    def update(self) -> None:
-        if self.quiet_since is not None:
-            self.display()
-        super().update()
-
-    def _on_cell_end(self, *result: object) -> None:
-        # A notebook may end with a cell that has waited for the value.
-        with contextlib.suppress(RustRayError, KeyboardInterrupt):
-            if self.value is not None and not self.state.has_ended and core.wait([self.value], timeout=0)[0]:
-                with self.state.changed:
-                    self.state.changed.wait_for(lambda: self.state.has_ended, CELL_END_S)
-        super()._on_cell_end(*result)
-
-    def _line(self) -> str:
-        state = self.state
-        if self._last_line:
-            return self._last_line
-        if state.has_ended:
-            line = self._ending()
-        elif self.is_sending:
-            line = "sending variables to the cluster"
-        else:
-            line = f"{self._progress()} (as of {clock(time.time())})"
-        if self._is_attached:
-            line += f"; started {clock(state.started)}"
-            if (wanted := state.layout.outputs[1:]) and wanted != OUTPUTS:
-                line += f"; variables: {', '.join(wanted)}"
-        return line
-
-    def _progress(self) -> str:
-        report = self.state.report
-        duration = short_duration(self.state.elapsed_s)
-        if not report.running:
-            return f"waiting for a worker for {duration}"
-        _element, seconds, line = report.running[0]
-        parts = [f"running for {duration}"]
-        if report.expected_s is not None:
-            parts.append(time_left(report.expected_s - seconds))
-        if line and seconds > LONG_CELL_S:
-            parts.append(f"at {line}")
-        return ", ".join(filter(None, parts))
-
-    def _ending(self) -> str:
-        state = self.state
-        status = state.report.status
-        after = f"after {short_duration(state.elapsed_s)}"
-        if status is Status.LEFT:
-            return f"{status.value} {after}, %rustray attach shows it"
-        if state.problem is not None:
-            error = f"{type(state.problem).__name__}: {state.problem}"
-        elif state.errors and status is Status.DONE:
-            error = error_line(read_summary(state.errors[0]))
-        else:
-            return f"{status.value} {after}"
-        return f"failed {after}: {error if len(error) <= MAX_ERROR else error[: MAX_ERROR - 1] + '…'}"
-
-    def __repr__(self) -> str:
-        return "\n".join([f"{self._label}: {self._line()}", *self._starting()])
-
-    def _repr_html_(self) -> str:
-        return laid_out(self._title(), *(f"<small>{escape(line)}</small>" for line in self._starting()))

@@ -27,6 +27,7 @@ from rustray._ui.notebook.variables import pickles
 from rustray._ui.notebook.variables.packing import Packer
 from rustray._ui.notebook.variables.random_states import STATES_NAME, continued
 from rustray._ui.notebook.variables.records import FORWARDED_NAME, Targets
+from rustray._ui.notebook.workspace_value import Output, format_value
 
 VALUE_NAME = "__cell_value__"
 ELEMENTS_NAME = "__cell_elements__"
@@ -74,10 +75,9 @@ class PlainCell:
                 raise
             finally:
                 is_drawing = show_figures(value)
-        results = [
-            None if self._waited_for and is_drawing else value,
-            *(variables[name] for name in self._wanted),
-        ]
+        if self._waited_for and is_drawing:
+            value = None
+        results = [value, *(variables[name] for name in self._wanted)]
         self.results = dict(enumerate(results, 1))
         ids = list(map(id, results))
         return tuple(map(ids.index, ids))
@@ -145,16 +145,17 @@ class ReturningCell(PlainCell):
                     value = None
             returned = packer.pack(value)
             returned.random_states = states
-            self.results = {1: pickled_or_shown(value), 2: returned, 3: packer.stored}
+            self.results = {1: _pickled_or_shown(value), 2: returned, 3: packer.stored}
         return 0, 1, 2
 
 
-def pickled_or_shown(value: object) -> object:
+def _pickled_or_shown(value: object) -> object:
     """Return what arrives as the value of a cell. If the value cannot be pickled, display it and return None."""
     try:
         return OnArrival(decode, encode(value, "the value of the cell"))
     except SerializationError:
-        host.publish("display_data", {"data": {"text/plain": repr(value)}, "metadata": {}, "transient": {}})
+        output = format_value(value) or Output({"text/plain": repr(value)}, {})
+        host.publish("display_data", {**output._asdict(), "transient": {}})
         return None
 
 
@@ -218,7 +219,7 @@ class MappedCell:
 def _names_in_functions(code: CodeType) -> set[str]:
     """Return the names that the functions and classes in this code use."""
     inner = [constant for constant in code.co_consts if isinstance(constant, CodeType)]
-    return {name for each in inner for name in (*each.co_names, *_names_in_functions(each))}
+    return {name for part in inner for name in (*part.co_names, *_names_in_functions(part))}
 
 
 def run(

@@ -51,7 +51,7 @@ def display_shell() -> Any:
 
 def pack_value(value: object, is_shown: bool) -> object:
     """Return what arrives as the value in the notebook. A background cell does not show its value."""
-    output = _format(value) if is_shown else None
+    output = format_value(value) if is_shown else None
     try:
         encoded = encode(value, "the value of the cell")
     except SerializationError as error:
@@ -59,7 +59,7 @@ def pack_value(value: object, is_shown: bool) -> object:
     return OnArrival(_receive, encoded, output)
 
 
-def _format(value: object) -> Output | None:
+def format_value(value: object) -> Output | None:
     # Figures of Plotly and widgets display themselves, and need the real frontend for that.
     if hasattr(type(value), "_ipython_display_") or (shell := display_shell()) is None:
         return None

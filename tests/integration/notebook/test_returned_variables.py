@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from tests.support import eventually
@@ -105,8 +107,9 @@ def test_the_notebook_owns_a_returned_class(cells: Cells) -> None:
 def test_nothing_else_comes_back_with_o_or_after_a_failure(cells: Cells) -> None:
     cells.value("a = b = c = 0")
     cells.value("%%remote -o a\na = b = 1")
-    assert "ZeroDivisionError" in cells.run("%%remote\nb = 2\ndel c\n1 / 0").kind
+    assert "ZeroDivisionError" in cells.run("%%remote\nb = new = 2\ndel c\n1 / 0").kind
     assert cells.value("a, b, c") == "(1, 0, 0)"
+    assert "has not returned `new`" in cells.run("new").text["stderr"]
 
 
 @pytest.mark.parametrize(
@@ -125,6 +128,25 @@ def test_modules_and_classes_are_never_replaced(cells: Cells, before: str, cell:
     assert cells.value(f"id({name})") == old
 
 
+def test_a_line_names_changes_outside_the_variables(cells: Cells, tmp_path: Path) -> None:
+    (tmp_path / "rates.py").write_text(
+        "RATE, ROWS, _cache = 1, [], {}\ndef read(): _cache[1] = RATE\n"
+        "def load():\n    global RATE\n    RATE = 5\n    ROWS.append(1)"
+    )
+    cells.value(
+        f"import importlib, os, sys\nsys.path.append({str(tmp_path)!r})\nimport rates\nrates.RATE = 2"
+    )
+    cells.value("%%remote\nrates.read()")
+    assert "changes to `rates.RATE`, `rates.ROWS` have" in cells.note("%%remote\nrates.load()")
+    assert "`rates`" in cells.note("%%remote\nimportlib.reload(rates);")
+    assert "`os.getcwd()`" in cells.note("%%remote\nos.chdir('/')")
+
+
+def test_a_temporary_directory_does_not_come_back(cells: Cells) -> None:
+    cells.value("%%remote\nimport tempfile\nfolder = tempfile.TemporaryDirectory()")
+    assert "deleted after the cell" in cells.run("folder").text["stderr"]
+
+
 def test_a_line_names_the_holders_of_an_old_object(cells: Cells) -> None:
     cells.value(
         FRAME + "import numpy as np\ntables, other, x = {'all': [df]}, [1], np.zeros(4)\nhead = x[:2]\ndf"
@@ -137,7 +159,9 @@ def test_a_variable_that_a_call_has_changed_is_fetched(cells: Cells) -> None:
     cells.value("model, data = [], [1]")
     (line,) = cells.note("%%remote\nmodel.extend(data)").splitlines()
     assert line.endswith("%rustray get model") and "data" not in line
-    assert cells.value("model") == cells.value("%%remote\nmodel") == "[]"
+    assert cells.value("def size(): return len(model)\nmodel") == "[]"
+    for options in ("", "--map 'i in [1]'"):
+        assert "gets `model` without the changes" in cells.note(f"%%remote {options}\nassert not size()")
     assert cells.value("%rustray get model\nmodel") == "[1]"
     assert "no cell has left `model` behind" in cells.note("%rustray get model")
 
@@ -195,7 +219,7 @@ def test_a_value_that_the_kernel_cannot_load_is_left_to_remote_cells(cells: Cell
         "import os\nkernel = os.getpid()\ndef make(pid):\n    assert os.getpid() != pid\n    return 'made'\n"
         "class Odd:\n    def __reduce__(self): return make, (kernel,)"
     )
-    assert "Only remote cells can use the new `odd`" in cells.note("%%remote\nodd, score = Odd(), 1")
+    assert "`odd` cannot be loaded" in cells.note("%%remote\nodd, score = Odd(), 1")
     assert cells.value("%%remote\nodd, score") == "('made', 1)"
 
 

@@ -168,8 +168,7 @@ def _stayed_sentences(groups: list[Stayed], fixed: set[str], space: dict[str, ob
     for stayed in groups:
         if stayed.reason is Reason.NOT_LOADED:
             sentences.append(
-                f"Only remote cells can use the new {_listed(stayed.names)}, because loading has failed in the "
-                f"notebook: {stayed.text.rstrip('.')}."
+                f"The new {_listed(stayed.names)} cannot be loaded in the notebook: {stayed.text.rstrip('.')}."
             )
         elif stayed.position is not None:
             stored.append(stayed)
@@ -179,8 +178,8 @@ def _stayed_sentences(groups: list[Stayed], fixed: set[str], space: dict[str, ob
             )
     if fixed:
         sentences.append(
-            f"The changes to {_listed(sorted(fixed))} have not reached the notebook. Change modules, their objects "
-            "and classes in a local cell, or with %%remote --setup."
+            f"The changes to {_listed(sorted(fixed))} have not reached the notebook. Make them in a local cell, "
+            "or with %%remote --setup."
         )
     if stored:  # last, so that nothing follows the command
         described = ", ".join(f"{_listed(stayed.names)} ({stayed.text})" for stayed in stored)

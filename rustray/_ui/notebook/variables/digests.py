@@ -9,13 +9,9 @@ from typing import Any
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.integrations.read_caches import IGNORED_CLASSES, cache_attributes
+from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.pickler import DigestPickler
-
-try:
-    from xxhash import xxh3_128 as new_hash
-except ImportError:  # the workers of Ray and Dask do not have our dependencies
-    from hashlib import sha1 as new_hash  # type: ignore[assignment]
 
 
 class _Hasher(DigestPickler):
@@ -50,7 +46,7 @@ def _without(state: object, names: frozenset[str]) -> object:
 
 def digest(value: object) -> bytes | None:
     """Return a hash that is valid in this process, or None if the value cannot be pickled."""
-    result = new_hash()
+    result = fast_hash()
     try:
         with collecting():
             _Hasher(result).dump(_state(value))

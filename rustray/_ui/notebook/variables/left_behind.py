@@ -100,7 +100,7 @@ class LeftBehind:
     def __init__(self, space: dict[str, Any]) -> None:
         self._space = space
         self._entries: dict[str, _Entry] = {}
-        self._dropped: dict[str, str] = {}  # the cell of each variable that `-o` has not named
+        self._dropped: dict[str, str] = {}  # why a cell has neither returned nor stored a variable
         self.workspaces: dict[str, str] = {}
 
     def add(self, group: Group) -> None:
@@ -109,7 +109,17 @@ class LeftBehind:
             self._entries[name] = _Entry(group, self._space.get(name, _MISSING))
 
     def note_dropped(self, cell: str, names: Iterable[str]) -> None:
-        self._dropped |= dict.fromkeys(names, cell)
+        for name in names:
+            self._dropped[name] = (
+                f"`{name}` existed only on the worker of {cell}. A cell with -o, -b or --map returns only the "
+                f"variables of -o. Run it again with -o {name}"
+            )
+
+    def note_failed(self, cell: str, names: Iterable[str]) -> None:
+        for name in names:
+            self._dropped[name] = (
+                f"{cell} has not finished, so it has not returned `{name}`. Run that cell again."
+            )
 
     def note_edited(self, names: Iterable[str]) -> None:
         for name in self._entries.keys() & names:
@@ -143,6 +153,24 @@ class LeftBehind:
             # If neither an old nor a new value exists, a real use raises NameError.
             and (group.stayed.position is not None or name in self._space)
         }
+        return self._read_among(groups, names, hidden)
+
+    def reminder(self, names: Iterable[str], hidden: Iterable[str] = ()) -> str:
+        """Return a message if code with these global names reads a variable whose changes have stayed behind."""
+        groups = {
+            name: group
+            for name, group in self.groups().items()
+            if group.stayed.reason is Reason.CHANGED and group.stayed.position is not None
+        }
+        read = sorted(self._read_among(groups, names, hidden))
+        if not read:
+            return ""
+        described = ", ".join(f"`{name}` without the changes of {groups[name].cell}" for name in read)
+        return f"This cell gets {described}. To use the changes, first run: %rustray get {' '.join(read)}"
+
+    def _read_among(
+        self, groups: dict[str, Group], names: Iterable[str], hidden: Iterable[str]
+    ) -> dict[str, Group]:
         if not groups:
             return {}
         needed = {}
@@ -187,12 +215,7 @@ class LeftBehind:
             return f"`{name}` is in the workspace {self.workspaces[name]!r}. To fetch it: %rustray get {name}"
         if group := self.groups().get(name):
             return group.advice(name)
-        if name in self._dropped:
-            return (
-                f"`{name}` existed only on the worker of {self._dropped[name]}. A cell with -o, -b or --map returns "
-                f"only the variables of -o. Run it again with -o {name}"
-            )
-        return ""
+        return self._dropped.get(name, "")
 
 
 def left_behind(space: dict[str, Any]) -> LeftBehind:

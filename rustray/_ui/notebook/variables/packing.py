@@ -17,6 +17,7 @@ from rustray._runtime.maps.records import Item
 from rustray._ui.notebook.variables.digests import digest
 from rustray._ui.notebook.variables.parts import SIMPLE, Part, connected, parts_of
 from rustray._ui.notebook.variables.pickles import Writer
+from rustray._ui.notebook.variables.process_changes import ProcessWatch
 from rustray._ui.notebook.variables.records import Bundle, Import, Reason, Returned, Stayed, Targets
 
 MAX_BYTES = 100_000_000
@@ -51,6 +52,7 @@ class Packer:
             for name, value in self._before.items()
             if type(value) not in SIMPLE and not _is_module(value) and name not in only_edited
         }
+        self._process = ProcessWatch(self._before)
         self._writer = Writer(space)
         self._returned = Returned()
         self.stored: list[Bundle] = []
@@ -67,8 +69,8 @@ class Packer:
 
         fixed = {name for name in returned.in_place if issubclass(type(after[name]), type | ModuleType)}
         fixed |= imported & self._targets.edited
-        if fixed:
-            returned.stayed.append(Stayed(tuple(sorted(fixed)), Reason.NEVER_REPLACED, ""))
+        if lost := fixed | self._process.changes():
+            returned.stayed.append(Stayed(tuple(sorted(lost)), Reason.NEVER_REPLACED, ""))
         named = self._targets.bound | self._targets.edited | self._forwarded
         assigned = rebound | (returned.in_place & named)
         self._pack_values(assigned - imported - fixed, returned.in_place - imported - fixed)
@@ -115,7 +117,7 @@ class Packer:
                 wanted.append(group)
             elif not changed.isdisjoint(group):
                 for bundle in self._picklable(group, Reason.CHANGED):
-                    self._store(bundle, Reason.CHANGED, "changed by a call")
+                    self._store(bundle, Reason.CHANGED, "changed, but not assigned")
 
         def bundles_of(names: list[str]) -> list[Bundle]:
             # Numbers and strings are apart, so that they arrive even if the kernel cannot load the other values.

@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from types import FunctionType, SimpleNamespace
 from typing import Any
 
+from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.devices import is_on_gpu
 from rustray._pickling.serialization import classes
 from rustray._pickling.serialization.global_names import global_names
@@ -57,6 +58,8 @@ class _Pickler(ByValuePickler):
             return getattr, (os, "environ")
         if kind is io.TextIOWrapper and value not in (sys.stdout, sys.stderr):
             raise TypeError("it contains a file")  # cloudpickle would read it into a StringIO
+        if class_name(kind) == "tempfile.TemporaryDirectory":
+            raise TypeError("it contains a temporary directory, which is deleted after the cell")
         if is_on_gpu(value):
             if not self._allows_gpu:
                 raise OnGpu

@@ -18,7 +18,8 @@ from rustray._runtime.client import session
 from rustray._runtime.client.session import auto_init, set_current
 from rustray._ui.notebook import commands, connect
 from rustray._ui.notebook.attach import Attached
-from rustray._ui.notebook.cell_magics import REMOTE, CellMagics
+from rustray._ui.notebook.cell_magics import CellMagics
+from rustray._ui.notebook.cell_options import REMOTE
 from rustray._ui.notebook.extension import complete, magic_at
 from rustray._ui.notebook.line_magic import RUSTRAY, ConsoleMagics, evaluator
 from rustray.errors import ClusterStartError, OptionError, SessionError

@@ -14,8 +14,8 @@ import rustray
 import rustray._ui.notebook.attach
 import rustray.clusters
 import rustray.dashboard
-from rustray._base.text.command_line import Parser
-from rustray._ui.notebook.cell_magics import ACTOR, REMOTE
+from rustray._base.text.command_line import Parser, parse_line
+from rustray._ui.notebook.cell_options import ACTOR, REMOTE
 from rustray._ui.notebook.line_magic import RUSTRAY
 from rustray.util import state
 
@@ -88,3 +88,8 @@ def test_equivalents_exist_and_accept_their_arguments(code: str) -> None:
         function = eval(compile(ast.Expression(call.func), code, "eval"), names)
         if function is not help and function is not rustray.dashboard:
             inspect.signature(function).bind(*call.args)
+
+
+def test_the_examples_in_the_help_are_valid() -> None:
+    examples = re.findall(r"^  %%remote (.*)", REMOTE.format_help(), re.MULTILINE)
+    assert examples and all(parse_line(REMOTE, line) for line in examples)

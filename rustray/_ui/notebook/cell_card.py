@@ -1,0 +1,122 @@
+"""The progress card of a `%%remote` cell without `--map`."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from html import escape
+
+from rustray._base.errors import RustRayError
+from rustray._base.errors.error_packing import read_summary
+from rustray._base.text import clock, short_duration, time_left
+from rustray._runtime.api import core
+from rustray._runtime.client.losses import error_line
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.console.bars import laid_out
+from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.records import Status
+from rustray._runtime.maps.state import MapState
+from rustray._ui.notebook.variables.records import OUTPUTS
+
+CARD_S = 2.0
+"""A cell without output for this many seconds gets a card. A card would disturb the output of other cells."""
+LONG_CELL_S = 10.0
+"""The card of a cell shows its running line after this many seconds."""
+CELL_END_S = 0.3
+"""How long the end of a notebook cell waits for the last report of a background cell whose value is ready."""
+MAX_ERROR = 80
+"""The maximum length of an error message on a card."""
+
+
+class CellCard(MapCard):
+    """The card of a cell. For a cell of an earlier kernel, it also shows its start and its variables.
+
+    Attributes
+    ----------
+    quiet_since
+        The monotonic time of the start or of the last output, or None if the card appears at once.
+    is_sending
+        Whether the kernel is sending the variables.
+    value
+        The ref of a background cell.
+    """
+
+    def __init__(self, state: MapState, id: str, label: str = "") -> None:
+        super().__init__(state, id, label)
+        self.quiet_since: float | None = None
+        self.is_sending = False
+        self.value: ObjectRef | None = None
+
+    def note_output(self) -> None:
+        if self.quiet_since is not None:
+            self.quiet_since = time.monotonic()
+
+    def display(self) -> None:
+        is_due = self.quiet_since is None or time.monotonic() - self.quiet_since >= CARD_S
+        has_ended_quietly = self.quiet_since is not None and self.state.has_ended
+        if is_due and not self._shown and not has_ended_quietly:
+            super().display()
+
+    def update(self) -> None:
+        if self.quiet_since is not None:
+            self.display()
+        super().update()
+
+    def _on_cell_end(self, *result: object) -> None:
+        # A notebook may end with a cell that has waited for the value.
+        with contextlib.suppress(RustRayError, KeyboardInterrupt):
+            if self.value is not None and not self.state.has_ended and core.wait([self.value], timeout=0)[0]:
+                with self.state.changed:
+                    self.state.changed.wait_for(lambda: self.state.has_ended, CELL_END_S)
+        super()._on_cell_end(*result)
+
+    def _line(self) -> str:
+        state = self.state
+        if self._last_line:
+            return self._last_line
+        if state.has_ended:
+            line = self._ending()
+        elif self.is_sending:
+            line = "sending variables to the cluster"
+        else:
+            line = f"{self._progress()} (as of {clock(time.time())})"
+        if self._is_attached:
+            line += f"; started {clock(state.started)}"
+            if (wanted := state.layout.outputs[1:]) and wanted != OUTPUTS:
+                line += f"; variables: {', '.join(wanted)}"
+        return line
+
+    def _progress(self) -> str:
+        report = self.state.report
+        duration = short_duration(self.state.elapsed_s)
+        if not report.running:
+            return f"waiting for a worker for {duration}"
+        _element, seconds, line = report.running[0]
+        parts = [f"running for {duration}"]
+        if report.expected_s is not None:
+            parts.append(time_left(report.expected_s - seconds))
+        if line and seconds > LONG_CELL_S:
+            parts.append(f"at {line}")
+        return ", ".join(filter(None, parts))
+
+    def _ending(self) -> str:
+        state = self.state
+        status = state.report.status
+        after = f"after {short_duration(state.elapsed_s)}"
+        if status is Status.LEFT:
+            return f"{status.value} {after}, %rustray attach shows it"
+        if state.problem is not None:
+            error = f"{type(state.problem).__name__}: {state.problem}"
+        elif state.errors and status is Status.DONE:
+            error = error_line(read_summary(state.errors[0]))
+        else:
+            return f"{status.value} {after}"
+        if len(error) > MAX_ERROR:
+            error = error[: MAX_ERROR - 1] + "…"
+        return f"failed {after}: {error}"
+
+    def __repr__(self) -> str:
+        return "\n".join([f"{self._label}: {self._line()}", *self._starting()])
+
+    def _repr_html_(self) -> str:
+        return laid_out(self._title(), *(f"<small>{escape(line)}</small>" for line in self._starting()))

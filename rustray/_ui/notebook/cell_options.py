@@ -1,0 +1,253 @@
+"""The options of `%%remote` and `%%actor`, and which of them can be combined."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from argparse import ArgumentTypeError
+
+from rustray._base.errors import (
+    OptionError,
+)
+from rustray._base.model.option_checks import suggestion, time_span, unknown_name
+from rustray._base.text.command_line import Parser
+from rustray._ui.notebook.cell_source import CellCode
+from rustray._ui.notebook.map_cell import (
+    MAP_OPTIONS,
+    CellOptions,
+    add_map_options,
+)
+
+
+def add_task_options(parser: argparse._ActionsContainer) -> None:
+    """Add the options that tasks and actors have in common."""
+    parser.add_argument("--num-cpus", type=float, metavar="N", help="CPUs that are reserved for each task")
+    parser.add_argument("--num-gpus", type=float, metavar="N", help="GPUs that are reserved for each task")
+    parser.add_argument("--memory", metavar="SIZE", help="memory that is reserved for each task, such as 8GB")
+    parser.add_argument(
+        "--resources", type=amounts, metavar="NAME=AMOUNT,...", help="custom resources, for example disk=1"
+    )
+    parser.add_argument(
+        "--priority", type=int, metavar="N", help="from -10 to 10; higher priorities run first"
+    )
+
+
+def variable(text: str) -> str:
+    if not text.isidentifier():
+        raise ArgumentTypeError(f"{text!r} is not the name of a variable")
+    return text
+
+
+def variables(text: str) -> list[str]:
+    """Convert "a,b" to ["a", "b"]. A comma at the end is allowed, because "a, b" is two words."""
+    return [variable(name) for name in text.strip(",").split(",")]
+
+
+def amounts(text: str) -> dict[str, float]:
+    """Convert "disk=1,licence=0.5" to {"disk": 1.0, "licence": 0.5}."""
+    resources = {}
+    for part in text.split(","):
+        name, _equals, amount = part.partition("=")
+        try:
+            resources[name.strip()] = float(amount)
+        except ValueError:
+            resources[""] = 0.0
+    if "" in resources:
+        raise ArgumentTypeError(f"{text!r} is not of the form NAME=AMOUNT,NAME=AMOUNT")
+    return resources
+
+
+def seconds(text: str) -> float:
+    """Convert a time such as "90", "10m" or "2h" to seconds."""
+    try:
+        value = float(text)
+    except ValueError:
+        value = 0.0
+        with contextlib.suppress(OptionError):
+            value = time_span("--timeout", text)
+    if not 0 < value < float("inf"):
+        raise ArgumentTypeError(f"{text!r} is not a positive number of seconds, or a time such as 10m or 2h")
+    return value
+
+
+ACTOR = Parser(
+    "%%actor",
+    argument_default=argparse.SUPPRESS,
+    description="""Create an actor from the class in this cell, and assign its handle to a variable.
+
+The cell contains one class, and the imports and functions that the class needs. If the variable already holds an
+actor, that actor is replaced when the new actor is ready.""",
+)
+ACTOR.add_argument("variable", type=variable, metavar="VARIABLE", help="the variable for the actor's handle")
+ACTOR.add_argument(
+    "--args",
+    dest="arguments",
+    metavar="'ARGUMENTS'",
+    help="arguments of the constructor: --args 'start, step=2'",
+)
+ACTOR.add_argument("--name", metavar="NAME", help="the name for rustray.get_actor(NAME)")
+ACTOR.add_argument(
+    "--get-if-exists",
+    action="store_true",
+    help="if an actor with this name is running, use that actor instead of a new one",
+)
+ACTOR.add_argument(
+    "--detached",
+    dest="lifetime",
+    action="store_const",
+    const="detached",
+    help="keep the actor when the kernel stops or restarts",
+)
+ACTOR.add_argument(
+    "--restarts",
+    dest="max_restarts",
+    type=int,
+    metavar="N",
+    help="restart the actor up to N times if it dies",
+)
+ACTOR.add_argument(
+    "--retries",
+    dest="max_task_retries",
+    type=int,
+    metavar="N",
+    help="retry a call up to N times if the actor dies during the call",
+)
+ACTOR.add_argument(
+    "--concurrency", dest="max_concurrency", type=int, metavar="N", help="how many calls run at the same time"
+)
+add_task_options(ACTOR)
+
+
+REMOTE = Parser(
+    "%%remote",
+    usage="%(prog)s [options]",
+    argument_default=argparse.SUPPRESS,
+    description="""Run this cell on the cluster.
+
+The cell gets copies of the notebook variables that it reads. Its output appears here, and its last expression is the
+value of the cell. The variables that it assigns come back to the notebook. If a value stays on the cluster, a message
+names it, and %rustray get NAME fetches it.
+
+If the cell contains only imports, functions and classes, it runs in the notebook. Its functions become remote
+functions, and its classes become actor classes. Call them with .remote().""",
+    epilog="""examples:
+  %%remote --num-gpus 1 --timeout 2h
+      run on a GPU, for at most two hours
+  %%remote -b -o model
+      run in the background; rustray.get(model) waits for the result
+  %%remote --map 'path in files' -o fits
+      run once for each path, and collect the values in fits
+  %%remote --map 'path in files' -o fits --resume
+      after a failure, run only the unfinished paths
+  %%remote -w train
+      keep the variables on the cluster, for later cells with -w train""",
+)
+
+_results = REMOTE.add_argument_group("results")
+_results.add_argument(
+    "-o",
+    dest="wanted",
+    type=variables,
+    nargs="+",
+    action="extend",
+    metavar="VARIABLE",
+    help="return only these variables; a variable that the cell does not use gets the cell's value",
+)
+_results.add_argument(
+    "-b",
+    "--no-block",
+    dest="background",
+    action="store_true",
+    help="do not wait: the value of the cell and the variables of -o are refs",
+)
+_results.add_argument(
+    "--name",
+    metavar="NAME",
+    help="the name of the cell in messages; its value is also in rustray_cells['NAME']",
+)
+
+add_map_options(REMOTE.add_argument_group("loops"))
+
+_state = REMOTE.add_argument_group("state for later cells")
+_state.add_argument(
+    "-w",
+    "--workspace",
+    metavar="NAME",
+    help="run in this workspace, which keeps its variables for later cells",
+)
+_state.add_argument(
+    "--ranks", type=int, metavar="N", help="with -w: run in N processes, which get the variables of torchrun"
+)
+_state.add_argument(
+    "--setup",
+    action="store_true",
+    help="run here now, and in each worker: for imports and settings of libraries",
+)
+
+add_task_options(REMOTE.add_argument_group("resources"))
+
+_failures = REMOTE.add_argument_group("slow or failing cells")
+_failures.add_argument(
+    "--timeout",
+    type=seconds,
+    metavar="TIME",
+    help="stop the cell after this time, such as 90 or 10m; with --map, the limit of each element",
+)
+_failures.add_argument(
+    "--retries",
+    dest="max_retries",
+    type=int,
+    metavar="N",
+    help="run the cell again, up to N times, if its worker dies (default 3)",
+)
+_failures.add_argument(
+    "--profile", action="store_true", help="show a flame graph, and the lines that took most time"
+)
+
+ONLY_RUNNING = {
+    "wanted": "-o",
+    "name": "--name",
+    "background": "-b",
+    "loops": "--map",
+    "timeout": "--timeout",
+    "profile": "--profile",
+}
+"""Options that have no meaning for a cell of definitions."""
+NOT_IN_WORKSPACE = {
+    "loops": "--map",
+    "cache": "--cache",
+    "max_retries": "--retries",
+    "priority": "--priority",
+}
+
+
+def check_combination(options: CellOptions, code: CellCode) -> None:
+    """Raise OptionError if the options of `%%remote` do not fit each other, or the cell."""
+    workspace = options.get("workspace")
+    if "ranks" in options and workspace is None:
+        raise OptionError("%%remote: --ranks needs a workspace. Add -w NAME.")
+    for option, flag in NOT_IN_WORKSPACE.items():
+        if option in options and workspace is not None:
+            raise OptionError(f"%%remote: {flag} cannot be combined with -w. Remove one of them.")
+    for option, flag in MAP_OPTIONS.items():
+        if option in options and "loops" not in options:
+            raise OptionError(f"%%remote: {flag} needs --map.")
+    if code.only_defines and workspace is None:
+        for option, flag in ONLY_RUNNING.items():
+            if option in options:
+                raise OptionError(
+                    f"%%remote: {flag} needs a cell that runs something. This cell contains only definitions."
+                )
+    if "profile" in options and "background" in options:
+        raise OptionError("%%remote: --profile shows its result at the end of the cell. Remove -b.")
+
+
+def check_wanted(name: str, code: CellCode, *, is_map: bool) -> None:
+    """Raise OptionError if a variable of `-o` cannot get a value, or looks like a typing error."""
+    if name in code.binds or name in code.reads:
+        return
+    if code.has_value and (is_map or not suggestion(name, code.binds)):
+        return  # it gets the value of the cell
+    if not code.binds:
+        raise OptionError(f"%%remote -o {name}: this cell assigns no variables and has no value.")
+    raise unknown_name("variable that this cell assigns", name, code.binds)

@@ -1,0 +1,48 @@
+"""Notices what a cell has changed outside its variables, as `config.load()` or `os.chdir` do. It is for a message."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping
+from types import ModuleType
+
+from rustray._pickling.serialization.local.baseline import changed_states
+from rustray._pickling.serialization.local.edits import difference
+from rustray._pickling.serialization.local.importer import working_directory
+from rustray._pickling.serialization.local.nodes import Kind, Node, State, is_internal
+
+
+class ProcessWatch:
+    """Records the working directory, the local modules, and the modules among the variables of a cell."""
+
+    def __init__(self, variables: Mapping[str, object]) -> None:
+        self._directory = working_directory()
+        self._states = changed_states()
+        # A reload gives a module a new spec.
+        self._specs = {value: value.__spec__ for value in variables.values() if type(value) is ModuleType}
+
+    def changes(self) -> set[str]:
+        """Return expressions such as "config.RATE"."""
+        names = {module.__name__ for module, spec in self._specs.items() if module.__spec__ is not spec}
+        if working_directory() != self._directory:
+            names.add("os.getcwd()")
+        states = changed_states()
+        for node in self._states.keys() | states.keys():
+            names.update(_variables(node, self._states.get(node, node.state), states.get(node, node.state)))
+        return names
+
+
+def _variables(node: Node, old: State, new: State) -> Iterator[str]:
+    if old is new or not (edits := difference(node.value, old, new)):
+        return
+    if node.kind is Kind.MODULE:
+        for edit in edits:
+            name = str(edit.key)
+            # An import adds a submodule to its package.
+            if not is_internal(name) and not issubclass(type(new.attributes.get(name)), ModuleType):
+                yield f"{node.value.__name__}.{name}"
+    elif node.module in sys.modules:
+        # Most private containers are caches.
+        for name, value in vars(sys.modules[node.module]).copy().items():
+            if value is node.value and not name.startswith("_"):
+                yield f"{node.module}.{name}"
