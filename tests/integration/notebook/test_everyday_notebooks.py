@@ -42,7 +42,7 @@ def run_notebook(notebook: Notebook, name: str, *magics: str) -> tuple[list[obje
 @pytest.mark.parametrize(
     ("name", "named"),
     [
-        ("sales", ["df", "by_shop"]),
+        pytest.param("sales", ["df", "by_shop"], marks=pytest.mark.slow),
         ("simulation", ["history"]),
         pytest.param("classifier", ["scaler", "model"], marks=pytest.mark.slow),
         pytest.param("oscillator", [], marks=pytest.mark.slow),

@@ -71,9 +71,7 @@ def test_options_of_cell_magics(section: str, parser: Parser) -> None:
     assert {flag for row in rows for flag in flags(row[0])} == set(parser.options)
 
 
-@pytest.mark.parametrize(
-    "code", [code for name, code in EQUIVALENTS.items() if name not in ("cache", "adopt", "get")]
-)
+@pytest.mark.parametrize("code", [code for code in EQUIVALENTS.values() if code])
 def test_equivalents_exist_and_accept_their_arguments(code: str) -> None:
     names = {"rustray": rustray, "state": state, "help": help}
     body = ast.parse(code, mode="eval").body
