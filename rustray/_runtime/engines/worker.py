@@ -171,6 +171,7 @@ class EngineWorker:
     def enter(self, channel: EngineChannel) -> None:
         """Apply the environment of a task. Raises RuntimeEnvSetupError."""
         self.environment.add(channel.lease, channel.environment)
+        worker_steps.restore_context()  # first, because the settings of the task may be newer
         self._resume(channel)
         self._files.before_task(channel)
 
@@ -223,7 +224,6 @@ class EngineWorker:
     def run(self, channel: EngineChannel, request: Request, find: Find, is_alone: bool) -> None:
         """Run a task or a call, and answer it. If it `is_alone`, it also gets the output of other threads."""
         task = Running(channel, request.call.number, request.name)
-        worker_steps.restore_context()
         if is_alone:
             self.interruption.current = task
             if request.call.timeout:
