@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import os
-import sqlite3
-import zipfile
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import rustray
+from rustray._runtime.maps.card import MapCard
 from rustray._runtime.maps.reuse import UNSEEN
+from tests.support.data_files import write_number
 from tests.unit.runtime.cache.programs import run
 
 
@@ -23,37 +22,10 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
 
 
-def write(name: str, number: int) -> None:
-    """Write a number in the format that the name asks for."""
-    path = Path(name)
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.unlink(missing_ok=True)
-    match path.suffix:
-        case ".parquet" | ".feather":
-            getattr(pytest.importorskip("pandas").DataFrame({"n": [number]}), f"to_{path.suffix[1:]}")(path)
-        case ".h5":
-            with pytest.importorskip("h5py").File(path, "w") as file:
-                file["n"] = [number]
-        case ".nc":
-            pytest.importorskip("xarray").Dataset({"n": ("i", [number])}).to_netcdf(path)
-        case ".npy":
-            pytest.importorskip("numpy").save(path, number)
-        case ".png":
-            pytest.importorskip("PIL.Image").new("L", (1, 1), number).save(path)
-        case ".zip":
-            with zipfile.ZipFile(path, "w") as archive:
-                archive.writestr("n", str(number))
-        case ".db":
-            with closing(sqlite3.connect(path)) as database:
-                database.execute(f"PRAGMA user_version = {number}")
-        case _:
-            path.write_text(str(number))
-
-
-def way(file: str, given: object, expression: str, modules: str = "", is_watched: bool = True) -> Any:
-    """`expression` reads `file` for the input `x`. If it is not watched, there must be a note."""
+def way(file: str, given: object, expression: str, modules: str = "") -> Any:
+    """`expression` reads `file` for the input `x`."""
     marks = [pytest.mark.slow] * bool(modules)
-    return pytest.param(file, given, expression, modules, is_watched, id=expression, marks=marks)
+    return pytest.param(file, given, expression, modules, id=expression, marks=marks)
 
 
 WAYS = [
@@ -105,9 +77,9 @@ WAYS = [
     way("5.png", 5, "PIL.Image.open(f'{x}.png').getpixel((0, 0))", "PIL.Image"),
     way("5.csv", 5, "pandas.read_csv(f'{x}.csv').columns[0]", "pandas"),
     way("d/5", 5, "subprocess.check_output(['cat', f'd/{x}'])", "subprocess"),
-    way("5", 5, "os.popen(f'cat {x}').read()", "subprocess", is_watched=False),
+    way("5", 5, "os.popen(f'cat {x}').read()", "subprocess"),
     way("a.parquet", "a.parquet", "pandas.read_parquet(x).n[0]", "pandas"),
-    way("d5/a.parquet", 5, "pandas.read_parquet(f'd{x}').n[0]", "pandas", is_watched=False),
+    way("d5/a.parquet", 5, "pandas.read_parquet(f'd{x}').n[0]", "pandas"),
     way("d/5.parquet", 5, "pyarrow.parquet.read_table(f'd/{x}.parquet')['n'][0].as_py()", "pyarrow.parquet"),
     way(
         "a.feather",
@@ -117,29 +89,27 @@ WAYS = [
     ),
     way("d/a.parquet", "d", "polars.read_parquet(x + '/a.parquet')['n'][0]", "polars"),
     way("a.parquet", 5, "polars.scan_parquet('*.parquet').collect()['n'][0]", "polars"),
-    way("5.csv", 5, "polars.read_csv(f'{x}.csv', has_header=False).item()", "polars", is_watched=False),
+    way("5.csv", 5, "polars.read_csv(f'{x}.csv', has_header=False).item()", "polars"),
     way("d/run_5.h5", 5, "h5py.File('d/run_{}.h5'.format(x))['n'][0]", "h5py"),
-    way("5.h5", 5, "h5py.File(f'{x}.h5')['n'][0]", "h5py", is_watched=False),
+    way("5.h5", 5, "h5py.File(f'{x}.h5')['n'][0]", "h5py"),
     way("a.nc", {"file": "a.nc"}, "xarray.load_dataset(x['file']).n[0]", "xarray, netCDF4"),
-    way("5.nc", 5, "xarray.load_dataset(f'{x}.nc').n[0]", "xarray, netCDF4", is_watched=False),
+    way("5.nc", 5, "xarray.load_dataset(f'{x}.nc').n[0]", "xarray, netCDF4"),
 ]
 
 
-@pytest.mark.parametrize(("file", "given", "expression", "modules", "is_watched"), WAYS)
-def test_a_changed_file_gives_no_old_value_without_a_note(
-    file: str, given: object, expression: str, modules: str, is_watched: bool
-) -> None:
+@pytest.mark.parametrize(("file", "given", "expression", "modules"), WAYS)
+def test_a_changed_file_gives_no_old_value(file: str, given: object, expression: str, modules: str) -> None:
     for module in filter(None, modules.split(", ")):
         pytest.importorskip(module)
     imports = f"import {modules or 'os'}, os\nfrom pathlib import Path\n"
     f = run(f"{imports}def f(x): return int({expression}), os.urandom(8)")["f"]
-    write(file, 1)
+    write_number(file, 1)
     first = rustray.map(f, [given], cache=True)
     assert first[0][0] == 1
     assert rustray.map(f, [given], cache=True) == first
-    write(file, 2)
+    write_number(file, 2)
     last = rustray.map(f, [given], cache=True)
-    assert last[0][0] == 2 or (not is_watched and UNSEEN in last._state.sentences())
+    assert last[0][0] == 2
 
 
 def sweep(source: str, inputs: Any = (0, 1, 2), **options: Any) -> Any:
@@ -151,11 +121,11 @@ def sweep(source: str, inputs: Any = (0, 1, 2), **options: Any) -> Any:
 def test_only_the_readers_of_a_changed_file_run_again() -> None:
     source = "ROOT = os.getcwd()\ndef f(x): return open(f'{ROOT}/data/{x}').read()"
     for x in range(3):
-        write(f"data/{x}", x)
+        write_number(f"data/{x}", x)
     first = sweep(source)
     assert "3 files watched" in first._state.summary() and not first._state.sentences()
     for name in ("data/0", "data/new", "analysis.ipynb"):
-        write(name, 5)
+        write_number(name, 5)
     second = sweep(source)
     assert second[0][0] == "5" and second[1:] == first[1:]
     assert second._state.sentences() == ["Not from the cache: data/0 has changed."]
@@ -166,16 +136,16 @@ def test_a_table_from_pandas_needs_no_note_and_no_whole_folder() -> None:
     pytest.importorskip("pandas")
     source = "import pandas\ndef f(x): return pandas.read_csv(f'data/{x}.csv').columns[0]"
     for x in range(3):
-        write(f"data/{x}.csv", x)
+        write_number(f"data/{x}.csv", x)
     first = sweep(source)
-    write("data/new.csv", 0)
+    write_number("data/new.csv", 0)
     assert sweep(source) == first and not first._state.sentences()
 
 
 def test_a_resolved_link_with_a_new_target() -> None:
     source = "def f(x): return open(os.path.realpath(f'latest{x}/a')).read()"
-    write("v1/a", 1)
-    write("v2/a", 2)
+    write_number("v1/a", 1)
+    write_number("v2/a", 2)
     os.symlink("v1", "latest0")
     first = sweep(source, [0])
     assert sweep(source, [0]) == first
@@ -187,7 +157,7 @@ def test_a_resolved_link_with_a_new_target() -> None:
 def test_a_listing_and_a_missing_file() -> None:
     source = "def f(x):\n try: return open(str(x)).read()\n except OSError: return len(os.listdir())"
     assert sweep(source, [0])[0][0] == 0
-    write("1", 1)
+    write_number("1", 1)
     assert sweep(source, [0])[0][0] == 1
     Path("1").rename("0")
     assert sweep(source, [0])[0] == "1"
@@ -205,7 +175,7 @@ def test_a_listing_and_a_missing_file() -> None:
 )
 def test_a_file_in_the_copy_of_a_worker_counts_for_later_elements(load: str) -> None:
     for number in (1, 2):
-        write("9", number)
+        write_number("9", number)
         assert {text for text, _ in sweep(f"{load}\ndef f(x): return load()", range(40))} == {str(number)}
 
 
@@ -220,7 +190,107 @@ def test_an_output_must_exist() -> None:
     assert sweep(source, ["a.out", "b.out"])[1] == first[1] and os.path.exists("a.out")
 
 
-def test_a_file_that_changes_during_the_element() -> None:
-    write("0", 1)
+def test_a_file_that_an_element_converts_in_place() -> None:
+    write_number("0", 1)
     source = "def f(x):\n text = open(str(x)).read()\n with open(str(x), 'w') as file: file.write('2')\n return text"
-    assert [sweep(source, [0])[0][0] for _ in range(2)] == ["1", "2"]
+    first = sweep(source, [0])
+    assert sweep(source, [0]) == first
+    write_number("0", 3)
+    assert sweep(source, [0])[0][0] == "3"
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "len(glob.glob(f'run{x}/*/n'))",
+        "len(list(Path(f'run{x}').glob('*/n')))",
+        "Path(f'run{x}/a/n').exists()",
+        "os.access(f'run{x}/a/n', os.R_OK)",
+    ],
+)
+def test_a_file_that_appears(expression: str) -> None:
+    source = f"import glob\nfrom pathlib import Path\ndef f(x): return {expression}"
+    os.makedirs("run0/a")
+    first = sweep(source, [0, 1])
+    write_number("run0/a/n", 1)
+    second = sweep(source, [0, 1])
+    assert (first[0][0], second[0][0], second[1]) == (0, 1, first[1])
+
+
+@pytest.mark.parametrize("function", [os.path.getsize, lambda path: os.stat(path).st_size])
+def test_the_size_of_a_file(function: Any) -> None:
+    for number in 1, 22:
+        write_number("a", number)
+        assert rustray.map(function, [b"a"], cache=True) == [len(str(number))]
+
+
+HIDDEN = "import subprocess\ndef f(x): return int(subprocess.check_output('cat $F', shell=True, env={'F': x + 'x'}))"
+"""It reads a file that nothing names."""
+
+
+def test_depends_on_names_what_the_note_asks_for() -> None:
+    write_number("ax", 1)
+    write_number("bx", 1)
+    assert sweep(HIDDEN, ["a", "b"])._state.sentences() == [UNSEEN.format("depends_on")]
+    for number, option in enumerate(["?x", [Path("ax"), "bx"], ".", lambda x: x + "x"], 2):
+        first = sweep(HIDDEN, ["a", "b"], depends_on=option)
+        assert sweep(HIDDEN, ["a", "b"], depends_on=option) == first
+        write_number("ax", number)
+        second = sweep(HIDDEN, ["a", "b"], depends_on=option)
+        assert second[0][0] == number and (second[1] == first[1]) == callable(option)
+        assert len(second._state.sentences()) == 1
+    with pytest.raises(rustray.errors.OptionError, match="depends_on needs paths"):
+        sweep(HIDDEN, ["a"], depends_on=len)
+
+
+def test_a_file_beside_the_one_that_a_program_gets() -> None:
+    source = "import subprocess\ndef f(x): return int(subprocess.check_output(['sh', x]))"
+    write_number("data/part", 1)
+    Path("data/main").write_text("cat data/part")
+    sweep(source, ["data/main"])
+    declared = sweep(source, ["data/main"], depends_on=[])
+    write_number("data/part", 2)
+    inferred = sweep(source, ["data/main"])
+    (note,) = inferred._state.sentences()
+    assert inferred[0][0] == 2 and "data/part has changed" in note and "depends_on" in note
+    assert "data/main\ndata/part</pre>" in MapCard(inferred._state, "id")._repr_html_()
+    assert sweep(source, ["data/main"], depends_on=[]) == declared
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("module", "expression"),
+    [
+        ("pandas", "len(pandas.read_parquet('data'))"),
+        ("pyarrow.parquet", "len(pyarrow.parquet.read_table(f'data/{x}'))"),
+        ("polars", "len(polars.read_parquet(f'data/{x}/*.parquet'))"),
+        ("duckdb", """len(duckdb.connect().sql("from 'data/*/*.parquet'"))"""),
+        ("duckdb", """len(duckdb.connect().sql(f"from 'data/{x}/*.parquet'"))"""),
+    ],
+)
+def test_a_new_part_of_a_dataset(module: str, expression: str) -> None:
+    pytest.importorskip(module)
+    source = f"import {module}\ndef f(x): return {expression}"
+    for count in 1, 2:
+        write_number(f"data/0/{count}.parquet", 1)
+        results = sweep(source, [0])
+        assert results[0][0] == count and sweep(source, [0]) == results
+
+
+@pytest.mark.parametrize("keep", ["rustray.per_worker(Lazy)", "functools.cache(lambda: Lazy())"])
+def test_an_object_that_reads_its_file_at_the_first_use(keep: str) -> None:
+    lazy = "class Lazy:\n @functools.cached_property\n def text(self): return Path(str(9)).read_text()"
+    f = run(
+        f"import functools, rustray\nfrom pathlib import Path\n{lazy}\nget = {keep}\nf = lambda x: get().text"
+    )["f"]
+    for number in 1, 2:
+        write_number("9", number)
+        for inputs in range(20), range(20, 40):
+            assert set(rustray.map(f, inputs, cache=True)) == {str(number)}
+
+
+def test_the_outputs_of_a_group_are_needed() -> None:
+    f = run("from pathlib import Path\ndef f(xs): return [Path(str(x)).write_text('1') for x in xs]")["f"]
+    for _ in range(2):
+        rustray.map(f, range(4), batch_size=2, cache=True)
+        os.remove("3")
