@@ -9,6 +9,7 @@ nav:
   - Tutorial: docs/tutorial.md
   - How-to:
       - docs/how-to/loops.md
+      - docs/how-to/services.md
       - docs/map.md
       - docs/how-to/large-data.md
       - docs/how-to/cores-and-gpus.md

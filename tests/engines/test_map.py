@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import os
 import uuid
@@ -12,7 +13,7 @@ import numpy as np
 import pytest
 
 import rustray
-from tests.support import Gate
+from tests.support import Gate, eventually
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -66,3 +67,31 @@ def test_lines_name_their_inputs(capsys: pytest.CaptureFixture[str]) -> None:
     rustray.map(fit, range(2000))
     lines = capsys.readouterr().out.splitlines()
     assert sorted(lines) == sorted(f"(fit i={i}) did not converge" for i in range(7, 2000, 500))
+
+
+def test_async_elements_overlap_on_a_lasting_loop() -> None:
+    barrier = rustray.per_worker(asyncio.Barrier, 20)
+
+    async def meet(n: int) -> float:
+        await barrier().wait()
+        return 1 / n
+
+    # A Dask worker keeps the barrier, which works with only one loop.
+    for _ in range(3):
+        results = rustray.map(meet, range(20), errors="keep", max_rate=100)
+        assert results[1:] == [1 / n for n in range(1, 20)]
+
+
+def test_a_time_limit_and_a_stop_cancel_async_elements(tmp_path: Path) -> None:
+    async def wait(name: str) -> None:
+        try:
+            (tmp_path / name).touch()
+            await asyncio.sleep(1000)
+        finally:
+            (tmp_path / name).unlink()
+
+    assert isinstance(rustray.map(wait, ["late"], timeout=0.5, errors="keep")[0], rustray.TaskTimeoutError)
+    results = rustray.map(wait, ["stopped"], block=False)
+    eventually((tmp_path / "stopped").exists)
+    results.cancel()
+    eventually(lambda: not os.listdir(tmp_path))

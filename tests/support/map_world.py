@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import math
 import random
 from array import array
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Any
 
 from rustray._base.errors import RustRayError, TaskCancelledError, WorkerCrashedError
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._runtime.maps import events
 from rustray._runtime.maps.core import MapCore, Phase
+from rustray._runtime.maps.limits import DEFAULT_RULES, CallRules
 from rustray._runtime.maps.plan import Batch, Plan
 from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece
 
@@ -38,10 +42,22 @@ class World:
         The elements whose value has reached the core before its end.
     """
 
-    def __init__(self, seed: int, *, group: int = 0, known: int = 2, has_last_chunk: bool = True) -> None:
+    def __init__(
+        self,
+        seed: int,
+        *,
+        group: int = 0,
+        known: int = 2,
+        has_last_chunk: bool = True,
+        rules: CallRules = DEFAULT_RULES,
+        concurrency: int | None = None,
+        max_retries: int = 0,
+    ) -> None:
         self.chance = random.Random(seed)
         self.group = group or self.chance.choice([1, 1, 4, 16])
-        self.core = MapCore(Plan(may_batch=seed % 5 > 0, may_give_up=True, group=self.group))
+        may_batch = seed % 5 > 0 and rules is DEFAULT_RULES
+        plan = Plan[Chunk](may_batch, True, group=self.group, concurrency=concurrency, overlap=rules.is_async)
+        self.core = MapCore(plan, rules, max_retries=max_retries, seed=str(seed))
         self.now = 0.0
         self.results: dict[int, object] = {}
         self.answered: set[int] = set()
@@ -67,13 +83,21 @@ class World:
         heapq.heappush(self._agenda, (self.now + seconds, next(self._order), make_event))
 
     def run(self) -> None:
-        while self._agenda:
+        while self._agenda or self._next_tick < math.inf:
+            if not self._agenda or self._next_tick < self._agenda[0][0]:
+                self.now = max(self.now, self._next_tick)
+                self._step(events.Tick(workers=1))
+                continue
             self.now, _order, make_event = heapq.heappop(self._agenda)
             self._step(make_event())
             # The real job also handles several events between two ticks.
             if not self._agenda or self.chance.random() < 0.7:
                 self._step(events.Tick(workers=self.chance.randrange(5)))
         assert self.core.phase is Phase.ENDED
+
+    @property
+    def _next_tick(self) -> float:
+        return self.core.next_tick if self.core.phase is Phase.RUNNING else math.inf
 
     def _step(self, event: events.Event) -> None:
         phase = self.core.phase
@@ -133,3 +157,62 @@ class World:
             # After a stall, later elements belong to other batches.
             self.answered.update(finished[: batch.stop - batch.first])
         return answer
+
+
+class ServiceWorld(World):
+    """Each batch is one call of a service, and all run in one worker. So a crash loses all open calls.
+
+    Attributes
+    ----------
+    calls
+        The time and the inputs of each call.
+    refusals
+        How often the call that begins with an input fails with a retryable error.
+    quota
+        After this many calls, all calls fail.
+    """
+
+    def __init__(self, seed: int, **options: Any) -> None:
+        super().__init__(seed, **options)
+        self.calls: list[tuple[float, Sequence[int]]] = []
+        self.refusals = Counter[int]()
+        self.quota = math.inf
+        self.most_open = 0
+        self._open: set[object] = set()
+        self._lost: set[object] = set()
+
+    def _start(self, batch: Batch[Chunk], indices: Sequence[int], delay: float = 0.0) -> None:
+        # The worker is blocked in one of four seconds. Then the calls pile up.
+        self.after(max(0.0, 1 - self.now % 4), lambda: self._begin(batch, indices))
+
+    def _begin(self, batch: Batch[Chunk], indices: Sequence[int]) -> events.Event:
+        self.calls.append((self.now, indices))
+        self._open.add(batch)
+        self.most_open = max(self.most_open, len(self._open))
+        if self.crashing.intersection(indices):
+            self._lost |= self._open
+        has_quota = len(self.calls) <= self.quota
+        self.after(self.chance.uniform(0.01, 0.5), lambda: self._end(batch, indices, has_quota))
+        return events.BatchBegun(batch)
+
+    def _end(self, batch: Batch[Chunk], indices: Sequence[int], has_quota: bool) -> events.Event:
+        self._open.remove(batch)
+        if batch in self._lost:
+            return events.BatchLost(batch, CRASH)
+        is_refused = self.refusals[indices[0]] > 0
+        self.refusals[indices[0]] -= 1
+        if has_quota and not is_refused and self.raising.isdisjoint(indices):
+            return events.BatchAnswered(batch, outcome_of(indices))
+        outcome = outcome_of([0])
+        outcome.has_raised = True
+        if len(indices) > 1:
+            outcome.failed_group = len(indices)
+        if self.chance.random() < 0.2:
+            outcome.has_threads = True
+            self._open.add(batch)
+            self.after(1.0, lambda: self._end_threads(batch))
+        return events.BatchAnswered(batch, outcome, ERROR, is_retryable=is_refused)
+
+    def _end_threads(self, batch: Batch[Chunk]) -> events.Event:
+        self._open.remove(batch)
+        return events.ThreadsEnded()

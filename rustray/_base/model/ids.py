@@ -155,6 +155,8 @@ class WorkerID(UniqueID): ...
 CELL_SERVER_CLASS = "CellServer"
 CELL_SERVER_PREFIX = "rustray-cells-"
 """The names of cell servers start with this."""
+MAP_HOST_CALL = "rustray.map host"
+"""The name of the calls that control the worker of an async map."""
 RANK_CLASS = "WorkspaceRank"
 WORKSPACE_PREFIX = "rustray-workspace-"
 """The names of a workspace's placement group, actors and keys start with this."""
@@ -165,6 +167,8 @@ FILE_SERVER_PREFIX = "rustray-files-"
 def is_internal_code(name: str) -> bool:
     """Whether an actor class, a function or a method ("Class.method") belongs to RustRay."""
     # The other calls of a rank are the user's cells.
+    if name == MAP_HOST_CALL:
+        return True
     prepares_rank = name in (f"{RANK_CLASS}.prepare", f"{RANK_CLASS}.join")
     return prepares_rank or name.partition(".")[0] in (CELL_SERVER_CLASS, "ProjectFileServer")
 

@@ -148,6 +148,11 @@ class _PlacementOptions(_Options):
     fallback_strategy: tuple[Mapping[str, str], ...] = _option((), check_fallbacks)
     priority: int = _option(0, check.priority)
 
+    def placement(self) -> dict[str, Any]:
+        """Return the options that let an actor run where these tasks would run."""
+        names = {option.name for option in fields(_PlacementOptions)} - {"name"}
+        return {name: getattr(self, name) for name in names}
+
     def resource_request(self) -> dict[str, float]:
         """Return the resources that a running task or actor uses, such as {"CPU": 1}, without zeros."""
         request = {"CPU": self.num_cpus, "GPU": self.num_gpus, "memory": self.memory, **self.resources}

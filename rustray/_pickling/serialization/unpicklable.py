@@ -35,7 +35,7 @@ class Unpicklable(NamedTuple):
 
 
 def serialization_error(value: object, name: str, error: Exception) -> SerializationError:
-    path, reason, _part, _parent = find_unpicklable(
+    path, reason, part, _parent = find_unpicklable(
         value, str(error) if isinstance(error, NotSendable) else ""
     )
     reason = reason or _reason(error)
@@ -44,10 +44,13 @@ def serialization_error(value: object, name: str, error: Exception) -> Serializa
         return SerializationError(f"{place}: {error}", path=path, reason=str(error))
     if isinstance(error, RecursionError):
         advice = "Use a flat structure such as a list, or increase the limit with sys.setrecursionlimit()."
+    elif isinstance(part, types.CoroutineType):
+        advice = "Await it. For rustray.map, write an `async def` function, or a functools.partial of one."
     else:
         advice = (
             "Create this object in the task or in an actor, leave it out with __getstate__, or define how to send it "
-            "with rustray.util.register_serializer()."
+            "with rustray.util.register_serializer(). For a client or a connection, write "
+            "client = rustray.per_worker(make_client), and call client() in the task."
         )
     return SerializationError(f"{place}: {reason}. {advice}", path=path, reason=reason)
 

@@ -41,8 +41,10 @@ from rustray._pickling.serialization.snapshot import Taken
 from rustray._runtime.client.actor_target import OF_EVERY_ACTOR, Method
 from rustray._runtime.client.arguments import PackedArguments
 from rustray._runtime.client.imports import import_key
+from rustray._runtime.client.process_context import Changes
 from rustray._runtime.client.records import Entry, failed_argument, returns_of, with_dependencies
 from rustray._runtime.client.scheduling_classes import (
+    ClassEnvironment,
     changed_process_context,
     class_environment,
     placement_fields,
@@ -275,14 +277,21 @@ def create_actor(
     kwargs: dict[str, object],
     signature: Callable[..., object] = any_arguments,
     taken: Taken | None = None,
+    environment: ClassEnvironment | None = None,
+    process_context: Changes | None = None,
 ) -> ActorHandle:
-    """Create an actor from its pickled class: see `ActorClass.remote`. `Arguments.pack` describes the last two."""
+    """Create an actor from its pickled class: see `ActorClass.remote`.
+
+    `Arguments.pack` describes `signature` and `taken`. By default, the last two parameters come from this process.
+    """
     actor = ids.make_object_id(session.client, session.link.next_number(), 0)
-    env, env_key = class_environment(session, options.runtime_env, is_internal=ids.is_internal_code(cls.name))
+    env, env_key = environment or class_environment(
+        session, options.runtime_env, is_internal=ids.is_internal_code(cls.name)
+    )
     if session.project.before_submit is not None and not ids.is_internal_code(cls.name):
         session.project.before_submit()
     handle = describe_handle(cls, options)
-    process_context = changed_process_context(session)
+    process_context = process_context or changed_process_context(session)
     spec: ActorSpec = {
         "name": cls.name,
         "registered": options.name or "",

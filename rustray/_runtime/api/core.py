@@ -142,7 +142,7 @@ def _make_remote(target: object, options: dict[str, object]) -> RemoteFunction |
     if inspect.iscoroutinefunction(target):
         raise OptionError(
             f"async def {target.__name__}() cannot be a task. Call asyncio.run({target.__name__}()) in a normal "
-            "function, or make it a method of an actor. An actor runs many coroutines at once."
+            "function, or make it a method of an actor. rustray.map also accepts it, without @rustray.remote."
         )
     if not callable(target):
         raise OptionError(f"@rustray.remote is for functions and classes, not for {type_text(target)}.")

@@ -139,6 +139,11 @@ class Observer:
 
     def _search(self, read: Stamps, has_changed: Callable[[], bool]) -> None:
         began = time.thread_time()
+        # Async elements overlap, so an element that still runs may have made the change.
+        running = [
+            observation.files() for observation in events.observations() if observation.observer is self
+        ]
+        read = _inputs(files.stamps(has_unseen_writes=False) for files in running) | read
         if has_changed():
             self.keep(read)
         for holder in list(self._holders):

@@ -445,7 +445,11 @@ class Tasks:
             self.finished += row.finished
             self.failed += row.failed
             if unsent := self._maps.get(id):
-                row = row._replace(finished=unsent.finished + row.finished, failed=unsent.failed + row.failed)
+                row = row._replace(
+                    finished=unsent.finished + row.finished,
+                    failed=unsent.failed + row.failed,
+                    retried=unsent.retried + row.retried,
+                )
             self._maps[id] = row
 
     def take_maps(self) -> list[Owned]:
@@ -569,8 +573,12 @@ class Tasks:
 
 def is_retried_on(task: Task, error: bytes) -> bool:
     """Return whether the option `retry_exceptions` of a task includes this error."""
-    wanted = task.retry_exceptions
-    cause = error_packing.user_exception(error) if wanted and not task.cancelled else None
+    return not task.cancelled and includes_error(task.retry_exceptions, error)
+
+
+def includes_error(wanted: RetryOn, error: bytes) -> bool:
+    """Return whether this value of `retry_exceptions` includes a packed error."""
+    cause = error_packing.user_exception(error) if wanted else None
     return cause is not None and (not isinstance(wanted, tuple) or isinstance(cause, wanted))
 
 

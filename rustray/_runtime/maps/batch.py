@@ -5,7 +5,7 @@ The task of a cell without `--map` has other results: see `kinds`.
 
 from __future__ import annotations
 
-import contextlib
+import math
 import os
 import pickle
 import sys
@@ -23,7 +23,7 @@ from rustray._base.errors.error_packing import pack_error, pack_system_error
 from rustray._base.errors.task_error import Frame, user_stack
 from rustray._base.system.modules import imported
 from rustray._base.text.code import line_of
-from rustray._base.wire.messages.tasks import Stall
+from rustray._base.wire.messages.tasks import CallBegun, Stall
 from rustray._pickling.integrations import Settings
 from rustray._pickling.integrations.random_numbers import global_seeder
 from rustray._pickling.integrations.settings.cell_settings import use_settings
@@ -34,6 +34,7 @@ from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS, Running
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.groups import HAS_DRAWN, rows_of, wrong_result
 from rustray._runtime.maps.kinds import MapKind
+from rustray._runtime.maps.limits import WARM_UP_S
 from rustray._runtime.maps.random_numbers import SeededElement, SeededSnapshot, seeded_element
 from rustray._runtime.maps.records import (
     COPIED_BYTES,
@@ -89,7 +90,7 @@ class FunctionCaller:
         return self if self._spreads else self.function
 
 
-class _Loaded(NamedTuple):
+class LoadedMap(NamedTuple):
     """The variables and settings of a `map`. A cell without `--map` is never saved, so nothing observes its files."""
 
     map: str
@@ -97,6 +98,17 @@ class _Loaded(NamedTuple):
     copy: SharedCopy
     observer: Observer | None = None
     loads: Loads | None = None
+
+    def items_of(self, elements: Elements, source: Any) -> Sequence[Any]:
+        """Return the encoded inputs of a batch, and load the variables for the code in them."""
+        if self.observer is not None and elements.added is not None:
+            with self.observer.loading():
+                self.copy.add(elements.added)
+        else:
+            self.copy.add(elements.added)
+        if source is None:
+            return elements.items
+        return list(map(decode(source).__getitem__, elements.items))
 
 
 @dataclass
@@ -108,8 +120,14 @@ class BatchRunner:
     id
         "", or a string that makes the pickle different. Maps with equal pickles have one scheduling class, so a map can
         use the leases of the map before. Maps that run at once must not share it, or workers would load them in turns.
-    seed, with_torch: the option `seed`, and whether the driver has imported PyTorch.
-    kind: see `Layout`. is_cached: the option `cache`. is_copy: see `cache.stamps.Paths`.
+    seed, with_torch
+        The option `seed`, and whether the driver has imported PyTorch.
+    kind
+        See `Layout`.
+    is_cached, has_rate
+        Whether the map has the options `cache` and `max_rate`.
+    is_copy
+        See `cache.stamps.Paths`.
     """
 
     id: str
@@ -123,7 +141,8 @@ class BatchRunner:
     kind: MapKind
     is_cached: bool
     is_copy: bool
-    _copies: dict[int, _Loaded] = field(default_factory=dict)  # by thread, because Dask has several
+    has_rate: bool
+    _copies: dict[int, LoadedMap] = field(default_factory=dict)  # by thread, because Dask has several
 
     def __call__(self, packed: Elements | bytes, source: Any) -> tuple[object, ...]:
         """Run elements until the time of the batch is over. `source` is described at `Chunk`."""
@@ -133,16 +152,14 @@ class BatchRunner:
         if task.clock is not None:
             task.clock.stop()  # the limit is for each element
         files = opened_files.count
+        warm_up_s = 0.0
         loaded = self._copies.pop(threading.get_ident(), None)
         if loaded is None or loaded.map != elements.map or not loaded.copy.copy.enter():
             del loaded  # free the old variables before the new ones need memory
-            loaded = self._load(elements.map)
+            loaded = self.load(elements.map)
+            warm_up_s = WARM_UP_S
         _map, settings, copy, observer, loads = loaded
-        with observer.loading() if observer and elements.added else contextlib.nullcontext():
-            copy.add(elements.added)
-        items = elements.items
-        if source is not None:
-            items = list(map(decode(source).__getitem__, items))
+        items = loaded.items_of(elements, source)
         observed = BatchFiles(observer) if observer else None
         run = _Run(self.name, task, observed, elements)
         run.is_seeded = self.seed is not None
@@ -153,6 +170,8 @@ class BatchRunner:
         copy.drawn = run.outcome.drawn
         with use_settings(settings):
             call = self._caller(task, copy, elements)
+            if self.has_rate:
+                run.report_begun(after_s=warm_up_s)
             if observed is None or loads is None:
                 error = run.run(call, items)
             else:
@@ -165,22 +184,22 @@ class BatchRunner:
         if opened_files.count == files and self.kind.has_several_tasks:
             self._copies[threading.get_ident()] = loaded
         if error is not None and self.kind.has_several_tasks:
-            run.outcome.has_failed_to_load = _has_failed_to_load(error)
+            run.outcome.has_failed_to_load = has_failed_to_load(error)
         results = {0: run.outcome, **self.kind.further_results(copy.call, has_failed=error is not None)}
         if error is not None:
             raise PartialFailure(error, results)
         return tuple(results.values())
 
-    def _load(self, map: str) -> _Loaded:  # noqa: A002
+    def load(self, map: str) -> LoadedMap:  # noqa: A002
         settings = self.settings.copy()  # `use_settings` writes the changes of elements into it
         if not self.kind.is_saved:
-            return _Loaded(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))
+            return LoadedMap(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))
         observer = Observer(is_copy=self.is_copy, waits=self.is_cached)
         with observer.loading():
             copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True)
         # Large variables are objects of the store.
         is_eager = self.is_cached or not self.shared.packed.refs
-        return _Loaded(map, settings, copy, observer, Loads(copy, self.cell, observer, is_eager))
+        return LoadedMap(map, settings, copy, observer, Loads(copy, self.cell, observer, is_eager))
 
     def _caller(self, task: Running, copy: SharedCopy, elements: Elements) -> Callable[[Any], object]:
         """Return the function for the items or groups, in their order. If that is enough, it is the user's."""
@@ -227,6 +246,7 @@ class _Run:
         self._seen = 0
         self._due = perf_counter() + STALL_S
         self._has_reported = False
+        self._begun_at = math.inf
         self.outcome = Outcome()
 
     def run(self, call: Callable[[Any], object], items: Sequence[object]) -> BaseException | None:
@@ -251,7 +271,7 @@ class _Run:
                         self._add_size(value.size)
                 except Exception as error:
                     # The task of one element fails, so that `retry_exceptions` and the dashboard see the error.
-                    if len(items) == 1 or _has_failed_to_load(error):
+                    if len(items) == 1 or has_failed_to_load(error):
                         raise
                     if self._is_trial and not values:
                         self._deadline = 0.0
@@ -280,6 +300,15 @@ class _Run:
             outcome.is_plain = {Item, dict, list}.isdisjoint(map(type, values))
         return None
 
+    def report_begun(self, after_s: float) -> None:
+        """Let the rate limit know that the call has begun. The end of the batch shows this too."""
+        if after_s:
+            self._begun_at = perf_counter() + after_s
+        else:
+            self._begun_at = math.inf
+            self._task.notify(CallBegun())
+            self._task.channel.flush()
+
     def element(self) -> int | None:
         """Return the index of the element that runs, or None for a group of several."""
         first = len(self.outcome.values)
@@ -295,10 +324,10 @@ class _Run:
             began = perf_counter()
             try:
                 result = call(group)
-                error = wrong_result(self._name, result, count)
+                error = wrong_result(self._name, result, group)
                 values = [None] * count if error else [encode(row, what) for row in rows_of(result, count)]
             except BaseException as raised:
-                if count > 1 and not _has_failed_to_load(raised):
+                if count > 1 and not has_failed_to_load(raised):
                     outcome.failed_group = count
                 raise
             # The next call may need the memory of a GPU.
@@ -346,6 +375,8 @@ class _Run:
         with self._lock:
             now = perf_counter()
             count = len(self.outcome.values)
+            if now >= self._begun_at:
+                self.report_begun(after_s=0.0)
             if now > self._deadline:
                 self._deadline = 0.0  # it also ends a group
             if count != self._seen and self._due != float("inf"):
@@ -393,6 +424,6 @@ class _Run:
         return pickle.dumps(finished, 5)
 
 
-def _has_failed_to_load(error: BaseException) -> bool:
+def has_failed_to_load(error: BaseException) -> bool:
     """Return whether the factory of `rustray.per_worker` has raised this error."""
     return "_has_failed_to_load" in vars(error)

@@ -9,6 +9,8 @@
 2. Batches start only while the map is RUNNING.
 3. Answers still count while the map is STOPPING, so a stop keeps finished work. An interrupted element has not failed.
 4. After the end, all events are ignored. A task that could not be stopped may answer at any time.
+5. All limits hold for the whole map, and retries count. An element waits for its retry here, and not in a worker.
+6. Async calls share a worker, so a crash loses many. They run again in smaller company, until one crashes alone.
 
 `plan.Plan` decides which elements form a batch. `job.MapJob` carries out the actions.
 """
@@ -22,13 +24,31 @@ from typing import TYPE_CHECKING, assert_never
 
 from rustray._base.text.code import kind_of
 from rustray._runtime.maps import events
-from rustray._runtime.maps.plan import Batch, Plan
-from rustray._runtime.maps.records import Chunk, Outcome, Piece, Status
+from rustray._runtime.maps.limits import (
+    DEFAULT_RULES,
+    FAILURES_IN_A_ROW,
+    Backoff,
+    CallRules,
+    Halving,
+    RateLimit,
+    WorkerShortage,
+)
+from rustray._runtime.maps.plan import FIRST_ELEMENTS, Batch, Plan
+from rustray._runtime.maps.records import Advice, Chunk, Outcome, Piece, Status
 
 if TYPE_CHECKING:
     from rustray._runtime.client.objects import ObjectRef
 
 ABANDONED = "The kernel ended before it had read all inputs."
+NOT_HALVED = (
+    f"{FAILURES_IN_A_ROW} calls in a row have failed, so the remaining batches were not divided. "
+    "Their inputs have the error of their batch."
+)
+ONLY_THREADS = (
+    "The map waits for threads of elements that have ended. They count for max_concurrency, because Python cannot "
+    "stop a thread. Give the blocking call its own timeout."
+)
+COMPANY_DIVISOR = 8
 
 
 class Phase(Enum):
@@ -63,9 +83,29 @@ class Supply(Enum):
 
 
 class MapCore:
-    """Decides what one map does next. `status` is final when `phase` is ENDED."""
+    """Decides what one map does next. `max_retries` is the option, and `seed` is for the jitter of retries.
 
-    def __init__(self, plan: Plan[Chunk]) -> None:
+    Attributes
+    ----------
+    status
+        Final when `phase` is ENDED.
+    retries
+        The number of calls that were retried, or that wait for their retry.
+    next_tick
+        The time at which a tick is needed, even without another event.
+    """
+
+    def __init__(
+        self, plan: Plan[Chunk], rules: CallRules = DEFAULT_RULES, *, max_retries: int = 0, seed: str = ""
+    ) -> None:
+        self._rules = rules
+        self._max_retries = math.inf if max_retries < 0 else max_retries
+        self._rate = RateLimit(rules.max_rate) if rules.max_rate else None
+        self._backoff = Backoff[Chunk](rules.retry_delay, seed)
+        self._halving = Halving(plan)
+        self._shortage = WorkerShortage(plan)
+        self.retries = 0
+        self.next_tick = math.inf
         self.plan = plan
         self.phase = Phase.RUNNING
         self.supply = Supply.OPEN
@@ -80,11 +120,15 @@ class MapCore:
             case events.Tick():
                 self._on_tick(event.workers, now)
             case events.BatchAnswered():
-                self._on_answered(event)
+                self._on_answered(event, now)
+            case events.BatchBegun():
+                self._on_begun(event.batch, now)
             case events.BatchStalled():
                 self._on_stalled(event)
             case events.BatchLost():
-                self._on_lost(event)
+                self._on_lost(event, now)
+            case events.ThreadsEnded():
+                self.plan.lingering -= 1
             case events.SetupFailed():
                 self._on_setup_failed(event)
             case events.InputsAdded():
@@ -93,6 +137,8 @@ class MapCore:
                 self._on_abandoned()
             case events.StopRequested():
                 self._stop(event.status)
+            case events.Aborted():
+                self._on_aborted(event.error)
             case events.TasksStopped():
                 self._end()
             case _:
@@ -125,6 +171,9 @@ class MapCore:
             self._add_reason(Status.STOPPED)
         self._move(Phase.ENDED)
         self.plan.clear()
+        self._backoff.clear()
+        self._halving.paused.clear()
+        self._rate = None
 
     # -- events ----------------------------------------------------------------------------------------
 
@@ -136,10 +185,55 @@ class MapCore:
             self._stop(Status.GAVE_UP)
             return
         plan.on_workers(workers, now)
-        while (batch := plan.next_batch(workers)) is not None:
-            self._actions.append(events.Submit(batch, is_trial=plan.may_give_up))
-        if plan.is_empty and self.supply is not Supply.OPEN:
+        while self._backoff.due_at <= now:
+            plan.release(self._backoff.pop())
+        self.next_tick = self._backoff.due_at
+        self._start_batches(workers, now)
+        if advice := self._shortage.advice(workers, now):
+            self._actions.append(events.Note(Advice(advice)))
+        if plan.waiting and plan.lingering == plan.concurrency:
+            self._actions.append(events.Note(ONLY_THREADS))
+        can_continue = plan.waiting or plan.batches or self._backoff.due_at < math.inf
+        if can_continue or self.supply is Supply.OPEN:
+            return
+        if self._halving.paused and self._halving.probe():
+            self._start_batches(workers, now)
+        else:
+            self._fail_paused()
             self._end()
+
+    def _start_batches(self, workers: int, now: float) -> None:
+        plan = self.plan
+        while (waiting := plan.next_waiting) is not None:
+            if self._must_pause(waiting):
+                plan.hold(waiting)
+                self._halving.paused.append(waiting)
+                continue
+            if self._rate is not None and self._rate.free_at > now:
+                self.next_tick = min(self.next_tick, self._rate.free_at)
+                return
+            batch = plan.next_batch(workers)
+            if batch is None:
+                return
+            if self._rate is not None:
+                self._rate.on_submitted(batch, now)
+            self._actions.append(events.Submit(batch, is_trial=plan.may_give_up))
+
+    def _must_pause(self, waiting: Batch[Chunk]) -> bool:
+        if waiting.cause is None or not self._halving.is_paused:
+            return False
+        # The errors of the first elements let a hopeless map give up, which saves more calls than the pause.
+        is_on_trial = self.plan.may_give_up and waiting.chunk.indices[waiting.start] < FIRST_ELEMENTS
+        return not is_on_trial
+
+    def _on_begun(self, batch: Batch[Chunk], now: float) -> None:
+        if self._rate is not None:
+            self._rate.on_begun(batch, now)
+
+    def _on_aborted(self, error: Exception) -> None:
+        self.supply = Supply.ABANDONED
+        self._actions.append(events.Note(f"The map cannot continue: {type(error).__name__}: {error}"))
+        self._stop(Status.STOPPED)
 
     def _on_inputs(self, chunk: Chunk) -> None:
         if chunk.is_last and self.supply is Supply.OPEN:
@@ -162,10 +256,17 @@ class MapCore:
         if event.before is not None:
             self._deliver(event.batch, positions, event.before)
 
-    def _on_answered(self, event: events.BatchAnswered) -> None:
+    def _on_answered(self, event: events.BatchAnswered, now: float) -> None:
         outcome = event.outcome
+        self._on_begun(event.batch, now)
+        if outcome.has_threads:
+            self.plan.lingering += 1
         finished = len(outcome.values)
         if outcome.has_raised:
+            self._halving.on_failure()
+            if event.is_retryable and self._hold_for_retry(event.batch):
+                self._backoff.add(event.batch, now)
+                return
             # All workers fail to load in the same way, so only the first error is shown.
             is_repeated = outcome.has_failed_to_load and self.status is Status.NOT_LOADED
             if event.is_cancelled or is_repeated or outcome.failed_group:
@@ -174,7 +275,10 @@ class MapCore:
                 outcome.errors[finished - 1] = event.error
         if finished > len(outcome.errors):
             self.plan.on_success()
-        positions = self.plan.on_outcome(event.batch, finished, sum(outcome.seconds), outcome.failed_group)
+            self._halving.on_success()
+        positions = self.plan.on_outcome(
+            event.batch, finished, sum(outcome.seconds), failed=outcome.failed_group, error=event.error
+        )
         self._deliver(event.batch, positions, outcome, event.ref)
         if outcome.changed:
             self._actions.append(events.Note(changed_note(outcome.changed)))
@@ -183,12 +287,19 @@ class MapCore:
         elif event.is_cancelled:
             self._stop(Status.STOPPED)
 
-    def _on_lost(self, event: events.BatchLost) -> None:
+    def _on_lost(self, event: events.BatchLost, now: float) -> None:
         batch = event.batch
+        self._on_begun(batch, now)
+        if event.is_crash and self._repeat_after_crash(batch):
+            return
+        self._halving.on_failure()
+        if event.is_retryable and self._hold_for_retry(batch):
+            self._backoff.add(batch, now)
+            return
         overdue = None
         if event.overdue is not None:
             overdue = batch.chunk.indices.index(event.overdue)
-        self._fail(batch, self.plan.on_lost(batch, overdue), event.error)
+        self._fail(batch, self.plan.on_lost(batch, overdue, event.error), event.error)
 
     def _on_setup_failed(self, event: events.SetupFailed) -> None:
         # One element shows the error. The others count as stopped.
@@ -198,7 +309,39 @@ class MapCore:
             self._fail(batch, positions, event.error)
             self._stop(Status.NOT_LOADED)
 
+    # -- retries ---------------------------------------------------------------------------------------
+
+    def _hold_for_retry(self, batch: Batch[Chunk]) -> bool:
+        """Hold a batch of one call. Return False if it has no retry left."""
+        if batch.retries >= self._max_retries:
+            return False
+        batch.retries += 1
+        self.retries += 1
+        self.plan.hold(batch)
+        return True
+
+    def _repeat_after_crash(self, batch: Batch[Chunk]) -> bool:
+        """Return whether the batch runs again as it is."""
+        if not (self._rules.core_retries_crashes and self._max_retries):
+            return False
+        company = batch.company or self.plan.concurrency or 1
+        if self.plan.overlap and company > 1:
+            # Another call may have caused the crash, so this one keeps its retries.
+            self.retries += 1
+            self.plan.hold(batch)
+            batch.company = max(1, company // COMPANY_DIVISOR)
+        elif not (batch.is_alone and self._hold_for_retry(batch)):
+            return False
+        self.plan.release(batch)
+        return True
+
     # -- results ---------------------------------------------------------------------------------------
+
+    def _fail_paused(self) -> None:
+        for group in self._halving.paused:
+            assert group.cause is not None
+            self._fail(group, self.plan.end_held(group), group.cause)
+            self._actions.append(events.Note(NOT_HALVED))
 
     def _fail(self, batch: Batch[Chunk], positions: range, error: bytes) -> None:
         """End elements for which no worker has returned an outcome."""

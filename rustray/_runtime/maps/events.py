@@ -31,6 +31,13 @@ class Tick:
 
 
 @dataclass(slots=True)
+class BatchBegun:
+    """The worker has made the call. Only a map with a rate limit gets this event."""
+
+    batch: Batch[Chunk]
+
+
+@dataclass(slots=True)
 class BatchStalled:
     """The element after the first `finished` ones takes long. `before` has their results, if they could be sent."""
 
@@ -51,6 +58,8 @@ class BatchAnswered:
         Whether this error is an interrupt.
     ref
         The ref of an outcome that should stay in the object store.
+    is_retryable
+        Whether `retry_exceptions` includes the error.
     """
 
     batch: Batch[Chunk]
@@ -58,15 +67,33 @@ class BatchAnswered:
     error: bytes | None = None
     is_cancelled: bool = False
     ref: ObjectRef[Outcome] | None = None
+    is_retryable: bool = False
 
 
 @dataclass(slots=True)
 class BatchLost:
-    """The task has failed without an outcome. `overdue` is the index of an element that has ignored its time limit."""
+    """The task has failed without an outcome.
+
+    Attributes
+    ----------
+    overdue
+        The index of an element that has ignored its time limit.
+    is_crash
+        Whether the worker has died, and not because of this call's time limit.
+    is_retryable
+        Whether `retry_exceptions` includes the error.
+    """
 
     batch: Batch[Chunk]
     error: bytes
     overdue: int | None = None
+    is_crash: bool = True
+    is_retryable: bool = False
+
+
+@dataclass(slots=True)
+class ThreadsEnded:
+    """The threads of an ended call have ended too: see `Outcome.has_threads`."""
 
 
 @dataclass(slots=True)
@@ -85,6 +112,13 @@ class StopRequested:
 
 
 @dataclass(slots=True)
+class Aborted:
+    """RustRay's own code has raised an exception. Elements may be missing, so the map cannot be DONE."""
+
+    error: Exception
+
+
+@dataclass(slots=True)
 class TasksStopped:
     """`StopTasks` is done. The answers that have arrived meanwhile come before this event."""
 
@@ -95,7 +129,10 @@ Event = (
     | Tick
     | BatchStalled
     | BatchAnswered
+    | BatchBegun
     | BatchLost
+    | ThreadsEnded
+    | Aborted
     | SetupFailed
     | StopRequested
     | TasksStopped

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from rustray._base.errors import OptionError
@@ -21,6 +21,7 @@ from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.batch import FunctionCaller
 from rustray._runtime.maps.groups import group_caller
 from rustray._runtime.maps.inputs import arguments_of
+from rustray._runtime.maps.limits import RETRY_DELAY_S, CallRules
 from rustray._runtime.maps.random_numbers import seeded_element
 from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.results import MapResults
@@ -37,12 +38,14 @@ QUIET_S = 0.5
 
 
 def map(  # noqa: A001
-    function: Callable[..., T] | RemoteFunction,
+    function: Callable[..., Coroutine[Any, Any, T]] | Callable[..., T] | RemoteFunction,
     /,
     *iterables: Iterable[Any],
     timeout: float | None = None,
     cache: bool = False,
     max_concurrency: int | None = None,
+    max_rate: float | None = None,
+    retry_delay: float = RETRY_DELAY_S,
     batch_size: int | None = None,
     resume: bool | Literal["force"] | MapResults[Any] = False,
     depends_on: DependsOn | None = None,
@@ -59,7 +62,8 @@ def map(  # noqa: A001
     Parameters
     ----------
     function
-        A plain or a remote function, or a `functools.partial` of one.
+        A plain, async or remote function, or a `functools.partial` of one. Async elements overlap in one worker: see
+        docs/how-to/services.md.
     iterables
         One for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
         `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
@@ -68,7 +72,12 @@ def map(  # noqa: A001
     cache
         Save each value on disk. Later runs compute only new or changed elements.
     max_concurrency
-        How many elements may run at the same time.
+        How many elements may run at the same time, in all workers together. The default for an async function is 32.
+    max_rate
+        How many calls may begin per second, in all workers together. Retries count.
+    retry_delay
+        The seconds before the first retry for `retry_exceptions`. The delay doubles with each retry, up to a minute.
+        Jitter adds up to a half.
     batch_size
         Call the function with a list of up to this many inputs, or one list for each iterable. It returns one value for
         each input. docs/models.md has the rules.
@@ -126,9 +135,14 @@ def map(  # noqa: A001
         raise OptionError(
             f'resume must be True, False, "force" or the results of rustray.map, not {check.type_text(resume)}.'
         )
+    rules = CallRules(
+        is_async=_is_async(function),
+        max_rate=check.rate("max_rate", max_rate),
+        retry_delay=check.amount("retry_delay", retry_delay),
+    )
     if seed is not None:
         seed = check.count(least=0)("seed", seed)
-    elif (outer := seeded_element.get()) is not None:
+    elif (outer := seeded_element.get()) is not None and not rules.is_async:
         seed = outer.next_seed()
     values: dict[str, object] = {"the number of iterables": len(iterables), "the seed": seed}
     if batch_size is not None:
@@ -188,6 +202,7 @@ def map(  # noqa: A001
         block=block,
         keep=keep,
         quiet_s=_quiet_s(progress, block),
+        rules=rules,
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads, batch_size)
@@ -209,9 +224,24 @@ def _quiet_s(progress: bool, block: bool) -> float:
 def _repeat(
     function: Callable[..., object], options: TaskOptions, spreads: bool, batch_size: int | None, given: Any
 ) -> object:
+    if _is_async(function):
+        # The worker of an async map ends with the map, and the debugger needs it.
+        function = functools.partial(_run_coroutine, function)
     once = RemoteFunction(function, options.updated({"cache": False}))
     arguments = given if spreads else [given]
     return map(once, *([argument] for argument in arguments), batch_size=batch_size)
+
+
+def _run_coroutine(function: Callable[..., Any], /, *args: object, **kwargs: object) -> object:
+    import asyncio
+
+    return asyncio.run(function(*args, **kwargs))
+
+
+def _is_async(function: object) -> bool:
+    while isinstance(function, functools.partial):
+        function = function.func
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
 def _name_of(function: object) -> str:
@@ -225,9 +255,9 @@ def _check(function: object, name: str, iterables: tuple[object, ...], options: 
         raise OptionError(f"map() needs a function as its first argument, not {check.type_text(function)}.")
     if not iterables:
         raise OptionError(f"map() needs the inputs after the function, such as map({name}, files).")
-    kinds = inspect.isgeneratorfunction, inspect.iscoroutinefunction, inspect.isasyncgenfunction
+    kinds = inspect.isgeneratorfunction, inspect.isasyncgenfunction
     if options.num_returns not in (None, 1) or any(is_kind(function) for is_kind in kinds):
         raise OptionError(
-            f"map() needs one value from each call of {name}(). It does not work with num_returns, generators or "
-            "async functions. Write a function that returns a tuple or a list, or that calls asyncio.run."
+            f"map() needs one value from each call of {name}(). It does not work with num_returns or generators. "
+            "Write a function that returns a tuple or a list."
         )

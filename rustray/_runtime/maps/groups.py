@@ -32,27 +32,58 @@ def group_caller(spreads: bool, function: Callable[..., object]) -> Callable[[An
     return call
 
 
-def wrong_result(name: str, result: Any, count: int) -> Exception | None:
-    """Return an error unless the result has one value for each input.
+def wrong_result(name: str, result: Any, inputs: Sequence[object]) -> Exception | None:
+    """Return an error unless the result has one value for each of the encoded inputs.
 
     Such a call is not divided, because a smaller group could have the length of the result by chance.
     """
-    shape = getattr(result, "shape", None)
+    count = len(inputs)
+    if result is None:
+        return None
+    if isinstance(result, tuple):
+        return TypeError(
+            f"{name}() returned a tuple, which could have a value for each input, or several columns. For columns, "
+            "as in `return labels, scores`, write `return list(zip(labels, scores))`. Otherwise return a list."
+        )
+    if not isinstance(result, Mapping):
+        return _wrong_column(name, result, count, place="")
+    # `{text: embed(text) for text in texts}` would look like columns if the lengths are equal by chance.
+    if result and result.keys() == _simple_inputs(inputs):
+        return TypeError(
+            f"{name}() returned a mapping whose keys are its inputs. Return a list of the values."
+        )
+    for key, column in result.items():
+        if error := _wrong_column(name, column, count, place=f" for the key {key!r}"):
+            return error
+    return None
+
+
+def _simple_inputs(items: Sequence[object]) -> set[object]:
+    return {item for item in items if isinstance(item, str | int | float | tuple)}
+
+
+def _wrong_column(name: str, column: Any, count: int, place: str) -> Exception | None:
+    shape = getattr(column, "shape", None)
     # Of other tables, an index may give a column.
-    is_array = shape and (hasattr(result, "iloc") or not hasattr(result, "columns"))
-    advice = "With batch_size, it must return a list or an array with one value for each input."
-    if isinstance(result, str | bytes | Mapping) or not (is_array or isinstance(result, Sequence)):
-        return TypeError(f"{name}() returned {type_text(result)}. {advice}")
-    length = shape[0] if shape else len(result)
+    is_array = shape and (hasattr(column, "iloc") or not hasattr(column, "columns"))
+    advice = "With batch_size, it must return a list or an array with one value for each input, or a dict of these."
+    if isinstance(column, str | bytes | Mapping) or not (is_array or isinstance(column, Sequence)):
+        return TypeError(f"{name}() returned {type_text(column)}{place}. {advice}")
+    length = shape[0] if shape else len(column)
     if length != count:
         return ValueError(
-            f"{name}() got {counted(count, 'input')}, but returned {counted(length, 'value')}. {advice}"
+            f"{name}() got {counted(count, 'input')}, but returned {counted(length, 'value')}{place}. {advice}"
         )
     return None
 
 
 def rows_of(result: Any, count: int) -> list[object]:
     """Return the values of a result. The pickle of a row of a tensor could contain the whole tensor."""
+    if result is None:
+        return [None] * count
+    if isinstance(result, Mapping):
+        columns = {key: rows_of(column, count) for key, column in result.items()}
+        return [{key: column[position] for key, column in columns.items()} for position in range(count)]
     if hasattr(result, "iloc") and result.ndim == 2 and result.dtypes.nunique() > 1:
         result = result.astype(object)  # a row has one dtype, so its integers would become floats
     rows = map(getattr(result, "iloc", result).__getitem__, range(count))

@@ -16,6 +16,7 @@ from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps import events
+from rustray._runtime.maps.async_tasks import AsyncTasks
 from rustray._runtime.maps.core import MapCore, Phase
 from rustray._runtime.maps.plan import Plan
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Rows, Status
@@ -25,6 +26,7 @@ from rustray._runtime.maps.tasks import Activity, BatchTasks, PendingEvent
 TICK_S = 0.1
 GROWING_S = 0.01
 """The time between two ticks while further workers take batches."""
+COLLECT_S = 0.04
 MANY_BATCHES = 16
 """With more batches, the thread collects their ends for a moment. Waiting batches keep the workers busy meanwhile."""
 RECENT_S = 1.0
@@ -51,15 +53,18 @@ def _recent_element_s(content: bytes | None) -> float | None:
 
 def _new_core(request: MapRequest) -> MapCore:
     options = request.options
+    rules = request.rules
     # These options count or repeat single calls, or forbid a second run after a crash.
     needs_single_calls = options.max_retries == 0 or options.retry_exceptions or options.max_calls
     plan = Plan[Chunk](
-        may_batch=not needs_single_calls,
+        may_batch=not (needs_single_calls or rules.is_async or rules.max_rate),
         may_give_up=not request.layout.keeps_errors,
         element_s=_recent_element_s(request.content),
         group=request.layout.batch_size or 1,
+        concurrency=options.max_concurrency,
+        overlap=rules.is_async,
     )
-    return MapCore(plan)
+    return MapCore(plan, rules, max_retries=options.max_retries, seed=request.id)
 
 
 class MapJob:
@@ -88,7 +93,8 @@ class MapJob:
         self._keeps = keeps
         self._core = _new_core(request)
         self._events: queue.SimpleQueue[PendingEvent] = queue.SimpleQueue()
-        self._tasks = BatchTasks(session, request, output, self._events.put, keeps)
+        task_class = AsyncTasks if request.rules.is_async else BatchTasks
+        self._tasks = task_class(session, request, output, self._events.put, keeps)
         self._outbox = Outbox(keeps)
         self._counter = ElementCounter(request.layout)
         self._cache: CacheWriter | None = None
@@ -146,16 +152,15 @@ class MapJob:
     # -- the thread ------------------------------------------------------------------------------------
 
     def _run(self, content: bytes | None, on_end: Callable[[], object]) -> None:
+        while self._core.phase is not Phase.ENDED:
+            try:
+                self._turn()
+            except Exception as error:  # the driver shows it, and still gets the finished elements
+                self._step(events.Aborted(error))
+        _recent.append(_Pace(content, self._core.plan.element_s, time.monotonic()))
         try:
-            while self._core.phase is not Phase.ENDED:
-                try:
-                    self._turn()
-                except Exception as error:  # the driver shows it, and still gets the finished elements
-                    self._outbox.notes[f"The map cannot continue: {type(error).__name__}: {error}"] = None
-                    self._step(events.StopRequested(Status.STOPPED))
-        finally:
-            _recent.append(_Pace(content, self._core.plan.element_s, time.monotonic()))
             self._tasks.close()
+        finally:
             self._publish(self._last_report(), Activity())
             self.has_started.set()
             on_end()
@@ -178,12 +183,27 @@ class MapJob:
             return
         self._publish(self._progress(activity), activity)
         if batches_before > MANY_BATCHES:
-            time.sleep(GROWING_S)
+            self._collect(activity.workers)
+            if core.phase is not Phase.RUNNING:
+                return
         is_growing = plan.waiting and len(plan.batches) > batches_before
-        self._handle_events(GROWING_S if is_growing else TICK_S)
+        self._handle_events(GROWING_S if is_growing or self._outbox.has_unpublished else TICK_S)
+
+    def _collect(self, workers: int) -> None:
+        """Let a moment pass without a report, because a report looks at all batches."""
+        core = self._core
+        if core.plan.concurrency is None:
+            time.sleep(GROWING_S)
+            return
+        # With a limit, no batch may be waiting at the workers. So each ended batch is replaced at once.
+        until = time.monotonic() + COLLECT_S
+        while core.phase is Phase.RUNNING and (seconds := until - time.monotonic()) > 0:
+            self._handle_events(seconds)
+            self._step(events.Tick(workers))
 
     def _handle_events(self, timeout: float) -> None:
-        """Wait for an event, and then handle all that have arrived."""
+        """Wait for an event, or until the core needs a tick. Then handle all events that have arrived."""
+        timeout = max(0.0, min(timeout, self._core.next_tick - time.monotonic()))
         with contextlib.suppress(queue.Empty):
             pending = self._events.get(timeout=timeout)
             while True:
@@ -192,35 +212,46 @@ class MapJob:
 
     def _step(self, event: events.Event) -> None:
         for action in self._core.step(event, time.monotonic()):
-            match action:
-                case events.Submit():
-                    self.refs = self.layout.kind.user_refs(self._tasks.submit(action))
-                    self.has_started.set()
-                case events.Deliver():
-                    self._counter.add_piece(action.piece)
-                    number = self._outbox.add(action.piece)
-                    if self._cache is not None:
-                        self._cache.add(number, action)
-                case events.DeliverKnown():
-                    self._counter.add_piece(action.piece)
-                    self._outbox.add(action.piece)
-                case events.Note():
-                    self._outbox.notes[action.text] = None
-                case events.StopTasks():
-                    running = self._tasks.activity().elements
-                    self._at_stop = Report(running=running, stopped=self._tasks.stop(action.unfinished))
-                case _:
-                    assert_never(action)
+            try:
+                self._carry_out(action)
+            except Exception as error:  # later actions may deliver results
+                self._step(events.Aborted(error))
+
+    def _carry_out(self, action: events.Action) -> None:
+        match action:
+            case events.Submit():
+                self.refs = self.layout.kind.user_refs(self._tasks.submit(action))
+                self.has_started.set()
+            case events.Deliver():
+                self._counter.add_piece(action.piece)
+                number = self._outbox.add(self._tasks.stored(action))
+                if self._cache is not None:
+                    self._cache.add(number, action)
+            case events.DeliverKnown():
+                self._counter.add_piece(action.piece)
+                self._outbox.add(action.piece)
+            case events.Note():
+                self._outbox.notes[action.text] = None
+            case events.StopTasks():
+                running = self._tasks.activity().elements
+                self._at_stop = Report(running=running, stopped=self._tasks.stop(action.unfinished))
+            case _:
+                assert_never(action)
 
     # -- reports ---------------------------------------------------------------------------------------
 
     def _progress(self, activity: Activity) -> Report:
         plan = self._core.plan
+        window = plan.window(activity.workers)
+        if plan.concurrency is not None:
+            window *= 2  # inputs must be ready for the next batches
         return Report(
             running=activity.elements,
             tasks=self._tasks.oldest(),
             batches=activity.batches.total(),
-            window=plan.window(activity.workers),
+            window=window,
+            retries=self._core.retries,
+            held=plan.held,
             space=plan.space(activity.workers),
         )
 
@@ -230,11 +261,15 @@ class MapJob:
             # Some elements have finished before the interrupt has reached them.
             finished = self._outbox.unpublished_elements()
             interrupted = [running for running in interrupted if running.element not in finished]
-        return Report(self._core.status, running=interrupted, stopped=self._at_stop.stopped)
+        return Report(
+            self._core.status, running=interrupted, stopped=self._at_stop.stopped, retries=self._core.retries
+        )
 
     def _publish(self, report: Report, activity: Activity) -> None:
         has_ended = report.status is not Status.RUNNING
-        self._session.tasks.count_map(self._id, self._counter.take_row(activity.batches, has_ended))
+        self._session.tasks.count_map(
+            self._id, self._counter.take_row(activity.batches, report.retries, has_ended)
+        )
         if self._cache is not None:
             self._cache.save(has_ended)
         self._outbox.publish(report)

@@ -7,7 +7,8 @@
 4. If the first elements all fail in the same way, the map gives up.
 5. With `batch_size`, a batch consists of whole groups. If the call of a group fails, its halves run again.
 
-Each element is waiting, in exactly one batch, or ended. It runs again only if its batch was lost, or its group failed.
+Each element is waiting, held, in exactly one batch, or ended. It runs again only if its batch was lost, or its call
+has failed. The core holds elements that must not start yet, such as those that wait for a retry.
 """
 
 from __future__ import annotations
@@ -61,6 +62,12 @@ class Batch(Generic[C]):
         The position of the element that takes long, if the worker has reported one.
     seconds
         After this time, the worker starts no further element.
+    retries
+        How often this call was retried.
+    company
+        If this call was lost with a worker that it shared: how many calls may run while it runs, including itself.
+    cause
+        For the waiting halves of a group, the packed error of its call.
     """
 
     chunk: C
@@ -71,6 +78,13 @@ class Batch(Generic[C]):
     is_alone: bool = False
     stalled: int | None = None
     seconds: float = 0.0
+    retries: int = 0
+    company: int | None = None
+    cause: bytes | None = None
+
+    @property
+    def size(self) -> int:
+        return self.stop - self.start
 
 
 class Plan(Generic[C]):
@@ -78,8 +92,12 @@ class Plan(Generic[C]):
 
     Attributes
     ----------
-    waiting
-        The number of elements that are in no batch.
+    waiting, held
+        The numbers of elements that may start, and that the core holds back.
+    concurrency
+        The limit of running batches, or None. If the batches `overlap`, one worker can run all of them.
+    lingering
+        The number of ended batches that still count for this limit.
     element_s
         The expected seconds of an element. While it is unknown, each batch has one element.
     may_give_up
@@ -87,8 +105,20 @@ class Plan(Generic[C]):
     """
 
     def __init__(
-        self, may_batch: bool, may_give_up: bool, element_s: float | None = None, group: int = 1
+        self,
+        may_batch: bool,
+        may_give_up: bool,
+        element_s: float | None = None,
+        group: int = 1,
+        *,
+        concurrency: int | None = None,
+        overlap: bool = False,
     ) -> None:
+        self.concurrency = concurrency
+        self.overlap = overlap
+        self.lingering = 0
+        self.held = 0
+        self._companies: dict[Batch[C], int] = {}
         self._group = group
         self._largest = whole_groups(MAX_BATCH if may_batch else 1, group)
         self.may_give_up = may_give_up
@@ -108,21 +138,51 @@ class Plan(Generic[C]):
 
     @property
     def is_empty(self) -> bool:
-        return not (self.waiting or self.batches)
+        return not (self.waiting or self.held or self.batches)
 
     @property
     def unfinished(self) -> int:
-        return self.waiting + sum(batch.stop - batch.start for batch in self.batches)
+        return self.waiting + self.held + sum(batch.size for batch in self.batches)
+
+    @property
+    def next_waiting(self) -> Batch[C] | None:
+        return self._queue[0] if self._queue else None
+
+    def hold(self, batch: Batch[C]) -> None:
+        """Take out a running batch, or `next_waiting`, until `release`."""
+        if batch in self.batches:
+            self._remove(batch)
+        else:
+            self._queue.remove(batch)
+            self.waiting -= batch.size
+        self.held += batch.size
+
+    def release(self, batch: Batch[C]) -> None:
+        """Let held elements wait again, before all others."""
+        self.held -= batch.size
+        self.waiting += batch.size
+        self._queue.appendleft(batch)
+
+    def end_held(self, batch: Batch[C]) -> range:
+        self.held -= batch.size
+        return range(batch.start, batch.stop)
 
     def clear(self) -> None:
         """Release the inputs."""
         self._queue.clear()
         self.batches.clear()
+        self._companies.clear()
+        self.held = 0
         self.waiting = 0
 
     def window(self, workers: int) -> int:
         """Return how many batches may exist. They are more than the workers, so that the cluster can add workers."""
-        return 2 * max(workers, 1) + 2
+        window = 2 * max(workers, 1) + 2
+        if self.concurrency is None:
+            return window
+        if self.overlap:
+            return self.concurrency
+        return min(window, self.concurrency)
 
     def space(self, workers: int) -> int:
         return max(0, self.window(workers) * self._count(self._longest_s(workers)) - self.waiting)
@@ -139,13 +199,18 @@ class Plan(Generic[C]):
 
     def next_batch(self, workers: int) -> Batch[C] | None:
         """Return a batch to submit, if there should be another one. `workers` is the number of busy workers."""
-        if not self._queue or len(self.batches) >= self.window(workers):
+        rest = self.next_waiting
+        if rest is None:
             return None
-        rest = self._queue[0]
+        limit = min(
+            self.window(workers) - self.lingering, rest.company or math.inf, *self._companies.values()
+        )
+        if len(self.batches) >= limit:
+            return None
         share = math.ceil(self.waiting / max(2, workers))  # at the end, all workers should still have work
         longest = self._longest_s(workers)
         count = max(whole_groups(share, self._group), self._count(shortest_s(workers)))
-        count = min(count, self._count(longest), rest.largest, rest.stop - rest.start)
+        count = min(count, self._count(longest), rest.largest, rest.size)
         expected_s = count * (self.element_s or 0.0)
         batch = Batch(
             rest.chunk,
@@ -155,12 +220,16 @@ class Plan(Generic[C]):
             first=rest.start,
             is_alone=count == 1,
             seconds=min(1.3 * longest, 1.3 * expected_s + SLACK_S),
+            retries=rest.retries,
+            company=rest.company,
         )
         rest.start += count
         if rest.start == rest.stop:
             self._queue.popleft()
         self.waiting -= count
         self.batches.add(batch)
+        if batch.company is not None:
+            self._companies[batch] = batch.company
         return batch
 
     def on_stall(self, batch: Batch[C], finished: int, has_results: bool) -> range:
@@ -177,22 +246,24 @@ class Plan(Generic[C]):
             batch.start = position
         return range(start, batch.start)
 
-    def on_outcome(self, batch: Batch[C], finished: int, seconds: float, failed: int = 0) -> range:
-        """The worker has run the first `finished` elements in `seconds`. Then a group of `failed` ones has failed."""
-        self.batches.remove(batch)
+    def on_outcome(
+        self, batch: Batch[C], finished: int, seconds: float, failed: int = 0, error: bytes | None = None
+    ) -> range:
+        """The worker has run the first `finished` elements in `seconds`. Then a group of `failed` ones has raised."""
+        self._remove(batch)
         position = max(batch.start, batch.first + finished)
         self._return(batch, position + failed, batch.largest)
-        self._return(batch, position, largest=math.ceil(failed / 2))
+        self._return(batch, position, largest=math.ceil(failed / 2), cause=error)
         if finished:
             self.element_s = max(seconds / finished, 1e-9)
         return range(batch.start, batch.stop)
 
-    def on_lost(self, batch: Batch[C], overdue: int | None = None) -> range:
+    def on_lost(self, batch: Batch[C], overdue: int | None = None, error: bytes | None = None) -> range:
         """The task has failed without results. Return the elements that get its error.
 
         `overdue` is the position of an element that has ignored its time limit. A second run would take as long again.
         """
-        self.batches.remove(batch)
+        self._remove(batch)
         if batch.is_alone:
             return range(batch.start, batch.stop)
         if overdue is not None and self._group == 1 and batch.start <= overdue < batch.stop:
@@ -200,18 +271,24 @@ class Plan(Generic[C]):
             batch.stop = overdue
             self._return(batch, batch.start, batch.largest)
             return range(overdue, overdue + 1)
-        count = batch.stop - batch.start
-        if count > self._group:
-            largest = whole_groups(math.ceil(count / PARTS), self._group)
+        if batch.size > self._group:
+            self._return(batch, batch.start, largest=whole_groups(math.ceil(batch.size / PARTS), self._group))
+        elif self._group > 1:
+            self._return(batch, batch.start, largest=math.ceil(batch.size / 2), cause=error)
         else:
-            largest = math.ceil(count / 2)
-        self._return(batch, batch.start, largest)
+            self._return(batch, batch.start, largest=1)
         return range(0)
 
-    def _return(self, batch: Batch[C], position: int, largest: int) -> None:
+    def _remove(self, batch: Batch[C]) -> None:
+        self.batches.remove(batch)
+        self._companies.pop(batch, None)
+
+    def _return(self, batch: Batch[C], position: int, largest: int, cause: bytes | None = None) -> None:
         """Let the elements from `position` on wait again, before all others."""
         if position < batch.stop:
-            self._queue.appendleft(Batch(batch.chunk, position, batch.stop, largest))
+            self._queue.appendleft(
+                Batch(batch.chunk, position, batch.stop, largest, company=batch.company, cause=cause)
+            )
             self.waiting += batch.stop - position
             batch.stop = position
 

@@ -19,6 +19,7 @@ from rustray._runtime.client.inputs import outline
 from rustray._runtime.client.objects import ObjectRef, value_of
 from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS
 from rustray._runtime.maps.kinds import MAP, MapKind
+from rustray._runtime.maps.limits import DEFAULT_RULES, CallRules
 
 if TYPE_CHECKING:
     from rustray._base.model.options import TaskOptions
@@ -37,6 +38,8 @@ MAX_PARTS = 100
 """A longer tuple or dict is pickled."""
 COPIED_BYTES = 1 << 20
 """The buffers of a smaller value are copied, so that the code that runs next cannot change them."""
+KEPT_RESULT_BYTES = 32 << 20
+"""When a map with `block=False` has this many bytes of results, small results stay in the object store too."""
 _SCALARS = {"numpy.bool": bool, "numpy.float32": float, "numpy.float64": float, "numpy.int64": int}
 """These scalars of NumPy keep their value on the way through a number of Python."""
 
@@ -73,13 +76,31 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class StoredValue:
-    """A large value that stays in the object store until it is used. It is at `position` of an outcome."""
+    """A value that stays in the object store until it is used. It is at `position` of an outcome."""
 
     outcome: ObjectRef[Outcome]
     position: int
 
-    def load(self) -> Any:
-        return decode(decode(self.outcome).values[self.position])
+
+class StoredValueReader:
+    """Keeps the small values of the last outcome. Otherwise a loop would unpickle that outcome for each of them."""
+
+    def __init__(self) -> None:
+        self._last: tuple[object, dict[int, Item]] = None, {}
+
+    def load(self, stored: StoredValue) -> Any:
+        ref, small = self._last
+        if ref is stored.outcome and stored.position in small:
+            return decode(small[stored.position])
+        items = decode(stored.outcome).values
+        # A large value uses the memory of its item, so two reads must not share the item.
+        small = {
+            position: item
+            for position, item in enumerate(items)
+            if type(item) is Item and item.size < INLINE_LIMIT
+        }
+        self._last = stored.outcome, small
+        return decode(items[stored.position])
 
 
 @dataclass(frozen=True)
@@ -183,6 +204,10 @@ def refs_in(items: Sequence[Any] | Rows) -> list[ObjectRef]:
     return refs
 
 
+class Advice(str):
+    """A note that a filter for `RustRayWarning` hides."""
+
+
 class Point(dict[str, Any]):
     """A point of `rustray.grid`. `rustray.map` passes its entries as keyword arguments."""
 
@@ -250,6 +275,8 @@ class MapRequest:
     observer: int = 0
     recipes: Sequence[bytes] = ()
     ranks: Ranks | None = None  # only for a run in a workspace
+    rules: CallRules = DEFAULT_RULES
+    keeps_stored: bool = False  # see `MapState`
 
 
 @dataclass
@@ -276,6 +303,10 @@ class Outcome:
         Whether the error of `has_raised` comes from the factory of `rustray.per_worker`.
     failed_group
         If this error belongs to a group that must be divided, its number of inputs. Otherwise 0.
+    has_threads
+        Whether an async call has left running threads, as `asyncio.to_thread` does when it is cancelled.
+    is_loop_busy
+        Whether the async calls of this worker need most of a CPU.
     """
 
     values: list[object] = field(default_factory=list)
@@ -289,6 +320,8 @@ class Outcome:
     size: int = 0
     has_failed_to_load: bool = False
     failed_group: int = 0
+    has_threads: bool = False
+    is_loop_busy: bool = False
 
 
 class Elements(NamedTuple):
@@ -415,3 +448,5 @@ class Report:
     notes: Sequence[str] = ()
     stopped: Stopped | None = None
     expected_s: float | None = None
+    retries: int = 0  # see `MapCore`
+    held: int = 0  # see `Plan`

@@ -54,6 +54,10 @@ class Outbox:
             self._unpublished.append(piece)
             return self._dropped + len(self._pieces) + len(self._unpublished) - 1
 
+    @property
+    def has_unpublished(self) -> bool:
+        return bool(self._unpublished)
+
     def unpublished_elements(self) -> set[int]:
         return {index for piece in self._unpublished for index in piece.indices}
 
@@ -100,6 +104,7 @@ class ElementCounter:
         self._done = 0
         self._failed = 0
         self._reported = Count(0, 0, 0, 0)
+        self._reported_retries = 0
         self._started = time.monotonic()
         self._last_piece = self._started
 
@@ -115,7 +120,7 @@ class ElementCounter:
         self._failed += len(piece.errors)
         self._last_piece = time.monotonic()
 
-    def take_row(self, running: Counter[Any], has_ended: bool) -> Owned:
+    def take_row(self, running: Counter[Any], retries: int, has_ended: bool) -> Owned:
         """Return the present state, and the changes since the last call. `running` has the batches by node."""
         now = time.monotonic()
         total = max(self._inputs, self._total or 0)
@@ -139,6 +144,8 @@ class ElementCounter:
             progress["remaining_s"] = None
         before = self._reported
         self._reported = count
+        new_retries = retries - self._reported_retries
+        self._reported_retries = retries
         return Owned(
             self._name,
             waiting=progress["waiting"],
@@ -146,6 +153,7 @@ class ElementCounter:
             failed=count.failed - before.failed,
             cancelled=progress["cancelled"],
             finished=count.done - before.done,
+            retried=new_retries,
             map=progress,
         )
 

@@ -17,15 +17,17 @@ from types import CodeType
 from typing import Protocol
 from weakref import WeakSet
 
-from rustray._base.errors import RustRayError
+from rustray._base.errors import OptionError, RustRayError
 from rustray._base.model.options import TaskOptions
 from rustray._base.system.signals import signal_handlers
 from rustray._base.text import counted
 from rustray._base.text.file_names import cell_names
 from rustray._base.wire.messages.tasks import Notice, Printed
+from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.ipykernel import is_restart, kernel_shell
 from rustray._pickling.serialization import serialize_code
 from rustray._pickling.serialization.hooks import noted_code
+from rustray._pickling.serialization.snapshot import Taken
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.functions import LimitedCalls
@@ -40,8 +42,10 @@ from rustray._runtime.maps.card import MapBar, MapCard
 from rustray._runtime.maps.file_access import file_access, works_in_copy
 from rustray._runtime.maps.inputs import MAX_CHUNK, InputChunk, Inputs
 from rustray._runtime.maps.job import MapJob
+from rustray._runtime.maps.limits import ASYNC_CONCURRENCY, DEFAULT_RULES, CallRules
 from rustray._runtime.maps.random_numbers import SeededSnapshot, Splitter
 from rustray._runtime.maps.records import (
+    Advice,
     Chunk,
     Layout,
     MapRequest,
@@ -67,6 +71,10 @@ SAME_NUMBERS = (
     "Several inputs, or the methods of their class, use the same random generator. So elements may draw the same "
     "numbers. Use the generator in the mapped function, or give each input its own one, such as rng.spawn(n)."
 )
+OVERLAPPING_NUMBERS = (
+    "Async elements overlap, so their random numbers would depend on their timing. Create a generator in each element, "
+    "such as random.Random(x) for the input x."
+)
 _running: WeakSet[MapRun] = WeakSet()
 
 
@@ -81,6 +89,17 @@ class Owner(Protocol):
 
 def _is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()
+
+
+def _async_options(name: str, options: TaskOptions, seed: int | None) -> TaskOptions:
+    """Refuse what cannot be kept apart between overlapping elements, and add the default concurrency."""
+    if seed is not None:
+        raise OptionError(f"{name} cannot use the option seed. {OVERLAPPING_NUMBERS}")
+    if options.max_calls:
+        raise OptionError(
+            f"{name} cannot use max_calls, because async elements share their worker. Remove it."
+        )
+    return dataclasses.replace(options, max_concurrency=options.max_concurrency or ASYNC_CONCURRENCY)
 
 
 def own_job(session: Session, request: MapRequest, state: MapState) -> Owner:
@@ -204,7 +223,11 @@ class MapRun(MapReader):
         keep: Keep | None,
         card: MapCard | None = None,
         quiet_s: float = 0.0,
+        rules: CallRules = DEFAULT_RULES,
     ) -> None:
+        if rules.is_async:
+            options = _async_options(layout.name, options, seed)
+        self._rules = rules
         self._quiet_s: float | None = quiet_s
         self._session = session
         self._block = block
@@ -214,7 +237,7 @@ class MapRun(MapReader):
         state.keeps_stored = not block
         state.index = inputs.index
         if inputs.hides_column:
-            state.notes[HIDDEN_COLUMN] = None
+            state.notes[Advice(HIDDEN_COLUMN)] = None
         state.add_inputs(inputs.shown)
         # The unfinished inputs for which the results have only a description.
         self._large: dict[int, object] = {}
@@ -227,7 +250,7 @@ class MapRun(MapReader):
         self._definitions: set[object] = set(taken.classes)
         self._added: SeededSnapshot | None = None
         id = card.id if card else uuid.uuid4().hex
-        shared = self._splitter.split(taken)
+        shared = self._split(taken)
         is_copy = works_in_copy(session, options)
         self._reuse: Reuse | None = None
         if layout.kind.is_saved:
@@ -254,6 +277,7 @@ class MapRun(MapReader):
             with_torch="torch" in sys.modules,
             kind=layout.kind,
             is_cached=options.cache,
+            has_rate=rules.max_rate is not None,
             is_copy=is_copy,
         )
         code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
@@ -274,6 +298,8 @@ class MapRun(MapReader):
             cell_names=dict(cell_names),
             observer=session.tasks.observer,
             recipes=taken.recipes,
+            rules=rules,
+            keeps_stored=state.keeps_stored,
         )
         if card is None and kernel_shell() is not None and not session.is_worker:
             card = MapCard(state, id)
@@ -358,7 +384,8 @@ class MapRun(MapReader):
         ahead = min(ahead, int(AHEAD_BYTES / (self._input_bytes + 1)))
         # However large the inputs are, each worker needs some.
         ahead = max(ahead, (state.report.window + 1) * inputs.group)
-        unfinished = inputs.count - state.done - len(state.errors)
+        # Held elements give the workers nothing to do.
+        unfinished = inputs.count - state.done - len(state.errors) - state.report.held
         return min(largest, ahead - unfinished)
 
     def _feed(self) -> bool:
@@ -397,9 +424,17 @@ class MapRun(MapReader):
         if chunk.is_last:
             self._inputs = None
             if not inputs.count:
-                state.notes[NO_INPUTS] = None
+                state.notes[Advice(NO_INPUTS)] = None
         self._owner.add(chunk)
         return not chunk.is_last
+
+    def _split(self, taken: Taken) -> SeededSnapshot:
+        if taken.generators and self._rules.is_async:
+            kind = class_name(type(taken.generators[0]))
+            raise OptionError(
+                f"{self.state.layout.name} uses a random generator ({kind}). {OVERLAPPING_NUMBERS}"
+            )
+        return self._splitter.split(taken)
 
     def _addition(self, definitions: set[object], read: InputChunk) -> SeededSnapshot | None:
         """Return the snapshot for the code of local modules in the inputs so far."""
@@ -411,7 +446,7 @@ class MapRun(MapReader):
             taken = self._session.code.take(
                 list(self._definitions), "the code in the inputs", keep=self._keep
             )
-            self._added = self._splitter.split(taken)
+            self._added = self._split(taken)
         return self._added
 
     def _take(self, report: Report) -> None:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from numbers import Number
 from typing import Any
 
+from rustray._base.advice import is_hidden
 from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.text import counted, duration, pace_left, rate_text, short_duration, time_left
@@ -24,6 +25,8 @@ from rustray._runtime.console.cells import running_cell
 from rustray._runtime.console.output import plain_text
 from rustray._runtime.maps.failures import MAX_NAMED, FailureGroups, Row, label
 from rustray._runtime.maps.records import (
+    KEPT_RESULT_BYTES,
+    Advice,
     Item,
     Layout,
     Origin,
@@ -33,6 +36,7 @@ from rustray._runtime.maps.records import (
     Report,
     Status,
     StoredValue,
+    StoredValueReader,
     decode,
 )
 
@@ -82,6 +86,8 @@ class MapState:
         self.errors: dict[int, bytes] = {}
         self.keeps_stored = False
         self.has_stored = False
+        self._result_bytes = 0
+        self._stored_values = StoredValueReader()
         self.order: list[Sequence[int]] = []
         self.report = Report()
         self.notes: dict[str, None] = {}
@@ -118,6 +124,7 @@ class MapState:
         part = slice(piece.offset, piece.offset + len(indices))
         values = outcome.values[part]
         seconds = outcome.seconds[part]
+        self._result_bytes += outcome.size
         if errors or outcome.size:
             self._unpack(piece, values, errors)
         elif not outcome.is_plain:
@@ -143,8 +150,9 @@ class MapState:
 
     def _unpack(self, piece: Piece, values: list[object], errors: dict[int, bytes]) -> None:
         """Decode the values of a piece in place. If a value cannot be unpickled, add its error to `errors`."""
+        has_space = self._result_bytes < KEPT_RESULT_BYTES
         for position, (index, item) in enumerate(zip(piece.indices, values, strict=True)):
-            is_large = type(item) is Item and item.size >= INLINE_LIMIT
+            is_large = type(item) is Item and (item.size >= INLINE_LIMIT or not has_space)
             if index in errors:
                 values[position] = MISSING
             elif self.keeps_stored and is_large and isinstance(piece.outcome, ObjectRef):
@@ -177,7 +185,7 @@ class MapState:
     def value(self, index: int) -> Any:
         """Return the value of an element, or `MISSING`. Each call unpickles a `StoredValue` again."""
         value = self.values[index]
-        return value.load() if type(value) is StoredValue else value
+        return self._stored_values.load(value) if type(value) is StoredValue else value
 
     def end(self) -> None:
         with self.changed:
@@ -232,6 +240,8 @@ class MapState:
         ]
         if self.total is None:
             parts[0] += " done"
+        if report.retries:
+            parts.append("1 retry" if report.retries == 1 else f"{report.retries:,} retries")
         if self.watched:
             parts.append(f"{counted(len(self.watched), 'file')} watched")
         if self.has_ended and reused:
@@ -310,7 +320,8 @@ class MapState:
         return f"{self.layout.inputs[0]} {index} ({label(value)})" if is_opaque else label(value)
 
     def sentences(self) -> list[str]:
-        return [*self.notes, *self.report.notes][:MAX_NOTES]
+        notes = [*self.notes, *self.report.notes]
+        return [note for note in notes if not (isinstance(note, Advice) and is_hidden(note))][:MAX_NOTES]
 
     def details(self) -> list[str]:
         """Return `rows` and `sentences` as indented lines."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import pickle
 import time
@@ -15,20 +16,23 @@ from typing import Any
 from rustray._base.errors import RuntimeEnvSetupError, RustRayError, TaskTimeoutError
 from rustray._base.errors.error_packing import pack_system_error, read_summary, unpack_error
 from rustray._base.model.ids import task_id
-from rustray._base.wire.messages.tasks import Notice, Stall
+from rustray._base.wire.messages.tasks import CallBegun, Notice, Stall
+from rustray._pickling.serialization import serialize
 from rustray._runtime.client.cancellation import Stop, Stopped, finish_stop
 from rustray._runtime.client.objects import ObjectRef, error_of, is_inline, task_of, value_of, when_ready
 from rustray._runtime.client.records import INLINE_LIMIT, Sink, Task
 from rustray._runtime.client.scheduling_classes import scheduling_class
 from rustray._runtime.client.session import Session
-from rustray._runtime.client.tasks import TaskTemplate
+from rustray._runtime.client.tasks import TaskTemplate, includes_error
 from rustray._runtime.maps import events
 from rustray._runtime.maps.plan import Batch
 from rustray._runtime.maps.records import (
+    KEPT_RESULT_BYTES,
     Chunk,
     Elements,
     MapRequest,
     Outcome,
+    Piece,
     RunningElement,
     Status,
     items_text,
@@ -36,6 +40,8 @@ from rustray._runtime.maps.records import (
 
 LINE_OVERDUE_S = 2.5
 """If a worker does not report the line of a long element for this many seconds, its node is asked."""
+STORED_BYTES = 2048
+"""A smaller outcome needs less memory than its entry in the object store."""
 OLDEST = 3
 """The number of tasks that `rustray.explain` describes."""
 
@@ -82,9 +88,13 @@ class BatchTasks:
         self._post = post
         self._keeps = keeps
         self._sent: dict[Batch[Chunk], _SentBatch] = {}
-        self._limit = session.tasks.limit_of(request.id, request.options.max_concurrency)
+        self._result_bytes = 0
+        self._prepare()
+
+    def _prepare(self) -> None:
+        request = self._request
         self._target = scheduling_class(
-            session,
+            self._session,
             request.code,
             request.layout.name,
             request.options,
@@ -102,22 +112,29 @@ class BatchTasks:
         batch = action.batch
         template = TaskTemplate(
             returns=layout.kind.result_count(layout.outputs),
-            # The plan divides a larger batch instead, to find the element that crashes.
-            retries=request.options.max_retries if batch.is_alone else 0,
-            retry_exceptions=request.options.retry_exceptions,
+            retries=self._task_retries(batch),
             timeout=request.options.timeout,
             output=partial(self._on_notice, batch),
-            limit=self._limit,
             observer=request.observer,
         )
         arguments = self._elements(action), batch.chunk.source
-        refs: list[ObjectRef] = self._session.tasks.submit(self._target, template, arguments, {})
+        refs: list[ObjectRef] = self._send(batch, template, arguments)
         task = task_of(refs[1])
         self._sent[batch] = _SentBatch(task, refs)
         if task is not None:
             task.input = self._input_text(batch.chunk, batch.start, batch.stop)
         when_ready(refs[1], lambda: self._post(partial(self._ended, batch)))
         return refs
+
+    def _send(self, batch: Batch[Chunk], template: TaskTemplate, arguments: tuple[object, ...]) -> Any:
+        return self._session.tasks.submit(self._target, template, arguments, {})
+
+    def _task_retries(self, batch: Batch[Chunk]) -> int:
+        """Return how often the task repeats itself after a crash."""
+        # The plan divides a larger batch instead, to find the element that crashes.
+        if not batch.is_alone or self._request.rules.core_retries_crashes:
+            return 0
+        return max(-1, self._request.options.max_retries - batch.retries)
 
     def _elements(self, action: events.Submit) -> Elements | bytes:
         batch = action.batch
@@ -153,10 +170,31 @@ class BatchTasks:
         started = stopped.interrupted + stopped.killed + stopped.left
         return dataclasses.replace(stopped, dropped=max(0, unfinished - started))
 
+    def stored(self, delivery: events.Deliver) -> Piece:
+        """Return the piece of a delivery. Move its values to the object store if too many are in memory."""
+        piece = delivery.piece
+        size = delivery.outcome.size
+        self._result_bytes += size
+        is_full = self._request.keeps_stored and self._result_bytes >= KEPT_RESULT_BYTES
+        if (
+            is_full
+            and size >= STORED_BYTES
+            and piece.outcome is delivery.outcome
+            and self._session.backend.is_native
+        ):
+            with contextlib.suppress(RustRayError):  # if the store is full, the values stay in memory
+                packed = serialize(delivery.outcome, "the results of a map")
+                return piece._replace(outcome=self._session.writer.put_pickled(packed, in_store=True))
+        return piece
+
     def close(self) -> None:
         """Release the inputs and the shared variables. Failed tasks and the cell server keep this object."""
         self._sent.clear()
-        del self._target, self._request
+        self._release_workers()
+        del self._request
+
+    def _release_workers(self) -> None:
+        del self._target
 
     # -- running tasks ---------------------------------------------------------------------------------
 
@@ -169,7 +207,7 @@ class BatchTasks:
                 if task is None or task.sent_to is None:
                     continue
                 runners.add(id(task.sent_to))
-                seconds = task.sent_to.run_s(task)
+                seconds = self._run_s(batch, task)
                 if seconds is None:
                     continue
                 activity.batches[getattr(task.sent_to, "node", 0)] += 1  # an engine does not name the node
@@ -180,6 +218,10 @@ class BatchTasks:
         # On an engine, all tasks have the same runner.
         activity.workers = max(activity.batches.total(), len(runners))
         return activity
+
+    def _run_s(self, batch: Batch[Chunk], task: Task) -> float | None:
+        assert task.sent_to is not None
+        return task.sent_to.run_s(task)
 
     def oldest(self) -> list[tuple[str, int | None]]:
         """Return `Report.tasks`."""
@@ -195,6 +237,8 @@ class BatchTasks:
         """Called in the thread that receives messages."""
         if isinstance(notice, Stall):
             self._post(partial(self._stalled, batch, notice))
+        elif isinstance(notice, CallBegun):
+            self._post(partial(events.BatchBegun, batch))
         else:
             self._output(notice, name, task)
 
@@ -218,13 +262,27 @@ class BatchTasks:
                 return events.StopRequested(Status.STOPPED)
             if self._request.layout.kind.has_several_tasks and _is_setup_error(outcome):
                 return events.SetupFailed(batch, outcome)
-            return events.BatchLost(batch, outcome, _overdue_element(outcome))
+            return self._lost(batch, outcome)
         if sent.task is not None:
             self._report_errors(sent.task, batch, outcome)
         answer = events.BatchAnswered(batch, outcome, error, is_cancelled)
+        if error is not None and not is_cancelled:
+            answer.is_retryable = includes_error(self._request.options.retry_exceptions, error)
         if not is_inline(ref) and (self._keeps or outcome.size >= INLINE_LIMIT):
             answer.ref = ref
         return answer
+
+    def _lost(self, batch: Batch[Chunk], packed: bytes) -> events.Event:
+        is_retryable = includes_error(self._request.options.retry_exceptions, packed)
+        lost = events.BatchLost(batch, packed, is_crash=False, is_retryable=is_retryable)
+        # An exception of the user's code is not a crash, and unpickling it may import the user's modules.
+        if not read_summary(packed).function_name:
+            error = unpack_error(packed)
+            if isinstance(error, TaskTimeoutError):
+                lost.overdue = error.element
+            else:
+                lost.is_crash = True
+        return lost
 
     def _report_errors(self, task: Task, batch: Batch[Chunk], outcome: Outcome) -> None:
         """The task has succeeded, but the dashboard must show the errors of its elements."""
@@ -251,11 +309,3 @@ def _running_element(batch: Batch[Chunk]) -> int | None:
 
 def _is_setup_error(packed: bytes) -> bool:
     return read_summary(packed).type_name.endswith(RuntimeEnvSetupError.__name__)
-
-
-def _overdue_element(packed: bytes) -> int | None:
-    # The owner does not unpickle an exception of the user's code.
-    if read_summary(packed).function_name:
-        return None
-    error = unpack_error(packed)
-    return error.element if isinstance(error, TaskTimeoutError) else None

@@ -24,6 +24,7 @@ from rustray._runtime.worker.executor import (
     check_generator,
     sampler,
 )
+from rustray._runtime.worker.time_limits import Clock
 from rustray.actor import ActorExit
 
 T = TypeVar("T")
@@ -209,7 +210,7 @@ async def _attempt(
         args, kwargs = await _await_thread(reading)
     else:
         args, kwargs = executor.arguments(call, lent)
-    with _time_limit(executor, call, task) if call.timeout else _NO_LIMIT:
+    with time_limit(executor.clock_of(task, call)) if call.timeout else _NO_LIMIT:
         function = find(call)
         try:
             value = function(*args, **kwargs)
@@ -226,7 +227,7 @@ async def _attempt(
     results = executor.results(channel, call, task)
     try:
         while True:
-            with _time_limit(executor, call, task) if call.timeout else _NO_LIMIT:
+            with time_limit(executor.clock_of(task, call)) if call.timeout else _NO_LIMIT:
                 item = await anext(value, results)
             if item is results or results.add(item):
                 break
@@ -243,9 +244,8 @@ _NO_LIMIT = contextlib.nullcontext()
 
 
 @contextlib.contextmanager
-def _time_limit(executor: Executor, call: Call, task: Running) -> Iterator[None]:
+def time_limit(clock: Clock) -> Iterator[None]:
     """Do the same as `Clock.run` for a coroutine."""
-    clock = executor.clock_of(task, call)
     loop = asyncio.get_running_loop()
     coroutine = asyncio.current_task()
     assert coroutine is not None

@@ -22,9 +22,11 @@ from rustray._runtime.client.scheduling_classes import key_of
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps.batch import FunctionCaller
 from rustray._runtime.maps.inputs import Inputs, combinations
+from rustray._runtime.maps.limits import CallRules
 from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapRun, Work
+from rustray._ui.notebook.async_cell import AsyncMappedCell
 from rustray._ui.notebook.cell_source import CellCode, read_cell
 from rustray._ui.notebook.map_owner import start_in_server, uploader
 from rustray._ui.notebook.named_cells import named_cells
@@ -40,6 +42,8 @@ MAP_OPTIONS = {
     "keeps_errors": "--keep-errors",
     "seed": "--seed",
     "max_concurrency": "--concurrency",
+    "max_rate": "--rate",
+    "retry_on": "--retry-on",
 }
 """The options that need `--map`."""
 
@@ -83,6 +87,15 @@ def add_map_options(parser: Parser) -> None:
         metavar="N",
         help="how many elements run at the same time",
     )
+    parser.add_argument(
+        "--rate", dest="max_rate", type=float, metavar="N", help="how many elements may begin per second"
+    )
+    parser.add_argument(
+        "--retry-on",
+        action="append",
+        metavar="ERROR",
+        help="retry an element that raises this exception, after a growing delay",
+    )
 
 
 class CellOptions(TypedDict, total=False):
@@ -99,6 +112,8 @@ class CellOptions(TypedDict, total=False):
     depends_on: list[str]
     keeps_errors: bool
     seed: int
+    max_rate: float
+    retry_on: list[str]
     profile: bool
     workspace: str
     ranks: int
@@ -226,7 +241,9 @@ def run_map(
     only = options.pop("only", ())
     if seed is not None:
         check.count(least=0)("--seed", seed)
-    task_options = TaskOptions.build(options)
+    max_rate = check.rate("--rate", options.pop("max_rate", None))
+    retried = [shell.ev(exception) for exception in options.pop("retry_on", ())]
+    task_options = TaskOptions.build({**options, "retry_exceptions": retried or None})
     _check_independent(loops)
     iterables: list[Iterable[object]] = [only] if only else [shell.ev(loop.iterable) for loop in loops]
     inputs = Inputs(iterables[0] if len(iterables) == 1 else combinations(iterables))
@@ -246,7 +263,11 @@ def run_map(
     identity = name if "name" in given or wanted else _cell_id(shell)
     if not identity and resume:
         raise OptionError("%%remote: --resume needs --name or -o here, to find the earlier run of this cell.")
-    work = cell.work(identity, MappedCell, target, own, target=target, seed=seed, depends_on=depends_on)
+    has_await = compiled(cell.code.source, cell.file, target).co_flags & inspect.CO_COROUTINE
+    # The worker of an async map ends with the map, and a debugger needs it.
+    rules = CallRules(is_async=bool(has_await) and not only, max_rate=max_rate)
+    cell_class = AsyncMappedCell if rules.is_async else MappedCell
+    work = cell.work(identity, cell_class, target, own, target=target, seed=seed, depends_on=depends_on)
     named_cells(shell.user_ns).pop(name, None)
     run = MapRun(
         session,
@@ -259,6 +280,7 @@ def run_map(
         seed=seed,
         block=block,
         keep=uploader(session),
+        rules=rules,
     )
     has_value = cell.code.has_value
     # The traceback of a failed cell keeps this frame.

@@ -181,22 +181,28 @@ class MappedCell:
         space[ELEMENTS_NAME] = (element,)
         try:
             _execute(self._code, space)
-            if FINISHED_NAME not in space:
-                return ()
-            value = space.get(VALUE_NAME)
-            show_figures(value)
-            # Encoded here, because functions in the result need the variables that the cell has assigned.
-            row = [value]
-            for name in self._wanted:  # a loop is faster than `_wanted`
-                row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
-            return encode(tuple(row), "the result of the cell")
+            return self._result(space)
         except Exception as error:
-            if type(error) is NameError and error.name in self._own:
-                error.args = (f"{error}. {CARRIED.format(error.name)}",)
-            vars(error)[ENDED_GLOBALS] = space, space.copy()
+            self._explain(error, space)
             raise
         finally:
             self._drop_own()
+
+    def _result(self, space: dict[str, object]) -> object:
+        if FINISHED_NAME not in space:
+            return ()
+        value = space.get(VALUE_NAME)
+        show_figures(value)
+        # Encoded here, because functions in the result need the variables that the cell has assigned.
+        row = [value]
+        for name in self._wanted:  # a loop is faster than `_wanted`
+            row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
+        return encode(tuple(row), "the result of the cell")
+
+    def _explain(self, error: Exception, space: dict[str, object]) -> None:
+        if type(error) is NameError and error.name in self._own:
+            error.args = (f"{error}. {CARRIED.format(error.name)}",)
+        vars(error)[ENDED_GLOBALS] = space, space.copy()
 
 
 def _names_in_functions(code: CodeType) -> set[str]:

@@ -191,3 +191,18 @@ def test_an_inner_map_gets_a_seed_and_shows_its_error() -> None:
     assert len({*first, *second}) == 8 and rustray.map(draws, range(2), seed=0) == [first, second]
     with pytest.raises(rustray.MapError, match="an inner map has failed for run=0: ZeroDivisionError"):
         rustray.map(lambda _subject: rustray.map(lambda run: 1 / run, range(2)), [1])
+
+
+def test_small_results_stay_in_the_store_when_there_are_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in "state", "tasks":
+        monkeypatch.setattr(f"rustray._runtime.maps.{module}.KEPT_RESULT_BYTES", 0)
+    results = rustray.map(lambda n: np.full(1000, n), range(100), block=False)
+    assert sum(array[0] for _n, array in results.as_completed()) == 4950
+    for array in results:
+        array[0] = -1  # each access gives a copy
+    assert [array[0] for array in results[::-1]] == list(range(100))[::-1]
+
+
+def test_max_rate_also_limits_plain_functions() -> None:
+    began = time.monotonic()
+    assert max(rustray.map(lambda _n: time.monotonic(), range(12), max_rate=20)) > began + 0.5

@@ -42,6 +42,18 @@ def test_errors_of_the_cell_server_are_raised(notebook: Notebook) -> None:
 # -- loops -------------------------------------------------------------------------------------------------
 
 
+def test_elements_with_await_overlap_and_keep_their_variables(notebook: Notebook) -> None:
+    notebook.run("import asyncio\nbarrier = None\ndef read_twice(): return twice")
+    shown = notebook.run(
+        "%%remote --map 'n in range(20)' --rate 500 --retry-on OSError\n"
+        "if barrier is None:\n    barrier = asyncio.Barrier(20)\n"
+        "twice = 2 * n\nawait barrier.wait()\nawait asyncio.to_thread(lambda: twice + n)"
+    )
+    assert (shown.error, shown.value) == ("", str(list(range(0, 60, 3))))
+    shown = notebook.run("%%remote --map 'n in [1]'\ntwice = await asyncio.sleep(0)\nread_twice()")
+    assert "Pass it as an argument" in shown.card
+
+
 def test_map_returns_a_list_of_values(notebook: Notebook) -> None:
     notebook.run("k, pairs = 10, [(1, 'a'), (2, 'b'), (3, 'c')]")
     shown = notebook.run(

@@ -192,7 +192,11 @@ class Stall(_Part):
     """The pickled `maps.records.Outcome` of the earlier elements, if they can be sent in this way."""
 
 
-Notice = Printed | Logged | Samples | FilesWritten | Stall
+class CallBegun(_Part):
+    """A map with `max_rate` has made the call of this task."""
+
+
+Notice = Printed | Logged | Samples | FilesWritten | Stall | CallBegun
 """All that a task sends to its submitter before its result. Notices keep their order, on all backends."""
 
 

@@ -62,3 +62,11 @@ def test_a_failed_setup_ends_the_map_with_one_error() -> None:
         action for submit in submits for action in core.step(events.SetupFailed(submit.batch, ERROR), 0.0)
     ]
     assert (delivery.piece.errors, stop, core.status) == ({0: ERROR}, events.StopTasks(98), Status.NOT_LOADED)
+
+
+def test_a_map_is_not_done_after_an_error_of_its_job() -> None:
+    core = MapCore(Plan(may_batch=True, may_give_up=True))
+    core.step(events.InputsAdded(Chunk([], [], [], [], is_plain=True, is_last=True)), 0.0)
+    core.step(events.Aborted(MemoryError()), 0.0)
+    core.step(events.TasksStopped(), 0.0)
+    assert core.status is Status.STOPPED

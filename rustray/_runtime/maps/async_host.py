@@ -1,0 +1,204 @@
+"""Runs the async elements of a map in a worker: see `async_tasks`. The results are the same as in `batch`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import pickle
+import threading
+from array import array
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from time import perf_counter
+from typing import Any
+
+from rustray._base.errors.error_packing import pack_error
+from rustray._base.errors.task_error import Frame, user_stack
+from rustray._base.text.code import line_of
+from rustray._base.wire.messages.tasks import CallBegun, Stall
+from rustray._pickling.integrations.settings.cell_settings import use_settings
+from rustray._pickling.serialization import Packed, deserialize
+from rustray._runtime.cache.observer import BatchFiles
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.records import Running
+from rustray._runtime.maps.async_loop import CpuMeter, ElementThreads, element_threads, lasting_loop, run_in
+from rustray._runtime.maps.batch import BatchRunner, has_failed_to_load
+from rustray._runtime.maps.groups import rows_of, wrong_result
+from rustray._runtime.maps.limits import WARM_UP_S
+from rustray._runtime.maps.records import Elements, Item, Outcome, decode, encode, items_text
+from rustray._runtime.worker.channel import running
+from rustray._runtime.worker.coroutines import time_limit
+from rustray._runtime.worker.executor import PartialFailure
+from rustray._runtime.worker.time_limits import Clock
+
+LINE_EVERY_S = 2.0
+"""A long element reports its line at this interval, which is below `tasks.LINE_OVERDUE_S`."""
+SEARCH_EVERY_S = 1.0
+"""The time between two searches for changed variables."""
+SPARE_THREADS = 32
+"""An element may use several threads at once."""
+
+
+class AsyncHost:
+    """The actor. `code` has the `BatchRunner` of the map."""
+
+    def __init__(self, code: Packed, map_id: str, concurrency: int) -> None:
+        self._loop = lasting_loop()
+        self._pool = ThreadPoolExecutor(concurrency + SPARE_THREADS, "rustray-map-element")
+        self._calls: set[asyncio.Task[Any]] = set()
+        self._lingering: dict[int, ElementThreads] = {}
+        self._cpu = CpuMeter()
+        self._warm_up_s = WARM_UP_S
+        self._next_search = 0.0
+        self._load_error: Exception | None = None
+        # Each call inherits the context variables that the constructor has set, for example in a setup step.
+        try:
+            self._runner: BatchRunner = deserialize(code.pickle)
+            self._loaded = self._runner.load(map_id)
+        except Exception as error:  # the calls fail with it, as the tasks of other maps do
+            self._load_error = error
+
+    async def start(self) -> None:
+        """Answer as soon as elements can run."""
+
+    async def run(self, packed: Elements | bytes, source: Any) -> tuple[Outcome, None]:
+        """Make one call. The arguments are the same as for `BatchRunner`."""
+        if self._load_error is not None:
+            raise self._load_error.with_traceback(None)
+        elements: Elements = pickle.loads(packed) if isinstance(packed, bytes) else packed
+        task = running.get()
+        call = asyncio.current_task()
+        assert task is not None and call is not None
+        if task.clock is not None:
+            task.clock.stop()  # the limit is only for the user's code
+        self._calls.add(call)
+        try:
+            outcome, error = await run_in(self._loop, self._run(task, elements, source))
+        finally:
+            self._calls.remove(call)
+        if error is not None:
+            raise PartialFailure(error, {0: outcome})
+        return outcome, None
+
+    async def join_threads(self, number: int) -> None:
+        """Wait for the threads that the call with this number has left."""
+        futures = self._lingering.pop(number).running()
+        await asyncio.gather(*map(asyncio.wrap_future, futures), return_exceptions=True)
+
+    async def cancel(self) -> None:
+        for call in self._calls:
+            if not call.cancelling():
+                call.cancel()
+
+    async def close(self) -> None:
+        """End the thread of this actor's own loop. A Dask worker outlives its actors."""
+        if (own_loop := asyncio.get_running_loop()) is not self._loop:
+            own_loop.call_soon(own_loop.stop)
+
+    async def _run(
+        self, task: Running, elements: Elements, source: Any
+    ) -> tuple[Outcome, BaseException | None]:
+        loaded = self._loaded
+        assert loaded.observer is not None and loaded.loads is not None
+        items = loaded.items_of(elements, source)
+        task.input = items_text(items)
+        if len(items) == 1:
+            task.only_element = elements.indices[0]
+        threads = ElementThreads(self._pool)
+        element_threads.set(threads)
+        files = BatchFiles(loaded.observer)
+        error = None
+        began = perf_counter()
+        try:
+            with use_settings(loaded.settings), files.element(lambda: 0), self._reporting(task):
+                outcome = await self._call(task, items, is_group=elements.batch_size is not None)
+        except BaseException as raised:
+            if _is_own_cancellation(raised):
+                raise
+            error = raised
+            outcome = Outcome([None], has_raised=True, has_failed_to_load=has_failed_to_load(raised))
+            if len(items) > 1 and not outcome.has_failed_to_load:
+                outcome.failed_group = len(items)
+        count = len(outcome.values)
+        task.elements = count
+        outcome.seconds = array("d", [(perf_counter() - began) / count]) * count
+        files.end_group(range(count), reason="")
+        outcome.reads = files.report(range(count), loaded.loads.has_changed)
+        if perf_counter() >= self._next_search:
+            self._next_search = perf_counter() + SEARCH_EVERY_S
+            outcome.changed = loaded.copy.change()
+        outcome.is_loop_busy = self._cpu.is_busy()
+        if threads.running():
+            outcome.has_threads = True
+            self._lingering[task.number] = threads
+        return outcome, error
+
+    async def _call(self, task: Running, items: Any, *, is_group: bool) -> Outcome:
+        name = self._runner.name
+        if ObjectRef in map(type, items):
+            # The value may not exist yet, and the other elements must continue.
+            inputs = await asyncio.to_thread(lambda: list(map(decode, items)))
+        else:
+            inputs = list(map(decode, items))
+        function: Any = self._loaded.copy.call
+        with contextlib.ExitStack() as limits:
+            if isinstance(task.clock, Clock):
+                limits.enter_context(time_limit(task.clock))
+            result = await function(inputs if is_group else inputs[0])
+        count = len(inputs)
+        if not is_group:
+            rows = [result]
+        elif (error := wrong_result(name, result, items)) is None:
+            rows = rows_of(result, count)
+        else:
+            packed = pack_error(error, name, pid=os.getpid())
+            return Outcome([None] * count, errors=dict.fromkeys(range(count), packed))
+        values = [encode(row, f"the result of {name}()") for row in rows]
+        encoded = [value for value in values if type(value) is Item]
+        if threading.current_thread() is not threading.main_thread():
+            # On an engine, other elements run before the answer is packed. They may overwrite a large value.
+            for item in encoded:
+                item.buffers = [
+                    buffer if type(buffer) is bytes else bytearray(buffer) for buffer in item.buffers
+                ]
+        return Outcome(values, size=sum(item.size for item in encoded))
+
+    @contextlib.contextmanager
+    def _reporting(self, task: Running) -> Iterator[None]:
+        """Report that the call has begun, and later the line at which it waits."""
+        call = asyncio.current_task()
+        assert call is not None
+
+        def report_begun() -> None:
+            self._warm_up_s = 0.0
+            task.notify(CallBegun())
+            task.channel.flush()
+
+        def report_line() -> None:
+            task.notify(Stall(0, _awaited_line(call.get_coro()), None))
+            timers["line"] = self._loop.call_later(LINE_EVERY_S, report_line)
+
+        timers = {"line": self._loop.call_later(LINE_EVERY_S, report_line)}
+        if self._runner.has_rate:
+            timers["begun"] = self._loop.call_later(self._warm_up_s, report_begun)
+        try:
+            yield
+            self._warm_up_s = 0.0
+        finally:
+            for timer in timers.values():
+                timer.cancel()
+
+
+def _is_own_cancellation(error: BaseException) -> bool:
+    """An element also gets CancelledError if it awaits a future that was cancelled. That must not stop the map."""
+    call = asyncio.current_task()
+    return isinstance(error, asyncio.CancelledError) and call is not None and call.cancelling() > 0
+
+
+def _awaited_line(coroutine: Any) -> str:
+    frames = []
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        frames.append(Frame(frame.f_code.co_filename, frame.f_lineno or 0, frame.f_code.co_name))
+        coroutine = coroutine.cr_await
+    return line_of(user_stack(frames))

@@ -1,0 +1,180 @@
+"""Limits on the calls of a map: their rate, the delay of retries, and the halving of failed groups.
+
+These are parts of `core.MapCore`, without I/O or a clock.
+"""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import math
+import random
+from collections import deque
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from rustray._runtime.maps.plan import Batch, Plan
+
+ASYNC_CONCURRENCY = 32
+"""The default of `max_concurrency` for async elements."""
+RETRY_DELAY_S = 1.0
+MAX_DELAY_S = 60.0
+"""The delay of retries stops doubling here."""
+RATE_MARGIN = 1.05
+"""Requests need different times to reach a service, so a second of the rate limit lasts a little longer."""
+CATCH_UP_S = 0.02
+"""A tick may be this late without lowering the rate."""
+WARM_UP_S = 2.0
+"""The first calls of a worker import libraries and connect. They may need this long to reach their service."""
+FAILURES_IN_A_ROW = 50
+PROBES = 10
+SHORTAGE_S = 1.0
+"""If batches wait this long and no further worker arrives, the cluster is what limits the map."""
+
+C = TypeVar("C")
+
+
+@dataclass(frozen=True)
+class CallRules:
+    """How a map makes its calls. `is_async`: they are coroutines. The others are options of `rustray.map`."""
+
+    is_async: bool = False
+    max_rate: float | None = None
+    retry_delay: float = RETRY_DELAY_S
+
+    @property
+    def core_retries_crashes(self) -> bool:
+        """Usually a task repeats itself after a crash. But that would pass the rate limit, or need the dead actor."""
+        return self.is_async or self.max_rate is not None
+
+
+DEFAULT_RULES = CallRules()
+
+
+class RateLimit:
+    """Spreads calls evenly, and lets at most `rate` of them begin in any second.
+
+    Submitted calls may wait for a worker, and then begin all at once. So a call counts from its submission until
+    one second after it is known to have begun.
+    """
+
+    def __init__(self, rate: float) -> None:
+        self._most = max(1, math.floor(rate))
+        self._spacing_s = RATE_MARGIN / rate
+        self._next = -math.inf
+        self._submitted: set[object] = set()
+        self._expiries: deque[float] = deque(maxlen=self._most)
+
+    @property
+    def free_at(self) -> float:
+        """The time at which the next call may be submitted. It is infinite until a submitted call begins."""
+        places = self._most - len(self._submitted)
+        if places <= 0:
+            return math.inf
+        if len(self._expiries) < places:
+            return self._next
+        return max(self._next, self._expiries[-places])
+
+    def on_submitted(self, call: object, now: float) -> None:
+        self._submitted.add(call)
+        self._next = max(self._next, now - CATCH_UP_S) + self._spacing_s
+
+    def on_begun(self, call: object, now: float) -> None:
+        if call in self._submitted:
+            self._submitted.remove(call)
+            self._expiries.append(now + self._most * self._spacing_s)
+
+
+class Backoff(Generic[C]):
+    """Keeps failed calls until their retry. The delay doubles, and jitter lengthens it by up to a half."""
+
+    def __init__(self, first_delay_s: float, seed: str) -> None:
+        self._first_delay_s = first_delay_s
+        self._seed = seed
+        self._order = itertools.count()
+        self._delayed: list[tuple[float, int, Batch[C]]] = []
+
+    @property
+    def due_at(self) -> float:
+        return self._delayed[0][0] if self._delayed else math.inf
+
+    def add(self, batch: Batch[C], now: float) -> None:
+        """`batch.retries` includes the coming retry."""
+        doublings = min(batch.retries - 1, 64)  # without a limit of retries, the number could overflow
+        delay_s = min(self._first_delay_s * 2**doublings, max(self._first_delay_s, MAX_DELAY_S))
+        order = next(self._order)
+        jitter = random.Random(f"{self._seed} {order}").uniform(1.0, 1.5)
+        heapq.heappush(self._delayed, (now + delay_s * jitter, order, batch))
+
+    def pop(self) -> Batch[C]:
+        return heapq.heappop(self._delayed)[-1]
+
+    def clear(self) -> None:
+        self._delayed.clear()
+
+
+class Halving(Generic[C]):
+    """Pauses the halving of failed groups while all calls fail, as they do when a quota is used up.
+
+    New groups still run, and any success ends the pause. If only `paused` groups are left, a few of their inputs run
+    alone as probes, because each group may simply have bad inputs.
+    """
+
+    def __init__(self, plan: Plan[C]) -> None:
+        self._plan = plan
+        self._failures = 0
+        self._has_probed = False
+        self.paused: list[Batch[C]] = []
+
+    @property
+    def is_paused(self) -> bool:
+        return self._failures >= FAILURES_IN_A_ROW
+
+    def on_failure(self) -> None:
+        self._failures += 1
+
+    def on_success(self) -> None:
+        self._failures = 0
+        self._has_probed = False
+        while self.paused:
+            self._plan.release(self.paused.pop())
+
+    def probe(self) -> bool:
+        """Release the probes. Return False if they have already failed."""
+        if self._has_probed:
+            return False
+        self._has_probed = True
+        for group in heapq.nlargest(PROBES, self.paused, key=lambda group: group.size):
+            group.stop -= 1
+            self._plan.release(
+                Batch(group.chunk, group.stop, group.stop + 1, largest=1, company=group.company)
+            )
+        self.paused = [group for group in self.paused if group.size]
+        return True
+
+
+class WorkerShortage(Generic[C]):
+    """Notices that a map gets fewer workers than its `max_concurrency`."""
+
+    def __init__(self, plan: Plan[C]) -> None:
+        self._plan = plan
+        self._most = 0
+        self._since = math.inf
+        self._is_reported = False
+
+    def advice(self, workers: int, now: float) -> str:
+        """Return a note once, and otherwise "". Call it in each tick."""
+        plan = self._plan
+        if plan.concurrency is None or plan.overlap or self._is_reported:
+            return ""
+        if workers > self._most or workers == 0 or len(plan.batches) <= self._most:
+            self._most = max(self._most, workers)
+            self._since = now
+        if now - self._since < SHORTAGE_S:
+            return ""
+        self._is_reported = True
+        return (
+            f"max_concurrency is {plan.concurrency:,}, but the cluster's CPUs and other resources allow only "
+            f"{self._most:,} at a time. If the elements wait for a service, map an `async def` function. It can "
+            "call blocking code with `await asyncio.to_thread(function, x)`."
+        )

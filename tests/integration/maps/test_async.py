@@ -1,0 +1,140 @@
+"""Maps over async functions."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import random
+import threading
+import time
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import rustray
+from tests.support import Gate, eventually, tick, ticks
+
+pytestmark = pytest.mark.usefixtures("cluster")
+
+
+def test_elements_and_their_threads_overlap_in_one_worker() -> None:
+    barrier = rustray.per_worker(threading.Barrier, 70)
+
+    async def meet(_number: int) -> int:
+        return await asyncio.to_thread(barrier().wait)
+
+    assert sorted(rustray.map(meet, iter(range(70)), max_concurrency=70)) == list(range(70))
+
+
+def test_each_element_has_its_own_output_and_error(capfd: pytest.CaptureFixture[str]) -> None:
+    async def invert(n: int) -> float:
+        print("got", end=" ")
+        await asyncio.sleep(0)
+        await asyncio.get_running_loop().run_in_executor(None, print, n)
+        if n == 3:
+            raise asyncio.CancelledError
+        return 1 / n
+
+    results = rustray.map(invert, range(4), errors="keep")
+    assert results[1:3] == [1, 0.5] and [n for n, _error in results.failed] == [0, 3]
+    assert isinstance(results[0], ZeroDivisionError)
+    assert {f"(invert n={n}) got {n}" for n in range(4)} <= set(capfd.readouterr().out.splitlines())
+
+
+def test_a_slow_element_holds_up_no_other_and_a_stop_cancels_it(tmp_path: Path) -> None:
+    async def wait(n: int) -> None:
+        try:
+            await asyncio.sleep(0 if n else 1000)
+        except asyncio.CancelledError:
+            tick(tmp_path / "cancelled")
+            raise
+
+    results = rustray.map(wait, range(30), max_concurrency=2, block=False)
+    assert len(list(itertools.islice(results.as_completed(), 29))) == 29
+    results.cancel()
+    assert ticks(tmp_path / "cancelled") == 1 and not results.failed
+    eventually(lambda: rustray.available_resources().get("CPU") == rustray.cluster_resources()["CPU"])
+
+
+def test_an_element_fails_at_its_time_limit_but_counts_until_its_thread_ends(tmp_path: Path) -> None:
+    gate = Gate(tmp_path / "gate")
+
+    async def wait(_number: int) -> None:
+        await asyncio.to_thread(gate.wait)
+
+    results = rustray.map(wait, range(2), max_concurrency=1, timeout=1, block=False, errors="keep")
+    eventually(lambda: "waits for threads" in str(rustray.explain(results)))
+    assert isinstance(results.failed[0].error, rustray.TaskTimeoutError) and gate.waiters == 1
+    gate.open()
+    assert results[1] is None
+
+
+@pytest.mark.slow
+def test_only_the_element_that_crashes_fails() -> None:
+    async def crash(n: int) -> int:
+        await asyncio.sleep(0.01)
+        return os._exit(1) if n == 5 else n
+
+    ((number, error),) = rustray.map(crash, range(40), errors="keep", max_retries=1).failed
+    assert number == 5 and isinstance(error, rustray.WorkerCrashedError)
+
+
+@pytest.mark.slow
+def test_busy_elements_get_a_further_worker() -> None:
+    async def compute(_number: int) -> int:
+        from rustray._runtime.maps import async_loop
+
+        async_loop.BUSY_SHARE = 0.0  # a busy machine may give a worker any share
+        await asyncio.sleep(0.05)
+        return os.getpid()
+
+    results = rustray.map(compute, itertools.count(), max_concurrency=4, block=False)
+    pids = (pid for _number, pid in results.as_completed())
+    first = next(pids)
+    assert any(pid != first for pid in pids)
+    results.cancel()
+
+
+def test_the_cache_watches_the_files_of_each_element(tmp_path: Path) -> None:
+    async def read(path: Path) -> tuple[str, float]:
+        await asyncio.sleep(0.01)
+        return await asyncio.to_thread(path.read_text), time.time()
+
+    paths = [tmp_path / name for name in "abc"]
+    for path in paths:
+        path.write_text("old")
+    first = rustray.map(read, paths, cache=True)
+    paths[1].write_text("newer")
+    second = rustray.map(read, paths, cache=True)
+    assert second[::2] == first[::2] and second[1][0] == "newer"
+
+
+def test_batches_and_large_values() -> None:
+    async def invert(numbers: list[int]) -> dict[str, object]:
+        return {"inverse": [1 / n for n in numbers], "ones": np.ones((len(numbers), 20_000))}
+
+    results = rustray.map(invert, [0, 1, rustray.put(2), 3, 4], batch_size=4, errors="keep")
+    assert len(results.failed) == 1 and results[2]["inverse"] == 0.5 and results[4]["ones"].sum() == 20_000
+
+
+def test_a_returned_ref_outlives_the_map() -> None:
+    async def store(n: int) -> object:
+        return rustray.put(np.full(20_000, n))
+
+    (ref,) = rustray.map(store, [7])
+    eventually(lambda: rustray.available_resources().get("CPU") == rustray.cluster_resources()["CPU"])
+    assert rustray.get(ref)[0] == 7
+
+
+def test_shared_random_numbers_are_refused() -> None:
+    generator = random.Random(0)
+
+    async def draw(_number: int) -> float:
+        return generator.random()
+
+    with pytest.raises(rustray.OptionError, match="overlap"):
+        rustray.map(draw, [1])
+    with pytest.raises(rustray.OptionError, match="option seed"):
+        rustray.map(asyncio.sleep, [0], seed=1)

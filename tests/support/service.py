@@ -1,0 +1,86 @@
+"""A web service on the loopback interface. It echoes the prompt of a chat completion, in the format of OpenAI."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import select
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+Behaviour = Callable[[str, int], str]
+"""Takes a prompt and the number of its earlier requests. Returns "answer", "refuse", "stall" or "drop"."""
+
+
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    wbufsize = -1
+    server: Service
+
+    def do_POST(self) -> None:
+        prompt = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["messages"][0]["content"]
+        with self.server.counting(prompt, self.connection) as action:
+            if action == "stall":
+                self.connection.recv(1)  # until the client gives up
+            else:
+                time.sleep(self.server.seconds)
+        if action in ("stall", "drop"):
+            self.close_connection = True
+            return
+        body = json.dumps({"choices": [{"message": {"content": prompt}}]}).encode()
+        self.send_response(200 if action == "answer" else 429)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *arguments: object) -> None:
+        pass
+
+
+class Service(ThreadingHTTPServer):
+    """Use it in a `with` block. It records the `prompts` and `times` of requests, and the `most_open` at once."""
+
+    request_queue_size = 256
+
+    def __init__(
+        self, behaviour: Behaviour = lambda _prompt, _earlier: "answer", seconds: float = 0.0
+    ) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self._lock = threading.Lock()
+        self._open: set[socket.socket] = set()
+        self.behaviour = behaviour
+        self.seconds = seconds
+        self.prompts: list[str] = []
+        self.times: list[float] = []
+        self.most_open = 0
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
+
+    @contextlib.contextmanager
+    def counting(self, prompt: str, connection: socket.socket) -> Iterator[str]:
+        with self._lock:
+            action = self.behaviour(prompt, self.prompts.count(prompt))
+            self.prompts.append(prompt)
+            self.times.append(time.monotonic())
+            self._open.add(connection)
+            # A readable connection was closed by its client, even if its thread has not noticed yet.
+            closed = select.poll()
+            for other in self._open:
+                closed.register(other, select.POLLIN)
+            self.most_open = max(self.most_open, len(self._open) - len(closed.poll(0)))
+        try:
+            yield action
+        finally:
+            with self._lock:
+                self._open.remove(connection)
+
+    def handle_error(self, *arguments: object) -> None:
+        """Clients are cancelled and killed on purpose."""
+
+    def server_close(self) -> None:
+        self.shutdown()
+        super().server_close()
