@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray import errors
 from tests.support import Gate, eventually
 
 pytestmark = pytest.mark.timeout(300)
@@ -90,7 +91,7 @@ def test_a_time_limit_and_a_stop_cancel_async_elements(tmp_path: Path) -> None:
         finally:
             (tmp_path / name).unlink()
 
-    assert isinstance(rustray.map(wait, ["late"], timeout=0.5, errors="keep")[0], rustray.TaskTimeoutError)
+    assert isinstance(rustray.map(wait, ["late"], timeout=0.5, errors="keep")[0], errors.TaskTimeoutError)
     results = rustray.map(wait, ["stopped"], block=False)
     eventually((tmp_path / "stopped").exists)
     results.cancel()

@@ -14,6 +14,7 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray import errors
 from tests.support import Gate, eventually, tick, ticks
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -66,7 +67,7 @@ def test_an_element_fails_at_its_time_limit_but_counts_until_its_thread_ends(tmp
 
     results = rustray.map(wait, range(2), max_concurrency=1, timeout=1, block=False, errors="keep")
     eventually(lambda: "waits for threads" in str(rustray.explain(results)))
-    assert isinstance(results.failed[0].error, rustray.TaskTimeoutError) and gate.waiters == 1
+    assert isinstance(results.failed[0].error, errors.TaskTimeoutError) and gate.waiters == 1
     gate.open()
     assert results[1] is None
 
@@ -78,7 +79,7 @@ def test_only_the_element_that_crashes_fails() -> None:
         return os._exit(1) if n == 5 else n
 
     ((number, error),) = rustray.map(crash, range(40), errors="keep", max_retries=1).failed
-    assert number == 5 and isinstance(error, rustray.WorkerCrashedError)
+    assert number == 5 and isinstance(error, errors.WorkerCrashedError)
 
 
 @pytest.mark.slow
@@ -134,7 +135,7 @@ def test_shared_random_numbers_are_refused() -> None:
     async def draw(_number: int) -> float:
         return generator.random()
 
-    with pytest.raises(rustray.OptionError, match="overlap"):
+    with pytest.raises(errors.OptionError, match="overlap"):
         rustray.map(draw, [1])
-    with pytest.raises(rustray.OptionError, match="option seed"):
+    with pytest.raises(errors.OptionError, match="option seed"):
         rustray.map(asyncio.sleep, [0], seed=1)

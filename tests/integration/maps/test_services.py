@@ -13,6 +13,7 @@ import httpx
 import pytest
 
 import rustray
+from rustray import errors
 from tests.support import WAIT_S, eventually
 from tests.support.service import Service
 
@@ -52,7 +53,7 @@ def test_an_unreliable_server_sees_no_more_than_the_limits(library: Any) -> None
         lambda prompt, earlier: "answer" if earlier else faults.get(prompt, "answer"), 0.1
     ) as service:
         ask, error = library(service.url)
-        retried = [error, rustray.TaskTimeoutError]
+        retried = [error, errors.TaskTimeoutError]
         answers = rustray.map(
             ask, prompts, max_concurrency=8, max_rate=20, timeout=15, retry_exceptions=retried
         )
@@ -78,7 +79,7 @@ def test_a_client_serves_several_maps_and_retries_wait() -> None:
 
 
 def test_the_error_for_a_shared_client_names_per_worker() -> None:
-    with httpx.Client() as client, pytest.raises(rustray.SerializationError, match="per_worker"):
+    with httpx.Client() as client, pytest.raises(errors.SerializationError, match="per_worker"):
         rustray.map(lambda url: client.get(url), [""])
 
 
