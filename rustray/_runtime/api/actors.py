@@ -50,6 +50,7 @@ from rustray._runtime.client.scheduling_classes import (
     placement_fields,
 )
 from rustray._runtime.client.session import Session, auto_init, current
+from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.client.tasks import TaskTemplate, any_arguments
 
 if TYPE_CHECKING:
@@ -290,6 +291,10 @@ def create_actor(
     )
     if session.project.before_submit is not None and not ids.is_internal_code(cls.name):
         session.project.before_submit()
+    # A workspace gets the steps with each cell, so a failed step does not end it.
+    # The host of a map gets them with the code of the map.
+    if not ids.is_internal_code(cls.name) and cls.name != ids.RANK_CLASS and environment is None:
+        code = with_setup(session, code)
     handle = describe_handle(cls, options)
     process_context = process_context or changed_process_context(session)
     spec: ActorSpec = {

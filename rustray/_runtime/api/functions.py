@@ -33,6 +33,7 @@ from rustray._runtime.client.scheduling_classes import (
     scheduling_class,
 )
 from rustray._runtime.client.session import Session
+from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.client.snapshots import Watched
 from rustray._runtime.client.tasks import TaskTemplate
 
@@ -92,7 +93,7 @@ class RemoteFunction:
     def __call__(self, *args: object, **kwargs: object) -> Any:
         raise TypeError(
             f"{self._name}() is a remote function. Call {self._name}.remote(...), and rustray.get() for the result. To "
-            f"run it in this process, call {self._name}._function(...)."
+            "call it directly, define it without @rustray.remote, in a cell without %%remote."
         )
 
     def options(self, **changes: object) -> RemoteFunction:
@@ -167,8 +168,9 @@ class RemoteFunction:
         settings = call_settings.watch()
         limit = self._options.max_concurrency
         content = code_hash(self._function)
+        packed = with_setup(session, code.packed)
         target = scheduling_class(
-            session, code.packed, self._name, self._options, content, limit=limit, recipes=code.recipes
+            session, packed, self._name, self._options, content, limit=limit, recipes=code.recipes
         )
         self._template.limit = session.tasks.limit_of(self._function, limit)
         self._target = settings, target

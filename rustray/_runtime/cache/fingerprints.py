@@ -19,6 +19,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations import Settings, class_name
 from rustray._runtime.cache.dependencies import Dependencies
 from rustray._runtime.cache.parts import PartHasher
+from rustray._runtime.cache.setup_keys import add_setup
 from rustray._runtime.cache.stamps import Paths, Use
 from rustray._runtime.cache.values import NOT_HASHED, OUTSIDE, ValueHasher
 from rustray._runtime.cache.verdicts import SAME, State, Verdict
@@ -127,6 +128,7 @@ class Fingerprint:
         hasher.add_plain("the option depends_on", declared_paths, is_code=True)
         hasher.finish()
         _add_process_context(hasher, options, subject.settings)
+        add_setup(hasher, with_versions=options.cache)
         self.digest = hasher.finish()[:KEY_BYTES]
         self.parts = hasher.parts
         self.variables = hasher.variables

@@ -20,7 +20,10 @@ T = TypeVar("T")
 
 
 class LoadedValue(Generic[T]):
-    """Calls `load`, and keeps its `value`. `strings` are the possible paths in the recipe."""
+    """Calls `load`, and keeps its `value`. `strings` are the possible paths in the recipe.
+
+    `entries` has the files that the loading has used, or that the recipe names.
+    """
 
     def __init__(self, load: Callable[[], T], strings: Collection[str]) -> None:
         batch = BatchFiles(Observer(is_copy=False, waits=True))
@@ -37,6 +40,7 @@ class LoadedValue(Generic[T]):
         (self._evidence,) = look_now(files.add_elements([element]), Paths())
         look_now(files.update(is_last=True), Paths())
         self._baseline = files.baseline
+        self.entries = {*report.own.get(0, {}), *report.loaded, *files.baseline.named}
         # A folder with too many files must not cause a loading at each call.
         for folder, listing in self._baseline.listings.items():
             self._baseline.listings[folder] = listing or Listing({})

@@ -23,6 +23,7 @@ from rustray._pickling.serialization.hooks import opened_files
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.records import OwnActor, Running, WorkerHooks
 from rustray._runtime.client.session import Session, set_current
+from rustray._runtime.client.setup_steps import worker_steps
 from rustray._runtime.client.snapshots import ReceivedCode
 from rustray._runtime.client.tasks import results_of
 from rustray._runtime.console.output import Output
@@ -142,6 +143,7 @@ class EngineWorker:
     def run(self, channel: EngineChannel, request: Request, find: Find, is_alone: bool) -> None:
         """Run a task or a call, and answer it. If it `is_alone`, it also gets the output of other threads."""
         task = Running(channel, request.call.number, request.name)
+        worker_steps.restore_context()
         if is_alone:
             self.interruption.current = task
             if request.call.timeout:
@@ -173,13 +175,16 @@ class _NoLog:
 
 
 def _load(code: bytes) -> Any:
-    loaded = _unpickled(code, threading.get_ident())
+    loaded = _unpickled(code, threading.get_ident(), worker_steps.revision)
     return loaded.for_call() if type(loaded) is ReceivedCode else loaded
 
 
 @lru_cache(maxsize=200)
-def _unpickled(code: bytes, _thread: int) -> object:
-    """Return the code for one thread. Tasks that run at the same time must not share their variables."""
+def _unpickled(code: bytes, _thread: int, _setup: int) -> object:
+    """Return the code for one thread. Tasks that run at the same time must not share their variables.
+
+    After another version of the setup, the code is unpickled again, which runs its own version.
+    """
     return serialization.deserialize(code)
 
 

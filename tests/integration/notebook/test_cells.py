@@ -217,6 +217,15 @@ def test_results_that_are_one_object_arrive_as_one(notebook: Notebook) -> None:
     assert notebook.run("rows is same, len(rows[0])").value == "(True, 2097152)"
 
 
+def test_a_cell_names_its_files_and_forces_a_resume(notebook: Notebook, tmp_path: Path) -> None:
+    notebook.run(f"def files_of(n): return f'{tmp_path}/{{n}}.txt'")
+    line = "%%remote --map 'n in range(3)' -o ratios --keep-errors --depends-on files_of"
+    notebook.run(f"{line}\n6 // n")
+    (tmp_path / "2.txt").touch()
+    shown = notebook.run(f"{line} --resume force\n-n")
+    assert shown.value == "[0, 6, -2]" and "2.txt is new" in shown.card
+
+
 def test_a_cached_cell(notebook: Notebook) -> None:
     cell = "%%remote --map 'n in range({})' -o scaled --cache\nif n == 1: continue\nn * factor"
     notebook.run("factor = 2")
