@@ -36,6 +36,8 @@ LINE_EVERY_S = 2.0
 """A long element reports its line at this interval, which is below `tasks.LINE_OVERDUE_S`."""
 SEARCH_EVERY_S = 1.0
 """The time between two searches for changed variables."""
+SEND_S = 0.05
+"""A call needs several turns of the loop to send its request. The rate limit counts it from this much later."""
 SPARE_THREADS = 32
 """An element may use several threads at once."""
 
@@ -49,7 +51,7 @@ class AsyncHost:
         self._calls: set[asyncio.Task[Any]] = set()
         self._lingering: dict[int, ElementThreads] = {}
         self._cpu = CpuMeter()
-        self._warm_up_s = WARM_UP_S
+        self._send_s = WARM_UP_S
         self._next_search = 0.0
         self._load_error: Exception | None = None
         # Each call inherits the context variables that the constructor has set, for example in a setup step.
@@ -124,7 +126,11 @@ class AsyncHost:
         task.elements = count
         outcome.seconds = array("d", [(perf_counter() - began) / count]) * count
         files.end_group(range(count), reason="")
-        outcome.reads = files.report(range(count), loaded.loads.has_changed)
+        reads = files.report(range(count), loaded.loads.has_changed)
+        # The bytes that the process has read meanwhile may belong to other elements.
+        outcome.reads = reads._replace(
+            has_unseen_reads=any(own.has_program for own in files.elements.values())
+        )
         if perf_counter() >= self._next_search:
             self._next_search = perf_counter() + SEARCH_EVERY_S
             outcome.changed = loaded.copy.change()
@@ -171,7 +177,7 @@ class AsyncHost:
         assert call is not None
 
         def report_begun() -> None:
-            self._warm_up_s = 0.0
+            self._send_s = SEND_S
             task.notify(CallBegun())
             task.channel.flush()
 
@@ -181,10 +187,10 @@ class AsyncHost:
 
         timers = {"line": self._loop.call_later(LINE_EVERY_S, report_line)}
         if self._runner.has_rate:
-            timers["begun"] = self._loop.call_later(self._warm_up_s, report_begun)
+            timers["begun"] = self._loop.call_later(self._send_s, report_begun)
         try:
             yield
-            self._warm_up_s = 0.0
+            self._send_s = SEND_S
         finally:
             for timer in timers.values():
                 timer.cancel()

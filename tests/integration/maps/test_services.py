@@ -65,7 +65,6 @@ def test_an_unreliable_server_sees_no_more_than_the_limits(library: Any) -> None
     assert all(
         later - first > 1 for first, later in zip(service.times, service.times[20 + 8 :], strict=False)
     )
-    print("STRICT", min(b - a for a, b in zip(service.times, service.times[20:])))
 
 
 def test_a_client_serves_several_maps_and_retries_wait() -> None:
