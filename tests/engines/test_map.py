@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import importlib
 import itertools
 import os
 import uuid
@@ -118,3 +119,39 @@ def test_saved_values_follow_the_files_of_the_workers(
             assert first[0][0] == text and rustray.map(read, [name], cache=True) == first
     finally:
         rustray.map(os.remove, [name])
+
+
+LAB = """
+import threading, time, rustray
+RATE, LOCK = 0, threading.Lock()
+
+def read(_x):
+    from . import late
+    time.sleep(0.05)
+    return RATE * late.FACTOR
+
+def assign(rate):
+    global RATE
+    RATE = rate
+    return rustray.get(rustray.remote(read).remote(0)), read(0)
+
+class Holder:
+    def read(self): return RATE
+"""
+
+
+def test_tasks_with_different_edits_of_a_local_package(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    package = tmp_path / f"lab_{tmp_path.name}"
+    package.mkdir()
+    (package / "__init__.py").write_text(LAB)
+    (package / "late.py").write_text("FACTOR = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    lab = importlib.import_module(package.name)
+    lab.RATE = 77
+    holder = rustray.remote(lab.Holder).remote()
+    task = rustray.remote(lab.read)
+    assert rustray.get([task.remote(0) for lab.RATE in range(8)]) == list(range(8))
+    assert rustray.map(lab.assign, range(4)) == [(rate, rate) for rate in range(4)]
+    assert rustray.get(holder.read.remote()) == 77

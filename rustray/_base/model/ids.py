@@ -166,6 +166,8 @@ FILE_SERVER_PREFIX = "rustray-files-"
 
 def is_internal_code(name: str) -> bool:
     """Whether an actor class, a function or a method ("Class.method") belongs to RustRay."""
+    if name.endswith(".__ray_ready__"):  # RustRay adds this method to each actor
+        return True
     # The other calls of a rank are the user's cells.
     if name == MAP_HOST_CALL:
         return True

@@ -6,9 +6,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import posix
+import stat
 import time
 
 from rustray._runtime.cache.names import is_pattern
@@ -43,6 +43,7 @@ class ElementFiles:
         self._since = since
         self._inputs: Stamps = {}
         self._outputs: dict[str, Use] = {}
+        self._sizes_of_logs: dict[str, int] = {}
         self.created: set[str] = set()
         self.has_program = False
 
@@ -77,6 +78,8 @@ class ElementFiles:
             self.created.add(path)
         if self._outputs.get(path, Use.APPENDED) is Use.APPENDED:
             self._outputs[path] = use
+        if use is Use.APPENDED:
+            self._sizes_of_logs.setdefault(path, self._size(path))
 
     def remove(self, name: str) -> None:
         path = self._paths.short(name)
@@ -103,15 +106,18 @@ class ElementFiles:
     def size_of(self, use: Use) -> int:
         """Return the bytes in the files that Python has opened for this use."""
         if use in WRITES:
-            paths = [path for path, written in self._outputs.copy().items() if written is use]
-        else:
-            paths = [path for read, path in self._inputs.copy() if read is use]
-        size = 0
-        for path in paths:
-            with contextlib.suppress(OSError):
-                if not os.path.isdir(whole := self._paths.whole(path)):
-                    size += posix.stat(whole).st_size
-        return size
+            return sum(self._size(path) for path, written in self._outputs.copy().items() if written is use)
+        return sum(self._size(path) for read, path in self._inputs.copy() if read is use)
+
+    def growth_of_logs(self) -> dict[str, int]:
+        return {path: self._size(path) - before for path, before in self._sizes_of_logs.copy().items()}
+
+    def _size(self, path: str) -> int:
+        try:
+            status = posix.stat(self._paths.whole(path))
+        except OSError:
+            return 0
+        return status.st_size if stat.S_ISREG(status.st_mode) else 0
 
     def stamps(self, has_unseen_writes: bool) -> Stamps:
         """Return the files of the finished element. With `has_unseen_writes`, compiled code may have written some."""
@@ -126,10 +132,15 @@ class ElementFiles:
             if use is Use.STAT or use is Use.PASSED:
                 if path in outputs:
                     continue
-                if (has_unseen_writes or before == MISSING) and self._has_written(entry, has_unseen_writes):
-                    outputs[path] = Use.UPDATED
-                    continue
-                if (Use.READ, path) in inputs:
+                is_opened = (Use.READ, path) in inputs
+                # Compiled code or a program may have written a file that it was given.
+                may_be_written = has_unseen_writes or (use is Use.PASSED and not is_opened)
+                if may_be_written and before not in (UNKNOWN, self._paths.stamp(entry).value):
+                    if has_unseen_writes or before == MISSING:
+                        outputs[path] = Use.UPDATED
+                        continue
+                    before = UNKNOWN
+                if is_opened:
                     continue
             stamps[entry] = before
         for path, use in outputs.items():
@@ -148,13 +159,6 @@ class ElementFiles:
             for entry in stamps.keys() & {(Use.LISTED, folder), (Use.TREE, folder)}:
                 stamps[entry] = self._paths.stamp(entry).value
         return stamps
-
-    def _has_written(self, entry: Entry, has_unseen_writes: bool) -> bool:
-        """Return whether compiled code or a program of this element has changed a file that it was given."""
-        if entry[0] is Use.STAT and not has_unseen_writes:
-            return False
-        before = self._inputs[entry]
-        return before != UNKNOWN and self._paths.stamp(entry).value != before
 
     def _is_temporary(self, path: str) -> bool:
         """Return whether the element has created and removed this path, or a folder above it."""

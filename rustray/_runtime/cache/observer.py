@@ -10,6 +10,7 @@ import contextlib
 import os
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
 from types import CodeType, FrameType
@@ -208,6 +209,12 @@ class BatchFiles:
         written = counters.written - self._counters.written
         if written > _WRITE_SLACK:
             written -= sum(files.size_of(Use.WRITTEN) for files in elements)
+        if written > _WRITE_SLACK:
+            # Other workers append to the same logs. If they hide a write of compiled code, its file is in doubt.
+            growth: Counter[str] = Counter()
+            for files in elements:
+                growth |= Counter(files.growth_of_logs())
+            written = max(0, written - growth.total())
         read = counters.read - self._counters.read - _READ_SLACK
         for files in elements:
             if read > 0:

@@ -196,7 +196,7 @@ class BatchRunner:
             return LoadedMap(map, settings, SharedCopy(self.shared, self.build, self.cell, is_watched=False))
         observer = Observer(is_copy=self.is_copy, waits=self.is_cached)
         with observer.loading():
-            copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True)
+            copy = SharedCopy(self.shared, self.build, self.cell, is_watched=True, is_cached=self.is_cached)
         # Large variables are objects of the store.
         is_eager = self.is_cached or not self.shared.packed.refs
         return LoadedMap(map, settings, copy, observer, Loads(copy, self.cell, observer, is_eager))

@@ -7,10 +7,9 @@ from time import perf_counter, thread_time
 from types import CodeType
 from typing import Any
 
-from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, state_of
 from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.snapshot import Copy
+from rustray._pickling.serialization.copies import Copy
 from rustray._runtime.cache.holders import memo_of
 from rustray._runtime.cache.observer import Observer
 from rustray._runtime.maps.random_numbers import SeededSnapshot
@@ -35,8 +34,17 @@ class SharedCopy:
         See `Outcome.drawn`. Each batch replaces it.
     """
 
-    def __init__(self, shared: SeededSnapshot, build: Build, cell: CodeType | None, is_watched: bool) -> None:
-        self.copy = Copy(shared.packed.pickle)
+    def __init__(
+        self,
+        shared: SeededSnapshot,
+        build: Build,
+        cell: CodeType | None,
+        is_watched: bool,
+        is_cached: bool = False,
+    ) -> None:
+        # The cache must see each file that a local module loads, also if an earlier map has loaded it.
+        self.copy = Copy(shared.packed.pickle, is_fresh=is_cached)
+        self._is_cached = is_cached
         self.call = build(self.copy.value)
         self.streams = self._own_streams = _streams(self.copy, shared)
         self.drawn: dict[int, Sequence[int]] = {}
@@ -58,7 +66,7 @@ class SharedCopy:
         if added is not None:
             code = added.packed.pickle
             if code not in self._additions or not self._additions[code].enter():
-                self._additions[code] = Copy(code, is_addition=True)
+                self._additions[code] = Copy(code, is_addition=True, is_fresh=self._is_cached)
             self.streams = self.streams + _streams(self._additions[code], added)
 
     def run_with_streams(self, index: int, call: Callable[..., object], *args: object) -> object:
@@ -104,10 +112,9 @@ class Loads:
         self._watches = [Watch(copy.copy.value, generators, cell=self._cell)]
         self._watches += [Watch(value, generators) for value in copy.values]
         # The results in a `functools.lru_cache` are not in any pickle.
-        variables = [variable for watch in self._watches for variable in watch.bindings.variables]
-        for value in copy.copy.value, *(variable.value for variable in variables):
-            if class_name(type(value)) == "functools._lru_cache_wrapper":
-                self._observer.watch(memo_of(value), loaded={})
+        for watch in self._watches:
+            for function in watch.caches():
+                self._observer.watch(memo_of(function), loaded={})
 
     def has_changed(self) -> bool:
         """Return whether the copy has changed since the last call."""

@@ -21,8 +21,8 @@ from rustray._base.system.modules import imported
 from rustray._pickling.integrations import host
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.changes import has_changed, hash_variables
+from rustray._pickling.serialization.copies import lasting
 from rustray._pickling.serialization.pickler import OnArrival
-from rustray._pickling.serialization.snapshot import lasting
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.maps.records import decode, encode
 from rustray._runtime.worker.channel import running
@@ -181,7 +181,7 @@ class WorkspaceCell:
         self.results: dict[int, object] = {}
 
     def __call__(self, _element: object) -> None:
-        bindings = Bindings()
+        bindings = Bindings(enters_modules=False)
         bindings.hide(lasting, lasting)  # `borrowed` has those that belong to the notebook
         bindings.add_cell(self._code, rank.borrowed)
         hashes = hash_variables(bindings)
