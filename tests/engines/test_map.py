@@ -57,7 +57,7 @@ def test_a_model_is_loaded_once_in_each_process_and_gets_groups() -> None:
         loads |= set(results[1:])
     assert len(loads) == len(dict(loads))
     broken = rustray.per_worker(divmod, 1, 0)
-    with pytest.raises(rustray.MapError, match="1 failed.*could not load"):
+    with pytest.raises(rustray.MapError, match="1 failed.*could not be set up"):
         rustray.map(lambda _x: broken(), range(50), errors="keep")
 
 

@@ -109,6 +109,9 @@ class AsyncTasks(BatchTasks):
                 self._release(host)
         return super().activity()
 
+    def _slots(self) -> int:
+        return len(self._hosts)
+
     def _run_s(self, batch: Batch[Chunk], task: Task) -> float | None:
         host = self._host_of[batch]
         if host.ready_at is None:

@@ -19,7 +19,15 @@ from rustray._base.model.ids import task_id
 from rustray._base.wire.messages.tasks import CallBegun, Notice, Stall
 from rustray._pickling.serialization import serialize
 from rustray._runtime.client.cancellation import Stop, Stopped, finish_stop
-from rustray._runtime.client.objects import ObjectRef, error_of, is_inline, task_of, value_of, when_ready
+from rustray._runtime.client.objects import (
+    ObjectRef,
+    error_of,
+    fetch,
+    is_inline,
+    task_of,
+    value_of,
+    when_ready,
+)
 from rustray._runtime.client.records import INLINE_LIMIT, Sink, Task
 from rustray._runtime.client.scheduling_classes import scheduling_class
 from rustray._runtime.client.session import Session
@@ -88,6 +96,8 @@ class BatchTasks:
         self._post = post
         self._keeps = keeps
         self._sent: dict[Batch[Chunk], _SentBatch] = {}
+        self._fetching: dict[Batch[Chunk], PendingEvent] = {}
+        """The batches that have ended, while their outcomes are copied from other machines."""
         self._result_bytes = 0
         self._prepare()
 
@@ -123,7 +133,7 @@ class BatchTasks:
         self._sent[batch] = _SentBatch(task, refs)
         if task is not None:
             task.input = self._input_text(batch.chunk, batch.start, batch.stop)
-        when_ready(refs[1], lambda: self._post(partial(self._ended, batch)))
+        when_ready(refs[1], partial(self._fetch, batch, refs[0]))
         return refs
 
     def _send(self, batch: Batch[Chunk], template: TaskTemplate, arguments: tuple[object, ...]) -> Any:
@@ -166,6 +176,10 @@ class BatchTasks:
         """Stop all tasks within two seconds. Return what has happened to the `unfinished` elements."""
         tasks = [sent.task for sent in self._sent.values() if sent.task is not None]
         stopped = finish_stop(Stop(self._session, tasks), time.monotonic())
+        # Finished elements stay, so the job now waits for their outcomes.
+        with self._session.objects.lock:
+            for batch in list(self._fetching):
+                self._on_fetched(batch)
         # Only one element of each batch was running.
         started = stopped.interrupted + stopped.killed + stopped.left
         return dataclasses.replace(stopped, dropped=max(0, unfinished - started))
@@ -201,11 +215,13 @@ class BatchTasks:
     def activity(self) -> Activity:
         activity = Activity()
         runners = set()
+        offered = 0
         with self._session.objects.lock:
             for batch, sent in self._sent.items():
                 task = sent.task
                 if task is None or task.sent_to is None:
                     continue
+                offered += 1
                 runners.add(id(task.sent_to))
                 seconds = self._run_s(batch, task)
                 if seconds is None:
@@ -215,9 +231,13 @@ class BatchTasks:
                     if min(seconds, time.monotonic() - sent.line_at) > LINE_OVERDUE_S:
                         sent.line = self._session.describer.line_of(task) or sent.line
                     activity.elements.append(RunningElement(element, seconds, sent.line))
-        # On an engine, all tasks have the same runner.
-        activity.workers = max(activity.batches.total(), len(runners))
+        # On an engine, all tasks have the same runner, and they report their start only after a while.
+        in_slots = min(offered, self._slots())
+        activity.workers = max(activity.batches.total(), len(runners), in_slots)
         return activity
+
+    def _slots(self) -> int:
+        return self._session.backend.slots(self._target)
 
     def _run_s(self, batch: Batch[Chunk], task: Task) -> float | None:
         assert task.sent_to is not None
@@ -241,6 +261,16 @@ class BatchTasks:
             self._post(partial(events.BatchBegun, batch))
         else:
             self._output(notice, name, task)
+
+    def _fetch(self, batch: Batch[Chunk], outcome: ObjectRef[Outcome]) -> None:
+        """Called in any thread. If the job's thread waited for each outcome, a slow link would limit the map."""
+        self._fetching[batch] = partial(self._ended, batch)
+        fetch(outcome, partial(self._on_fetched, batch))
+
+    def _on_fetched(self, batch: Batch[Chunk]) -> None:
+        with self._session.objects.lock:
+            if (event := self._fetching.pop(batch, None)) is not None:
+                self._post(event)
 
     def _stalled(self, batch: Batch[Chunk], stall: Stall) -> events.Event:
         if (sent := self._sent.get(batch)) is not None:

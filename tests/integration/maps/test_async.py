@@ -59,6 +59,7 @@ def test_a_slow_element_holds_up_no_other_and_a_stop_cancels_it(tmp_path: Path) 
     eventually(lambda: rustray.available_resources().get("CPU") == rustray.cluster_resources()["CPU"])
 
 
+@pytest.mark.slow
 def test_an_element_fails_at_its_time_limit_but_counts_until_its_thread_ends(tmp_path: Path) -> None:
     gate = Gate(tmp_path / "gate")
 
@@ -120,6 +121,7 @@ def test_batches_and_large_values() -> None:
     assert len(results.failed) == 1 and results[2]["inverse"] == 0.5 and results[4]["ones"].sum() == 20_000
 
 
+@pytest.mark.slow
 def test_a_returned_ref_outlives_the_map() -> None:
     async def store(n: int) -> object:
         return rustray.put(np.full(20_000, n))

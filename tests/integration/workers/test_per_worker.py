@@ -118,7 +118,7 @@ class TestWorkers:
 
     def test_a_failed_loading_stops_the_map_with_one_error(self) -> None:
         model = rustray.per_worker(divmod, 1, 0)
-        with pytest.raises(rustray.MapError, match="per_worker could not load") as caught:
+        with pytest.raises(rustray.MapError, match="could not be set up") as caught:
             rustray.map(lambda n: n if n < 50 else model(), range(5000), errors="keep")
         assert len(caught.value.results.failed) == 1 and isinstance(caught.value.__cause__, ZeroDivisionError)
 
@@ -202,4 +202,6 @@ def test_cells(notebook: Notebook) -> None:
     assert second and second.startswith("(True, ") and second != first
     notebook.run("model = rustray.per_worker(int, 'x')")
     assert notebook.run("%%remote\nmodel()").kind == "TaskError(ValueError)"
-    assert "could not load" in notebook.run("%%remote --map 'n in range(99)' --keep-errors\nmodel()").error
+    assert (
+        "could not be set up" in notebook.run("%%remote --map 'n in range(99)' --keep-errors\nmodel()").error
+    )
