@@ -23,9 +23,11 @@ from rustray._runtime.client.scheduling_classes import key_of
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps.batch import FunctionCaller
 from rustray._runtime.maps.inputs import Inputs, combinations
+from rustray._runtime.maps.limits import CallRules
 from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapRun, Work
+from rustray._ui.notebook.async_cell import AsyncMappedCell
 from rustray._ui.notebook.cell_inputs import refuse_left_behind
 from rustray._ui.notebook.cell_source import CellCode, read_cell
 from rustray._ui.notebook.map_owner import start_in_server, uploader
@@ -42,6 +44,8 @@ MAP_OPTIONS = {
     "keeps_errors": "--keep-errors",
     "seed": "--seed",
     "max_concurrency": "--concurrency",
+    "max_rate": "--rate",
+    "retry_on": "--retry-on",
 }
 """The options that need `--map`."""
 
@@ -85,6 +89,15 @@ def add_map_options(parser: argparse._ActionsContainer) -> None:
         metavar="N",
         help="how many elements run at the same time",
     )
+    parser.add_argument(
+        "--rate", dest="max_rate", type=float, metavar="N", help="how many elements may begin per second"
+    )
+    parser.add_argument(
+        "--retry-on",
+        action="append",
+        metavar="ERROR",
+        help="retry an element that raises this exception, after a growing delay",
+    )
 
 
 class CellOptions(TypedDict, total=False):
@@ -101,6 +114,8 @@ class CellOptions(TypedDict, total=False):
     depends_on: list[str]
     keeps_errors: bool
     seed: int
+    max_rate: float
+    retry_on: list[str]
     profile: bool
     setup: bool
     workspace: str
@@ -235,7 +250,9 @@ def run_map(
     only = options.pop("only", ())
     if seed is not None:
         check.count(least=0)("--seed", seed)
-    task_options = TaskOptions.build(options)
+    max_rate = check.rate("--rate", options.pop("max_rate", None))
+    retried = [shell.ev(exception) for exception in options.pop("retry_on", ())]
+    task_options = TaskOptions.build({**options, "retry_exceptions": retried or None})
     _check_independent(loops)
     for loop in loops:
         refuse_left_behind(shell, "--map", read_cell(loop.iterable, "--map").reads)
@@ -261,7 +278,11 @@ def run_map(
     identity = name if "name" in given or wanted else cell_id(shell)
     if not identity and resume:
         raise OptionError("%%remote: --resume needs --name or -o here, to find the earlier run of this cell.")
-    work = cell.work(identity, MappedCell, target, own, target=target, seed=seed, depends_on=depends_on)
+    has_await = compiled(cell.code.source, cell.file, target).co_flags & inspect.CO_COROUTINE
+    # The worker of an async map ends with the map, and a debugger needs it.
+    rules = CallRules(is_async=bool(has_await) and not only, max_rate=max_rate)
+    cell_class = AsyncMappedCell if rules.is_async else MappedCell
+    work = cell.work(identity, cell_class, target, own, target=target, seed=seed, depends_on=depends_on)
     named_cells(shell.user_ns).pop(name, None)
     run = MapRun(
         session,
@@ -274,6 +295,7 @@ def run_map(
         seed=seed,
         block=block,
         keep=uploader(session),
+        rules=rules,
     )
     has_value = cell.code.has_value
     # The traceback of a failed cell keeps this frame.
