@@ -9,14 +9,13 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain
-from pickle import PickleBuffer
+from itertools import chain, takewhile
+from pickle import PickleBuffer, PicklingError
 from time import perf_counter
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable, is_code
 from rustray._pickling.serialization.hashing import fast_hash
@@ -24,7 +23,15 @@ from rustray._pickling.serialization.hooks import collecting, is_bare_array, wri
 from rustray._pickling.serialization.identities import Identities
 from rustray._pickling.serialization.local import baseline, homes
 from rustray._pickling.serialization.local.imports import imports_for
-from rustray._pickling.serialization.local.nodes import ATOMS, UNCHANGING, Kind, is_internal
+from rustray._pickling.serialization.local.nodes import (
+    ATOMS,
+    UNCHANGING,
+    Kind,
+    is_internal,
+    layout_of,
+    read_state,
+)
+from rustray._pickling.serialization.local.reach import MAX_FUNCTIONS
 from rustray._pickling.serialization.local.scopes import Scope
 from rustray._pickling.serialization.pickler import DigestPickler
 from rustray._pickling.serialization.random_generators import GENERATORS
@@ -208,7 +215,7 @@ class Watch:
         in_worker: bool = False,
         on_hashed: Callable[[str, float], None] = lambda _name, _seconds: None,
     ) -> None:
-        self.bindings = bindings = Bindings(enters_modules=False)
+        self.bindings = bindings = self._new_bindings()
         self.scope: Scope | None = None
         self._ignored = {id(part): part for part in ignored}
         self._is_plain = is_plain
@@ -246,8 +253,13 @@ class Watch:
             _Namespace(owner, vars(owner), len(vars(owner)), _visible(vars(owner))) for owner in owners
         ]
 
+    _hasher = _Hasher
+
+    def _new_bindings(self) -> Bindings:
+        return Bindings(enters_modules=False)
+
     def _record_values(self, root: object, *, with_modules: bool) -> None:
-        hasher = _Hasher(self._ignored, is_plain=self._is_plain, bindings=self.bindings)
+        hasher = self._hasher(self._ignored, is_plain=self._is_plain, bindings=self.bindings)
         hasher.immutable = self._immutable
         for name, value in chain([("the function", root)], self._values(with_modules=with_modules)):
             if is_constant(value) or is_code(value):
@@ -277,6 +289,8 @@ class Watch:
                 for node in scope.opaque:
                     self._ignored |= {id(generator): generator for generator in node.generators}
                     yield str(scope.path_of(node)), node.value
+                for node in scope.unique:  # their parts may have no nodes
+                    yield str(scope.path_of(node)), list(read_state(node.value, node.kind).parts())
                 for edit in scope.entry_edits():
                     bindings.add(edit.value)
                     yield str(scope.place_of(edit)), edit.value
@@ -284,7 +298,7 @@ class Watch:
                 return
 
     def _hash(self) -> Iterator[bytes | None]:
-        hasher = _Hasher(self._ignored, is_plain=self._is_plain)
+        hasher = self._hasher(self._ignored, is_plain=self._is_plain)
         hasher.immutable = []
         for name, value in self._mutable:
             began = perf_counter()
@@ -329,18 +343,38 @@ class Watch:
         return None
 
 
-def hash_variables(bindings: Bindings) -> list[tuple[Variable, bytes | None]]:
-    """Return each variable with its own hash. Unlike with a `Watch`, all changed variables can be found later."""
-    # A hash may find more code, and so the list of variables grows during this loop.
-    return [
-        (variable, _Hasher({}, bindings=bindings).digest(variable.value))
-        for variable in bindings.variables
-        if variable.value is not ABSENT and not is_generator(variable.value)
-    ]
+class _NarrowHasher(_Hasher):
+    """Also looks into the objects of local modules. It fails for one that has settings but cannot be pickled."""
+
+    def _is_imported(self, value: object) -> bool:
+        node = homes.nodes.get(id(value))
+        if node is not None and node.kind is Kind.OBJECT and layout_of(type(value)).has_own_pickle:
+            raise PicklingError  # its pickle may leave out a part of its state
+        return node is not None and node.kind is Kind.HANDLE and not node.state.attributes
 
 
-def has_changed(variable: Variable, digest: bytes | None) -> bool:
-    return _Hasher({}).digest(variable.reader()()) != digest
+class NarrowWatch(Watch):
+    """Watches only the variables of local modules that a function can read, which is faster if there are few.
+
+    It does not cover what the code in the arguments of a call can read.
+    """
+
+    _hasher = _NarrowHasher
+
+    @classmethod
+    def of(cls, function: object, ignored: Sequence[object], **options: Any) -> NarrowWatch | None:
+        """Return None if the function reaches too much code, or a value that cannot be compared."""
+        watch = cls(function, ignored, **options)
+        is_complete = len(watch.bindings.code) < MAX_FUNCTIONS and None not in watch._digests
+        return watch if is_complete else None
+
+    def _new_bindings(self) -> Bindings:
+        return Bindings(limit=MAX_FUNCTIONS)
+
+    def _values(self, *, with_modules: bool) -> Iterator[tuple[str, object]]:
+        return takewhile(
+            lambda _pair: len(self.bindings.code) < MAX_FUNCTIONS, super()._values(with_modules=False)
+        )
 
 
 def _visible(namespace: Mapping[str, object]) -> set[str]:

@@ -157,6 +157,10 @@ class Copy:
                 self._activate(self._updates)
             return True
 
+    def is_alone(self) -> bool:
+        """Return whether no other snapshot was used since the last `enter`."""
+        return _active() == [self]
+
     def _has_valid_layer(self, *, checks_settings: bool) -> bool:
         if self.layer is None or _is_actor:
             return True

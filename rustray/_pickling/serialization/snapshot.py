@@ -39,6 +39,7 @@ from rustray._pickling.serialization.local.selection import select
 from rustray._pickling.serialization.local.writers import written_names
 from rustray._pickling.serialization.pickler import PER_WORKER, ByValuePickler, OnArrival
 from rustray._pickling.serialization.random_generators import GeneratorSearch
+from rustray._pickling.serialization.setup_values import reduce_setup_value
 
 PIECE_BYTES = 4 << 20
 """A long pickle is divided, so that the object store can keep its unchanged beginning."""
@@ -72,13 +73,21 @@ class Taken(NamedTuple):
 class Overlay(dict[str, object]):
     """The variables of a cell in a workspace. The functions of the `notebook` get the workspace's global variables.
 
-    The `hidden` variables of the notebook are not sent.
+    The `hidden` variables of the notebook are not sent. The edits of the local `modules` are sent even if the cell does
+    not name them, because the workspace has imported them.
     """
 
-    def __init__(self, variables: dict[str, object], notebook: dict[str, object], hidden: set[str]) -> None:
+    def __init__(
+        self,
+        variables: dict[str, object],
+        notebook: dict[str, object],
+        hidden: set[str],
+        modules: Sequence[str] = (),
+    ) -> None:
         super().__init__(variables)
         self.notebook = notebook
         self.hidden = hidden
+        self.modules = modules
 
 
 def take(value: object, name: str, cell: CodeType | None = None, is_for_engine: bool = False) -> Taken:
@@ -113,7 +122,7 @@ class _Attempt:
         self._cell = cell
         self.overlay = value if type(value) is Overlay else Overlay({}, {}, set())
         self.bindings = Bindings(enters_modules=False)
-        self.bindings.modules |= dict.fromkeys(roots)
+        self.bindings.modules |= dict.fromkeys([*roots, *self.overlay.modules])
         self._start(self.bindings)
         self._version = baseline.version
         self._imports = imports_for(self.bindings.modules)
@@ -187,8 +196,8 @@ class _Attempt:
         in_modules = [*edits.search.found, *(generator.value for generator in imported)]
         self.generators = list({id(part): part for part in (*values.search.found, *in_modules)}.values())
         values.dump(self.generators)
-        # An argument of another class needs an addition, because its methods may draw from more generators.
-        self.classes = reach.reached(scope.classes) if scope.generators else scope.classes
+        # An argument of another class needs an addition, because its methods may use more of the modules.
+        self.classes = reach.reached(scope.classes)
         self.left_behind = selection.left_behind
         task_names = self._task_names(values, scope)
         is_exclusive = is_for_engine and bool(
@@ -261,6 +270,8 @@ class _Pickler(ByValuePickler):
     def reducer_override(self, value: Any) -> object:
         if value is os.environ:
             return getattr, (os, "environ")
+        if (of_setup := reduce_setup_value(value)) is not None:
+            return of_setup
         if is_code(value) or type(value) is FunctionType:
             return self._reduce_code(value)
         if (local := homes.owner_of(value)) is not None:

@@ -21,6 +21,7 @@ from rustray._base.wire.messages.specs import Environment, JobSpec
 from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.local.nodes import ATOMS
 from rustray._pickling.serialization.snapshot import Taken
 from rustray._runtime.client import process_context
 from rustray._runtime.client import session as this_process
@@ -85,6 +86,7 @@ class RemoteFunction:
         """The settings of libraries and their class. Threads have their own settings, so this is one value."""
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
         self._pickled: _PickledFunction | None = None  # only the origin has it
+        self._wide: Watch | None = None  # covers all of the local modules, if `_change` does not
         self._fixed: Taken | None = None  # see `_fix`
         self._change: Callable[[], str | None] = _no_change
         self._process_context = -1  # their revision in `_target`
@@ -143,6 +145,12 @@ class RemoteFunction:
             or count != len(sys.modules)
             or mark() != seen
             or self._change() is not None
+            # Code in the arguments may read other variables of the local modules.
+            or (
+                self._wide is not None
+                and (kwargs or not ATOMS.issuperset(map(type, args)))
+                and self._wide.change()
+            )
         ):
             session, target = self._prepare()
         return session.tasks.submit(target, self._template, args, kwargs)  # type: ignore[arg-type]
@@ -163,8 +171,12 @@ class RemoteFunction:
         revision = process_context.revision
         code = self._fixed
         if code is None:
-            code, watch = self._snapshot(session)
-            self._change = watch.change
+            code, watch = watched = self._snapshot(session)
+            # The result of `options` often has only one call, which would not pay for a second watch.
+            is_reused = self._origin is None
+            narrow = session.code.narrow(self._function, watched) if is_reused else watch
+            self._change = narrow.change
+            self._wide = None if narrow is watch else watch
         settings = call_settings.watch()
         limit = self._options.max_concurrency
         content = code_hash(self._function)
@@ -203,6 +215,7 @@ class RemoteFunction:
         self._pickled = None
         self._template.code = None
         self._change = _no_change
+        self._wide = None
 
     def __reduce__(self) -> tuple[object, ...]:
         return RemoteFunction, (self._function, self._options)

@@ -26,7 +26,7 @@ from rustray._pickling.integrations.logging import LoggerSettings, read_loggers,
 from rustray._pickling.integrations.random_numbers import Seed, start_stream, take_seed
 from rustray._pickling.integrations.settings.cell_settings import with_own_changes
 from rustray._pickling.serialization import Packed, copies, snapshot
-from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.changes import NarrowWatch, Watch
 from rustray._pickling.serialization.copies import Copy
 from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.local.scopes import Path
@@ -41,6 +41,8 @@ from rustray._runtime.client.repeated_parts import Keep, RepeatedParts
 STORED_BYTES = 1 << 20
 """The code of a function or class is stored as an object from this size. In a message, it would delay later ones."""
 ADDITIONS_KEPT = 16
+NARROW_AFTER = 3
+"""After this many tasks of one function, a worker compares only the variables that the function can read."""
 NOTABLE_S = 1.0
 LEFT_BEHIND = (
     "rustray: Workers do not get the change of {}, because it cannot be serialized completely. If tasks need it, "
@@ -144,6 +146,12 @@ class Snapshots:
     def watch(self, value: object, taken: Taken) -> Watched:
         return Watched(taken, Watch(value, taken.generators, on_hashed=self._on_hashed))
 
+    def narrow(self, function: object, watched: Watched) -> Watch:
+        """Return the fastest watch for the calls of a function whose arguments have no code."""
+        if watched.watch.scope is None:
+            return watched.watch
+        return NarrowWatch.of(function, watched.taken.generators, on_hashed=self._on_hashed) or watched.watch
+
     def _on_hashed(self, name: str, seconds: float) -> None:
         # Calls with small variables may also add up to a second, but the advice would not help them.
         if seconds > 1e-4 and self._seconds[name] < NOTABLE_S:
@@ -202,18 +210,29 @@ class FreshCopy:
         self._code = code
         self._is_addition = is_addition
         self._loaded: tuple[Copy, Watch] | None = None
+        self._narrow: Watch | None = None
+        self._reuses = 0
 
     def enter(self) -> Copy:
         kept = {}
         if self._loaded is not None:
             copy, watch = self._loaded
+            if self._narrow is not None and copy.is_alone():
+                if self._narrow.change() is None:
+                    return copy
+                self._narrow = None
             if copy.enter(is_new_task=True):
                 if watch.change() is None or copies.is_actor():
+                    self._reuses += 1
+                    # By now, the function has usually filled its caches.
+                    if self._reuses == NARROW_AFTER and copy.layer is not None and not self._is_addition:
+                        self._narrow = NarrowWatch.of(copy.value, copy.generators)
                     return copy
                 kept = {variable.name: variable.reader()() for variable in watch.unset}
                 copy.leave()
             del copy, watch
-            self._loaded = None
+            self._loaded = self._narrow = None
+            self._reuses = 0
         files = opened_files.count
         copy = Copy(self._code, self._is_addition)
         watch = Watch(copy.value, copy.generators, in_worker=True)

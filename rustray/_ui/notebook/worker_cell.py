@@ -5,11 +5,9 @@ from __future__ import annotations
 import ast
 import builtins
 import contextlib
-import dis
 import functools
 import inspect
 import linecache
-import sys
 import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from types import CodeType, ModuleType
@@ -20,19 +18,16 @@ from rustray._base.errors.frames import ENDED_GLOBALS
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import host
 from rustray._pickling.integrations.worker_setup import import_ipython
-from rustray._pickling.serialization.bindings import Bindings
-from rustray._pickling.serialization.changes import has_changed, hash_variables
-from rustray._pickling.serialization.copies import lasting
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.maps.records import decode, encode
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.process_state import after_task
-from rustray._runtime.workspaces import rank
 from rustray._ui.notebook.variables import pickles
 from rustray._ui.notebook.variables.packing import Packer
 from rustray._ui.notebook.variables.random_states import STATES_NAME, continued
 from rustray._ui.notebook.variables.records import FORWARDED_NAME, Targets
+from rustray._ui.notebook.workspace_value import Output, format_value
 
 VALUE_NAME = "__cell_value__"
 ELEMENTS_NAME = "__cell_elements__"
@@ -43,10 +38,6 @@ CARRIED = (
     "The cell reads `{0}` before it assigns it, but elements run in parallel and cannot pass a variable on. Make each "
     "element's part the value of the cell, and combine the parts afterwards, for example with sum(). For a value of "
     "one element, assign `{0}` first or use another name. To load it once in each worker, write `if {0} is None:`."
-)
-CHANGED = (
-    "rustray: This cell has changed its copy of the notebook's `{0}`. The next cell gets a new copy, without the "
-    "change. To keep a variable in the workspace, assign it there first, as in `x = x`."
 )
 
 
@@ -84,10 +75,9 @@ class PlainCell:
                 raise
             finally:
                 is_drawing = show_figures(value)
-        results = [
-            None if self._waited_for and is_drawing else value,
-            *(variables[name] for name in self._wanted),
-        ]
+        if self._waited_for and is_drawing:
+            value = None
+        results = [value, *(variables[name] for name in self._wanted)]
         self.results = dict(enumerate(results, 1))
         ids = list(map(id, results))
         return tuple(map(ids.index, ids))
@@ -142,68 +132,31 @@ class ReturningCell(PlainCell):
     def __call__(self, _element: object) -> tuple[int, ...]:
         value = None
         with self._namespace() as space:
-            _prepare(self._source, self._file, space)
+            prepare_globals(self._source, self._file, space)
             packer = Packer(space, self._targets, self._forwarded)
             packages = {entry.module.partition(".")[0] for entry in self._targets.imports}
             from_notebook = {name: space[name] for name in space.keys() - self._forwarded}
             try:
                 with continued(space.pop(STATES_NAME), from_notebook, packages) as states:
-                    _execute(compiled(self._source, self._file), space)
+                    execute(compiled(self._source, self._file), space)
                 value = space.get(VALUE_NAME)
             finally:
                 if show_figures(value):
                     value = None
             returned = packer.pack(value)
             returned.random_states = states
-            self.results = {1: pickled_or_shown(value), 2: returned, 3: packer.stored}
+            self.results = {1: _pickled_or_shown(value), 2: returned, 3: packer.stored}
         return 0, 1, 2
 
 
-def pickled_or_shown(value: object) -> object:
+def _pickled_or_shown(value: object) -> object:
     """Return what arrives as the value of a cell. If the value cannot be pickled, display it and return None."""
     try:
         return OnArrival(decode, encode(value, "the value of the cell"))
     except SerializationError:
-        host.publish("display_data", {"data": {"text/plain": repr(value)}, "metadata": {}, "transient": {}})
+        output = format_value(value) or Output({"text/plain": repr(value)}, {})
+        host.publish("display_data", {**output._asdict(), "transient": {}})
         return None
-
-
-class WorkspaceCell:
-    """The `maps.shared.Build` of a cell with `-w`. `PlainCell` describes the parameters and `results`."""
-
-    def __init__(
-        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
-    ) -> None:
-        rank.borrow(variables)
-        _prepare(source, file, lasting)
-        self._code = compiled(source, file)
-        self._wanted = wanted
-        self._waited_for = waited_for
-        self.results: dict[int, object] = {}
-
-    def __call__(self, _element: object) -> None:
-        bindings = Bindings(enters_modules=False)
-        bindings.hide(lasting, lasting)  # `borrowed` has those that belong to the notebook
-        bindings.add_cell(self._code, rank.borrowed)
-        hashes = hash_variables(bindings)
-        # Ordinary variables are faster, and are enough if the cell assigns no name of the notebook.
-        stores = {one.argval for one in dis.get_instructions(self._code) if one.opname == "STORE_NAME"}
-        local = lasting if stores.isdisjoint(rank.borrowed) else rank.Assignments()
-        try:
-            rank.without_exit(_execute, self._code, lasting, local)
-            variables = _wanted(self._wanted, lasting)
-        except BaseException:
-            self.results = {at: lasting[name] for at, name in enumerate(self._wanted, 2) if name in lasting}
-            raise
-        finally:
-            value = lasting.pop(VALUE_NAME, None)
-            is_drawing = show_figures(value)
-        results = [None if self._waited_for and is_drawing else value, *map(variables.get, self._wanted)]
-        self.results = dict(enumerate(results, 1))
-        own = rank.own_names()
-        for variable, digest in hashes:
-            if variable.name not in own and has_changed(variable, digest):
-                print(CHANGED.format(variable.name), file=sys.stderr)
 
 
 def _is_data(name: str, value: object) -> bool:
@@ -231,7 +184,7 @@ class MappedCell:
         self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
         self._space |= variables
         del self._space[GLOBALS_NAME]
-        _prepare(source, file, self._space)
+        prepare_globals(source, file, self._space)
         self._own = own | {VALUE_NAME, ELEMENTS_NAME, FINISHED_NAME}
         self._drop_own()  # functions of the notebook bring the global variables that they read
 
@@ -244,29 +197,35 @@ class MappedCell:
         space = self._space
         space[ELEMENTS_NAME] = (element,)
         try:
-            _execute(self._code, space)
-            if FINISHED_NAME not in space:
-                return ()
-            value = space.get(VALUE_NAME)
-            show_figures(value)
-            # Encoded here, because functions in the result need the variables that the cell has assigned.
-            row = [value]
-            for name in self._wanted:  # a loop is faster than `_wanted`
-                row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
-            return encode(tuple(row), "the result of the cell")
+            execute(self._code, space)
+            return self._result(space)
         except Exception as error:
-            if type(error) is NameError and error.name in self._own:
-                error.args = (f"{error}. {CARRIED.format(error.name)}",)
-            vars(error)[ENDED_GLOBALS] = space, space.copy()
+            self._explain(error, space)
             raise
         finally:
             self._drop_own()
+
+    def _result(self, space: dict[str, object]) -> object:
+        if FINISHED_NAME not in space:
+            return ()
+        value = space.get(VALUE_NAME)
+        show_figures(value)
+        # Encoded here, because functions in the result need the variables that the cell has assigned.
+        row = [value]
+        for name in self._wanted:  # a loop is faster than `_wanted`
+            row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
+        return encode(tuple(row), "the result of the cell")
+
+    def _explain(self, error: Exception, space: dict[str, object]) -> None:
+        if type(error) is NameError and error.name in self._own:
+            error.args = (f"{error}. {CARRIED.format(error.name)}",)
+        vars(error)[ENDED_GLOBALS] = space, space.copy()
 
 
 def _names_in_functions(code: CodeType) -> set[str]:
     """Return the names that the functions and classes in this code use."""
     inner = [constant for constant in code.co_consts if isinstance(constant, CodeType)]
-    return {name for each in inner for name in (*each.co_names, *_names_in_functions(each))}
+    return {name for part in inner for name in (*part.co_names, *_names_in_functions(part))}
 
 
 def run(
@@ -277,12 +236,12 @@ def run(
     Return the value of the last expression (None if the cell does not end with an expression), and {wanted: value}.
     """
     code = compiled(source, file)
-    _prepare(source, file, names)
-    _execute(code, names)
+    prepare_globals(source, file, names)
+    execute(code, names)
     return names.get(VALUE_NAME), _wanted(wanted, names)
 
 
-def _prepare(source: str, file: str, space: dict[str, object]) -> None:
+def prepare_globals(source: str, file: str, space: dict[str, object]) -> None:
     # Tracebacks are converted to text on the worker, and need the source lines there.
     linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
     space |= {"__name__": "__main__", "__builtins__": builtins}
@@ -294,7 +253,7 @@ def _prepare(source: str, file: str, space: dict[str, object]) -> None:
         space["get_ipython"] = CellShell(space).get_ipython
 
 
-def _execute(code: CodeType, space: dict[str, object], local: Mapping[str, object] | None = None) -> None:
+def execute(code: CodeType, space: dict[str, object], local: Mapping[str, object] | None = None) -> None:
     pending = eval(code, space, local)
     if code.co_flags & inspect.CO_COROUTINE:
         import asyncio  # here: it takes 40 ms

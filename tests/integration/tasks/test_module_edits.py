@@ -271,3 +271,21 @@ def test_dill_does_not_take_an_empty_dict_for_the_variables_of_main() -> None:
     dill = pytest.importorskip("dill")
     function = run("import dill\ndef f(x): return dill.loads(dill.dumps({'options': {}}))")["f"]
     assert everywhere(function) == [dill.copy({"options": {}})] * 2
+
+
+def test_the_code_in_an_argument_sees_a_variable_that_the_function_does_not_read(load: Load) -> None:
+    module = load(
+        "RATE = 0\nclass Model:\n    def rate(self): return RATE\ndef run(x): return x and x.rate()"
+    )
+    task = rustray.remote(module.run)
+    for module.RATE in (1, 2):
+        assert rustray.get([task.remote(0) for _ in range(12)]) == [0] * 12
+        assert rustray.get(task.remote(module.Model())) == module.RATE
+
+
+def test_an_edit_inside_a_tuple_that_differs_from_a_new_import(load: Load) -> None:
+    config = load("RATE = 1")
+    config.RATE = 2
+    module = load(f"from {config.__name__} import RATE\ndef run(x, rows=[RATE]): return rows[0]")
+    task = rustray.remote(module.run)
+    assert rustray.get([task.remote(0) for module.run.__defaults__[0][0] in (2, 3)]) == [2, 3]

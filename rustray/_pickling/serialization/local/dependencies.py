@@ -17,6 +17,7 @@ from rustray._pickling.serialization.modules import Source
 # Parsing a large package would take seconds. A match in a string only adds a module.
 _IMPORT = re.compile(rb"import\b[ \t]*(\((?:#.*|[^)#])*+\)|(?:\\\r?\n|[^\n;#])*)")
 _BEFORE_IMPORT = re.compile(rb"(?:^|[:;])\s*(?:from\b\s*([^\s\\]+)[\s\\]*)?$")
+_BUILT_NAME = re.compile(rb"""import(?:_module|__)\((?!["'][\w][\w.]*["']\))|import lazy_loader""")
 _QUOTED_NAME = re.compile(rb"""["']([\w.]+)["']""")
 
 
@@ -42,11 +43,11 @@ def _imported_names(text: bytes, package: str) -> frozenset[str]:
 
 
 @functools.lru_cache(maxsize=10_000)
-def _dynamic_names(text: bytes) -> frozenset[str] | None:
-    """Return the strings that may name modules, or None if the source imports only with statements."""
+def _dynamic_names(text: bytes) -> frozenset[str]:
+    """Return the strings that may name modules, unless the source imports only with statements."""
     if any(word in text for word in (b"import_module", b"__import__", b"sys.modules", b"lazy_loader")):
         return frozenset(name.decode() for name in _QUOTED_NAME.findall(text))
-    return None
+    return frozenset()
 
 
 def _find_spec(name: str) -> Any:
@@ -105,7 +106,9 @@ def closure(roots: Iterable[str], *, with_unimported: bool = True) -> dict[str, 
             else:
                 continue
             following |= used_by(name, found[name])
-            if (strings := _dynamic_names(found[name].text)) is not None:
+            strings = _dynamic_names(found[name].text)
+            following |= strings & present.keys()
+            if _BUILT_NAME.search(found[name].text):
                 # The code may build any name in its own package, or in a package that it names.
                 packages = {name.partition(".")[0], *(string.partition(".")[0] for string in strings)}
                 following.update(

@@ -5,12 +5,15 @@ from __future__ import annotations
 import importlib
 from collections.abc import Collection, Sequence
 
+from rustray._pickling.integrations.autoreload import OldDefinitions
+from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.changes import content_hash
 from rustray._pickling.serialization.local import homes, importer
 from rustray._pickling.serialization.local.edits import Edit, difference, target_of
 from rustray._pickling.serialization.local.layers import Layer, PackedModules, clear_caches, import_missing
 from rustray._pickling.serialization.local.nodes import read_state
+from rustray._pickling.serialization.modules import LocalModule, Source
 
 
 class LastingEdits:
@@ -19,12 +22,20 @@ class LastingEdits:
     def __init__(self) -> None:
         self._layer = Layer(b"", frozenset())
         self._applied: dict[object, tuple[Edit, bytes]] = {}
+        self._driver_sources: dict[str, Source] = {}
+        self._old = OldDefinitions()
+        importer.around_reload = self._old.reloading
 
     def use(self, packed: PackedModules) -> Layer:
-        outdated = importer.use_sources(packed.sources)
+        importer.use_sources(packed.sources)
+        sources = importer.unpack_sources(bytes(packed.sources))
+        outdated = [
+            local for local in modules.all_local() if self._is_outdated(local, sources.get(local.name))
+        ]
         with importer.repeating_driver():
             for local in outdated:
                 importlib.reload(local.module)
+        self._driver_sources |= sources
         import_missing(packed.imports)
         names = frozenset(packed.imports.names)
         if outdated or (packed.digest, names) != (self._layer.digest, self._layer.names):
@@ -32,6 +43,14 @@ class LastingEdits:
             self._update(layer, layer.load(packed), reloaded={id(local.module) for local in outdated})
             self._layer = layer
         return self._layer
+
+    def _is_outdated(self, local: LocalModule, source: Source | None) -> bool:
+        """Return whether the driver has a new version. The workspace may have reloaded an even newer one itself."""
+        earlier = self._driver_sources.get(local.name)
+        if source is None or source == earlier:
+            return False
+        has_reloaded = source.reloads > (earlier or local.source).reloads
+        return has_reloaded or source.text != local.source.text
 
     def _update(self, layer: Layer, edits: Sequence[Edit], reloaded: Collection[int]) -> None:
         scope = layer.scope
@@ -53,6 +72,7 @@ class LastingEdits:
                 has_changed = True
                 edit.apply()
         if has_changed:
+            self._old.update()  # `%autoreload` in the driver changes functions without a reload
             clear_caches(scope, kept=())
 
 

@@ -63,7 +63,7 @@ class Reach:
         )
 
     def reached(self, classes: frozenset[type]) -> frozenset[type]:
-        if self._result is None:
+        if not classes or self._result is None:
             return classes
         return frozenset(cls for cls in classes if id(cls) in self._result[0].code)
 

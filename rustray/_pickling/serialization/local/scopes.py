@@ -190,7 +190,7 @@ class Scope:
             has_other_generators = list(map(id, contents.generators)) != list(map(id, node.generators))
             if contents.digest != node.digest or has_other_generators:
                 stale.append(node)
-        stale += self._unique
+        stale += self.unique
         replaced = set()
         for node in stale:  # the list grows during the loop
             if id(node.value) in replaced or self.belongs_to_library(node):
@@ -256,7 +256,7 @@ class Scope:
         }
 
     @functools.cached_property
-    def _unique(self) -> list[Node]:
+    def unique(self) -> list[Node]:
         return [node for node in self.parents if node.is_unique]
 
     @functools.cached_property

@@ -14,8 +14,8 @@ import rustray
 import rustray._ui.notebook.attach
 import rustray.clusters
 import rustray.dashboard
-from rustray._base.text.command_line import Parser
-from rustray._ui.notebook.cell_magics import ACTOR, REMOTE
+from rustray._base.text.command_line import Parser, parse_line
+from rustray._ui.notebook.cell_options import ACTOR, REMOTE
 from rustray._ui.notebook.line_magic import RUSTRAY
 from rustray.util import state
 
@@ -71,9 +71,7 @@ def test_options_of_cell_magics(section: str, parser: Parser) -> None:
     assert {flag for row in rows for flag in flags(row[0])} == set(parser.options)
 
 
-@pytest.mark.parametrize(
-    "code", [code for name, code in EQUIVALENTS.items() if name not in ("cache", "adopt", "get")]
-)
+@pytest.mark.parametrize("code", [code for code in EQUIVALENTS.values() if code])
 def test_equivalents_exist_and_accept_their_arguments(code: str) -> None:
     names = {"rustray": rustray, "state": state, "help": help}
     body = ast.parse(code, mode="eval").body
@@ -88,3 +86,8 @@ def test_equivalents_exist_and_accept_their_arguments(code: str) -> None:
         function = eval(compile(ast.Expression(call.func), code, "eval"), names)
         if function is not help and function is not rustray.dashboard:
             inspect.signature(function).bind(*call.args)
+
+
+def test_the_examples_in_the_help_are_valid() -> None:
+    examples = re.findall(r"^  %%remote (.*)", REMOTE.format_help(), re.MULTILINE)
+    assert examples and all(parse_line(REMOTE, line) for line in examples)
