@@ -222,7 +222,7 @@ class Bindings:
         elif type(value) is not FunctionType:
             self._waiting += [part for _name, part in wrapped_by(value)]
         elif value.__code__ is modules.DISPATCHER:
-            self._waiting += vars(value)["registry"].values()
+            self._waiting += self._variable(value, "registry").value.values()
         elif home is not None and modules.with_variables(value.__globals__) is None:
             # A library has made this function, so its closure has the library's state.
             self._waiting += [*map(_content, value.__closure__ or ()), *vars(value).values()]

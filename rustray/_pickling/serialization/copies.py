@@ -80,7 +80,7 @@ class Copy:
     value
         The value that the driver has passed to `take`.
     generators
-        The copies of `Taken.generators`.
+        The copies of `PackedSnapshot.generators`.
     """
 
     value: Any

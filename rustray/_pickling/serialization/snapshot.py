@@ -48,7 +48,7 @@ SMALL_BUFFER_BYTES = 64 << 10
 """A smaller array in an edit is copied, so that a worker can keep the edit without the object store."""
 
 
-class Taken(NamedTuple):
+class PackedSnapshot(NamedTuple):
     """A pickled `Snapshot`.
 
     Attributes
@@ -90,24 +90,31 @@ class Overlay(dict[str, object]):
         self.modules = modules
 
 
-def take(value: object, name: str, cell: CodeType | None = None, is_for_engine: bool = False) -> Taken:
+def take(
+    value: object,
+    name: str,
+    cell: CodeType | None = None,
+    is_for_engine: bool = False,
+    is_for_calls: bool = False,
+) -> PackedSnapshot:
     """Take a snapshot. With the code of a `cell`, the value is the dict of its variables.
 
     The workers of an engine have no files of the driver, and may run several tasks at once.
+    A snapshot `is_for_calls` if later calls use it too.
     Raises SerializationError, with `name` in its message.
     """
     attempt: _Attempt
 
     def dumps(value: object, buffer_callback: Callable[[pickle.PickleBuffer], object]) -> bytes:
         nonlocal attempt
-        attempt = _Attempt(value, cell, roots=())
+        attempt = _Attempt(value, cell, is_for_calls=is_for_calls, roots=())
         # The pickle may find more local modules, for example for the class of a variable.
         while (snapshot := attempt.run(is_for_engine=is_for_engine)) is None:
-            attempt = _Attempt(value, cell, roots=list(attempt.bindings.modules))
+            attempt = _Attempt(value, cell, is_for_calls=is_for_calls, roots=list(attempt.bindings.modules))
         return pickle.dumps(snapshot, 5, buffer_callback=buffer_callback)
 
     packed = serialization.serialize_with(dumps, value, name)
-    return Taken(packed, attempt.generators, attempt.classes, attempt.recipes, attempt.left_behind)
+    return PackedSnapshot(packed, attempt.generators, attempt.classes, attempt.recipes, attempt.left_behind)
 
 
 class _MoreModules(Exception):
@@ -115,9 +122,12 @@ class _MoreModules(Exception):
 
 
 class _Attempt:
-    """Pickles a snapshot for the local modules that are known at its start. It has the attributes of `Taken`."""
+    """Pickles a snapshot for the local modules that are known at its start. It has the attributes of `PackedSnapshot`."""
 
-    def __init__(self, value: Any, cell: CodeType | None, roots: Sequence[str]) -> None:
+    def __init__(
+        self, value: Any, cell: CodeType | None, *, is_for_calls: bool, roots: Sequence[str]
+    ) -> None:
+        self._is_for_calls = is_for_calls
         self._value = value
         self._cell = cell
         self.overlay = value if type(value) is Overlay else Overlay({}, {}, set())
@@ -196,8 +206,10 @@ class _Attempt:
         in_modules = [*edits.search.found, *(generator.value for generator in imported)]
         self.generators = list({id(part): part for part in (*values.search.found, *in_modules)}.values())
         values.dump(self.generators)
-        # An argument of another class needs an addition, because its methods may use more of the modules.
-        self.classes = reach.reached(scope.classes)
+        self.classes = scope.classes
+        if self._is_for_calls or scope.generators:
+            # An argument of another class needs an addition, because its methods may use more of the modules.
+            self.classes = reach.reached(scope.classes)
         self.left_behind = selection.left_behind
         task_names = self._task_names(values, scope)
         is_exclusive = is_for_engine and bool(

@@ -37,7 +37,7 @@ from rustray._base.wire.messages.specs import ActorSpec, HandleSpec, MethodSpec
 from rustray._base.wire.messages.tasks import Call
 from rustray._pickling import serialization
 from rustray._pickling.serialization.annotations import lazy_signature
-from rustray._pickling.serialization.snapshot import Taken
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.actor_target import OF_EVERY_ACTOR, Method
 from rustray._runtime.client.arguments import PackedArguments
 from rustray._runtime.client.imports import import_key
@@ -278,7 +278,7 @@ def create_actor(
     args: tuple[object, ...],
     kwargs: dict[str, object],
     signature: Callable[..., object] = any_arguments,
-    taken: Taken | None = None,
+    taken: PackedSnapshot | None = None,
     environment: ClassEnvironment | None = None,
     process_context: Changes | None = None,
 ) -> ActorHandle:

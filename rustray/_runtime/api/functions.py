@@ -22,7 +22,7 @@ from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.local.nodes import ATOMS
-from rustray._pickling.serialization.snapshot import Taken
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client import process_context
 from rustray._runtime.client import session as this_process
 from rustray._runtime.client.functions import signature_of
@@ -87,7 +87,7 @@ class RemoteFunction:
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
         self._pickled: _PickledFunction | None = None  # only the origin has it
         self._wide: Watch | None = None  # covers all of the local modules, if `_change` does not
-        self._fixed: Taken | None = None  # see `_fix`
+        self._fixed: PackedSnapshot | None = None  # see `_fix`
         self._change: Callable[[], str | None] = _no_change
         self._process_context = -1  # their revision in `_target`
         self._signature, self._least, self._most = signature_of(function)

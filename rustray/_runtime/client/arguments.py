@@ -16,7 +16,7 @@ from rustray._base.wire.messages.tasks import (
 )
 from rustray._pickling import serialization
 from rustray._pickling.serialization.hooks import noted_code
-from rustray._pickling.serialization.snapshot import Taken
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.borrowing import Sharing
 from rustray._runtime.client.objects import ObjectRef, ObjectTable
 from rustray._runtime.client.records import (
@@ -72,7 +72,7 @@ class Arguments:
         kwargs: dict[str, object],
         signature: Callable[..., object],
         name: str,
-        code: Taken | None = None,
+        code: PackedSnapshot | None = None,
         is_internal: bool = False,
     ) -> PackedArguments:
         """Pack the arguments of a call of `name`, and pin the objects that they refer to.

@@ -31,7 +31,7 @@ from rustray._pickling.serialization.copies import Copy
 from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.local.scopes import Path
 from rustray._pickling.serialization.pickler import OnArrival
-from rustray._pickling.serialization.snapshot import Taken
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.functions import LimitedCalls
 from rustray._runtime.client.modules import ModuleChanges
 from rustray._runtime.client.process_context import note_change
@@ -60,7 +60,7 @@ SLOW_VARIABLE = (
 class Watched(NamedTuple):
     """A snapshot that is valid until `watch` finds a change."""
 
-    taken: Taken
+    taken: PackedSnapshot
     watch: Watch
 
 
@@ -105,13 +105,15 @@ class Snapshots:
         cell: CodeType | None = None,
         keep: Keep | None = None,
         is_for_calls: bool = False,
-    ) -> Taken:
+    ) -> PackedSnapshot:
         """Take a snapshot whose pickle is short, because its large parts are in the object store.
 
         `name` describes the value in errors, such as "function f". The stored parts stay for later maps and cells,
         unless the snapshot `is_for_calls` of a function or class, which keeps them itself. Raises SerializationError.
         """
-        taken = snapshot.take(value, name, cell, self.modules.is_engine)
+        taken = snapshot.take(
+            value, name, cell, is_for_engine=self.modules.is_engine, is_for_calls=is_for_calls
+        )
         self._report(taken.left_behind)
         return taken._replace(packed=self.shorten(taken.packed, keep, is_for_calls))
 
@@ -137,13 +139,13 @@ class Snapshots:
                 names = f"{first} (with {', '.join(others)})" if others else first
                 print(LEFT_BEHIND.format(names), file=sys.stderr)
 
-    def pack(self, code: object, name: str, max_calls: int | None = None) -> Taken:
+    def pack(self, code: object, name: str, max_calls: int | None = None) -> PackedSnapshot:
         """Take the snapshot of a remote function or an actor class. A worker unpickles it as a `ReceivedCode`."""
         taken = self.take(code, name, is_for_calls=True)
         packed = serialization.serialize_code(ReceivedCode(taken.packed, max_calls), name)
         return taken._replace(packed=self._with_loggers(packed))
 
-    def watch(self, value: object, taken: Taken) -> Watched:
+    def watch(self, value: object, taken: PackedSnapshot) -> Watched:
         return Watched(taken, Watch(value, taken.generators, on_hashed=self._on_hashed))
 
     def narrow(self, function: object, watched: Watched) -> Watch:
@@ -159,7 +161,7 @@ class Snapshots:
             if self._seconds[name] >= NOTABLE_S:
                 advise(SLOW_VARIABLE.format(name, self._seconds[name]))
 
-    def addition(self, definitions: Collection[object]) -> Taken:
+    def addition(self, definitions: Collection[object]) -> PackedSnapshot:
         """Return the snapshot for definitions of local modules that a pickle contains only by their names."""
         key = frozenset(definitions)
         watched = self._additions.get(key)
@@ -171,7 +173,11 @@ class Snapshots:
 
     def context(self, generators: Sequence[object], definitions: Collection[object]) -> Packed:
         """Return the context of a call, for `use_context`. `generators` are among the variables of its function."""
-        added = self.addition(definitions) if definitions else Taken(Packed(b"", (), ()), [], frozenset())
+        added = (
+            self.addition(definitions)
+            if definitions
+            else PackedSnapshot(Packed(b"", (), ()), [], frozenset())
+        )
         seeds = [[take_seed(generator, 1) for generator in group] for group in (generators, added.generators)]
         return Packed(pickle.dumps((added.packed.pickle, *seeds), 5), (), added.packed.refs)
 

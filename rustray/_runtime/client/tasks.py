@@ -37,7 +37,7 @@ from rustray._base.wire.messages.tasks import (
     TaskAnswer,
     Unstarted,
 )
-from rustray._pickling.serialization.snapshot import Taken
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client import clock
 from rustray._runtime.client.arguments import Arguments
 from rustray._runtime.client.borrowing import Sharing
@@ -95,7 +95,7 @@ class TaskTemplate(Struct, eq=False):
     limit: ConcurrencyLimit | None = None
     observer: int = 0
     signature: Callable[..., object] = any_arguments
-    code: Taken | None = None  # only if the calls need more than their arguments
+    code: PackedSnapshot | None = None  # only if the calls need more than their arguments
 
 
 class Tasks:

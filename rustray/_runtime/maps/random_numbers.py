@@ -11,7 +11,7 @@ from typing import NamedTuple
 from rustray._pickling.integrations.random_numbers import Seed, restorer, state_of, take_seed
 from rustray._pickling.serialization import Packed
 from rustray._pickling.serialization.random_generators import on_generator
-from rustray._pickling.serialization.snapshot import Taken
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 
 
 class SeededSnapshot(NamedTuple):
@@ -67,7 +67,7 @@ class Splitter:
         self.seeds: dict[int, Seed] = {}
         """The seed of each generator, by its id."""
 
-    def split(self, taken: Taken) -> SeededSnapshot:
+    def split(self, taken: PackedSnapshot) -> SeededSnapshot:
         count = 0 if self._total is None and self._block else self._total
         for generator in taken.generators:
             if id(generator) not in self._splits:

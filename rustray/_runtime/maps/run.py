@@ -27,7 +27,7 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.ipykernel import is_restart, kernel_shell
 from rustray._pickling.serialization import serialize_code
 from rustray._pickling.serialization.hooks import noted_code
-from rustray._pickling.serialization.snapshot import Taken
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.functions import LimitedCalls
@@ -435,7 +435,7 @@ class MapRun(MapReader):
         self._owner.add(chunk)
         return not chunk.is_last
 
-    def _split(self, taken: Taken) -> SeededSnapshot:
+    def _split(self, taken: PackedSnapshot) -> SeededSnapshot:
         if taken.generators and self._rules.is_async:
             kind = class_name(type(taken.generators[0]))
             raise OptionError(
