@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray._runtime.cache.stamps import Paths
 from tests.support import Gate
 
 pytestmark = pytest.mark.timeout(300)
@@ -69,7 +70,6 @@ def test_lines_name_their_inputs(capsys: pytest.CaptureFixture[str]) -> None:
     assert sorted(lines) == sorted(f"(fit i={i}) did not converge" for i in range(7, 2000, 500))
 
 
-@pytest.mark.linux
 def test_saved_values_follow_the_files_of_the_workers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -77,18 +77,12 @@ def test_saved_values_follow_the_files_of_the_workers(
         return Path(name).read_text(), os.urandom(8)
 
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
-    # The link leads to the working directory of the process that follows it.
-    (tmp_path / "here").symlink_to("/proc/self/cwd")
-    monkeypatch.chdir(tmp_path)
-    name = str(tmp_path / "here" / f"{uuid.uuid4().hex}.txt")
-    try:
-        for text in "old", "newer":
-            rustray.map(Path(name).write_text, [text])
-            assert not os.path.exists(name)
-            first = rustray.map(read, [name], cache=True)
-            assert first[0][0] == text and rustray.map(read, [name], cache=True) == first
-    finally:
-        rustray.map(os.remove, [name])
+    monkeypatch.setattr(Paths, "stamp", lambda *_args: pytest.fail("The driver has looked at its own files."))
+    path = tmp_path / "input.txt"
+    for text in "old", "newer":
+        path.write_text(text)
+        first = rustray.map(read, [str(path)], cache=True)
+        assert first[0][0] == text and rustray.map(read, [str(path)], cache=True) == first
 
 
 LAB = """

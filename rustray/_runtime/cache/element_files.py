@@ -16,6 +16,7 @@ from rustray._runtime.cache.stamps import (
     FINE_TICK_S,
     FOLDER,
     IGNORED,
+    MATCHING,
     MISSING,
     UNKNOWN,
     WRITES,
@@ -44,12 +45,16 @@ class ElementFiles:
         self._inputs: Stamps = {}
         self._outputs: dict[str, Use] = {}
         self._sizes_of_logs: dict[str, int] = {}
+        self._removed: set[str] = set()
         self.created: set[str] = set()
         self.has_program = False
 
     def add(self, use: Use, name: str) -> Stamps:
         """Record a use before it happens. Return the stamp if it is an input."""
-        path = self._paths.short(name)
+        name, separator, expression = name.partition(MATCHING)
+        path = self._paths.short(name) + separator + expression
+        if use is Use.APPENDED and path in self._removed:  # it builds its output piece by piece
+            use = Use.WRITTEN
         if use in WRITES:
             self._add_output(use, path)
             return {}
@@ -83,6 +88,7 @@ class ElementFiles:
 
     def remove(self, name: str) -> None:
         path = self._paths.short(name)
+        self._removed.add(path)
         if any((use, path) in self._inputs for use in (Use.READ, Use.STAT, Use.PASSED)):
             self._add_output(Use.WRITTEN, path)
 
@@ -109,6 +115,15 @@ class ElementFiles:
             return sum(self._size(path) for path, written in self._outputs.copy().items() if written is use)
         return sum(self._size(path) for read, path in self._inputs.copy() if read is use)
 
+    def has_changed_file(self, most_bytes: int) -> bool:
+        """Return whether a file of at most this size has changed since compiled code got its path."""
+        return any(
+            use is Use.PASSED
+            and 0 < self._size(path) <= most_bytes
+            and self._paths.stamp((use, path)).value != before
+            for (use, path), before in self._inputs.copy().items()
+        )
+
     def growth_of_logs(self) -> dict[str, int]:
         return {path: self._size(path) - before for path, before in self._sizes_of_logs.copy().items()}
 
@@ -127,7 +142,7 @@ class ElementFiles:
         stamps: Stamps = {}
         for entry, before in inputs.items():
             use, path = entry
-            if self.created and self._is_temporary(path):
+            if self.created and self._is_temporary(path.partition(MATCHING)[0]):
                 continue
             if use is Use.STAT or use is Use.PASSED:
                 if path in outputs:
@@ -155,9 +170,10 @@ class ElementFiles:
                 stamps[use, path] = after
             if after == FOLDER and (Use.PASSED, path) in inputs:
                 stamps[Use.PASSED, path] = FOLDER
-        for folder in set(map(parent, outputs)):
-            for entry in stamps.keys() & {(Use.LISTED, folder), (Use.TREE, folder)}:
-                stamps[entry] = self._paths.stamp(entry).value
+        if folders := set(map(parent, outputs)):
+            for use, path in stamps:
+                if use in (Use.LISTED, Use.MATCHED, Use.TREE) and path.partition(MATCHING)[0] in folders:
+                    stamps[use, path] = self._paths.stamp((use, path)).value
         return stamps
 
     def _is_temporary(self, path: str) -> bool:

@@ -7,9 +7,11 @@ context. Its events count for all running elements of the process, because any o
 from __future__ import annotations
 
 import contextlib
+import fnmatch
 import functools
 import importlib.util
 import os
+import re
 import sys
 from collections.abc import Iterator
 from contextvars import ContextVar
@@ -19,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from rustray._base.system.files import is_virtual
 from rustray._pickling.integrations.file_events import report_file_events
 from rustray._runtime.cache.names import words
-from rustray._runtime.cache.stamps import Use
+from rustray._runtime.cache.stamps import MATCHING, Use
 
 if TYPE_CHECKING:
     from rustray._runtime.cache.observer import Observation
@@ -93,6 +95,8 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
         return
     try:
         uses = [(use, _absolute(name)) for use, name in _uses(event, args)]
+        if event == "os.scandir" and (expression := _glob_expression(caller)):
+            uses = [(Use.MATCHED, folder + MATCHING + expression) for _use, folder in uses]
         for observation in observations():
             if event in _PROGRAMS:
                 observation.files().has_program = True
@@ -133,6 +137,24 @@ def _uses(event: str, args: tuple[Any, ...]) -> Iterator[tuple[Use, Any]]:
         yield from _arguments(arguments[1:], folder)
 
 
+def _glob_expression(frame: FrameType | None) -> str:
+    """Return the regular expression for which `glob` or `Path.glob` lists a folder. With "", all names count."""
+    while frame is not None and frame.f_globals.get("__name__") in ("glob", "pathlib"):
+        function = frame.f_code.co_qualname
+        variables = frame.f_locals
+        if function == "_glob1":
+            return fnmatch.translate(_string(variables.get("pattern", "*")))
+        if function.endswith(("select_wildcard", "_WildcardSelector._select_from")):
+            match = variables.get("match") or getattr(variables.get("self"), "match", None)
+            pattern = getattr(match, "__self__", None)
+            is_known = isinstance(pattern, re.Pattern) and not pattern.flags & re.IGNORECASE
+            return str(getattr(pattern, "pattern", "")) if is_known else ""
+        if frame.f_code.co_name not in ("_iterdir", "_listdir", "_scandir", "scandir"):
+            break
+        frame = frame.f_back
+    return ""
+
+
 def _opened(path: str, flags: int) -> tuple[Use, str]:
     mode = flags & os.O_ACCMODE
     if mode == os.O_RDONLY:
@@ -147,7 +169,11 @@ def _opened(path: str, flags: int) -> tuple[Use, str]:
 
 
 def _arguments(arguments: Any, folder: str) -> Iterator[tuple[Use, str]]:
-    for argument in map(_string, arguments):
+    arguments = list(map(_string, arguments))
+    for module in re.findall(r"(?:^| )-m ([A-Za-z_][\w.]*)", " ".join(arguments)):  # as in `python -m train`
+        for ending in ".py", "/__main__.py":
+            yield Use.PASSED, os.path.join(folder, module.replace(".", "/") + ending)
+    for argument in arguments:
         for word in {argument, *words(argument)}:
             if word.strip("./") and not word.startswith("-"):
                 yield Use.PASSED, os.path.join(folder, os.path.expanduser(word))

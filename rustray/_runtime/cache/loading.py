@@ -40,6 +40,7 @@ class LoadedValue(Generic[T]):
         (self._evidence,) = look_now(files.add_elements([element]), Paths())
         look_now(files.update(is_last=True), Paths())
         self._baseline = files.baseline
+        self._baseline.contents = {}  # `Observer.watch` needs equal stamps
         self.entries = {*report.own.get(0, {}), *report.loaded, *files.baseline.named}
         # A folder with too many files must not cause a loading at each call.
         for folder, listing in self._baseline.listings.items():

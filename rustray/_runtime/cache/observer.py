@@ -216,6 +216,8 @@ class BatchFiles:
                 read -= 2 * files.size_of(Use.READ)  # a reader may go back
         # Imports, fonts and TLS connections are read too.
         has_unseen_reads = read > 0 and len(sys.modules) == self._modules and not has_open_stream()
+        if 0 < written <= _WRITE_SLACK:
+            return has_unseen_reads, any(files.has_changed_file(most_bytes=written) for files in elements)
         return has_unseen_reads, abs(written) > _WRITE_SLACK
 
 

@@ -6,7 +6,17 @@ from collections import defaultdict
 from collections.abc import Hashable
 from fnmatch import fnmatchcase
 
-from rustray._runtime.cache.stamps import FOLDER, IGNORED, MISSING, UNKNOWN, WRITES, Stamps, Use, parent
+from rustray._runtime.cache.stamps import (
+    FOLDER,
+    IGNORED,
+    MATCHING,
+    MISSING,
+    UNKNOWN,
+    WRITES,
+    Stamps,
+    Use,
+    parent,
+)
 from rustray._runtime.cache.verdicts import suffix_of
 
 ALL = "all"
@@ -48,11 +58,17 @@ class Ownership:
             if self.owners.setdefault(path, owner) != owner:
                 self._shared.add(path)
             if stamp not in (MISSING, FOLDER, IGNORED):
-                self.watched.add(path)
+                self.watched.add(path.partition(MATCHING)[0])
             if has_run and use in WRITES:
                 self.output_kinds.add(kind_of(path))
                 if self.writers.setdefault(path, owner) != owner and stamp != FOLDER:
                     self._overwritten.add(path)
+
+    def listed_folders(self) -> set[str]:
+        return self.paths[Use.LISTED] | {path.partition(MATCHING)[0] for path in self.paths[Use.MATCHED]}
+
+    def shared_inputs(self) -> set[str]:
+        return set(filter(self.is_input, self._shared))
 
     def is_input(self, path: str) -> bool:
         return path in self.paths[Use.READ] or path in self.paths[Use.PASSED]
@@ -77,9 +93,11 @@ class Ownership:
             for use in Use.READ, Use.STAT, Use.PASSED, Use.WRITTEN, Use.UPDATED:
                 if path in self.paths[use] and path in self.watched:
                     final[use, path] = IGNORED if is_scratch else UNKNOWN
-        for folder, _suffix in self.output_kinds:
-            if folder in self.paths[Use.LISTED] and folder in self._shared:
-                final[Use.LISTED, folder] = UNKNOWN
+        folders = {folder for folder, _suffix in self.output_kinds}
+        for use in Use.LISTED, Use.MATCHED:
+            for path in self.paths[use] & self._shared:
+                if path.partition(MATCHING)[0] in folders:
+                    final[use, path] = UNKNOWN
         for tree in self.paths[Use.TREE] & self._shared:
             if self.has_written(tree):
                 final[Use.TREE, tree] = UNKNOWN

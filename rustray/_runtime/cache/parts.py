@@ -134,7 +134,7 @@ class PartHasher(ValueHasher):
     def _add_global(self, variables: dict[str, Any], name: str) -> str:
         value = variables.get(name, _Body(lambda: None))
         if name == "__file__":
-            value = repr(value)
+            value = repr(value).encode()  # as a string, it would make the script an input file
         elif isinstance(value, ModuleType):  # `Bindings` knows which of its variables the code reads
             value = _Body(functools.partial(self._add_module, value))
         return self.add(f"`{name}`\n{variables.get('__name__', '__main__')}", value, (id(variables), name))

@@ -38,6 +38,7 @@ from rustray._runtime.cache.stamps import (
 )
 from rustray._runtime.cache.verdicts import Baseline, Evidence, Present
 
+MAX_CONTENTS = 20
 T = TypeVar("T")
 Look = Callable[[Paths], Any]
 """A function that must run on a machine that runs tasks."""
@@ -152,6 +153,8 @@ class RunFiles:
             if stamp != FOLDER:
                 if is_data(path):
                     folders[Folder.around(path)] = False
+                elif path.endswith(".py"):  # a script imports the modules beside it
+                    folders[Folder.around(path)._replace(ending=".py")] = False
             # Libraries also convert the paths of their own folders, such as "~/.cache".
             elif path != "." and not path.startswith("/"):
                 folders[Folder(path, is_deep=True)] = True
@@ -198,11 +201,24 @@ class RunFiles:
             is_last=is_last,
         )
         baseline.common = [folder for folder in common if folder in baseline.listings]
+        baseline.contents = yield from self._contents(baseline)
         baseline.final = self._outdated(baseline)
         if is_last and (unknown := [entry for entry, stamp in baseline.final.items() if stamp == UNKNOWN]):
             baseline.final |= yield partial(Paths.stamps, entries=unknown)
         if baseline != self.baseline:
             self.baseline = dataclasses.replace(baseline, version=baseline.version + 1)
+
+    def _contents(self, baseline: Baseline) -> Steps[dict[str, tuple[bytes, bytes]]]:
+        ownership = self.ownership
+        contents = self.baseline.contents.copy()
+        named = {path for _use, path in baseline.named | baseline.certain if ownership.is_input(path)}
+        paths = ((named | ownership.shared_inputs()) & ownership.watched) - ownership.writers.keys()
+        if new := sorted(paths - contents.keys())[: MAX_CONTENTS - len(contents)]:
+            # The hash comes first. So after a change in between, the stamp matches no element.
+            entries = [(use, path) for path in new for use in (Use.CONTENT, Use.READ)]
+            stamps = yield partial(Paths.stamps, entries=entries)
+            contents |= {path: (stamps[Use.READ, path], stamps[Use.CONTENT, path]) for path in new}
+        return contents
 
     def _renewed(self, before: Survey | None, now: Survey | None) -> Survey | None:
         if before is None or now is None:
@@ -243,7 +259,7 @@ class RunFiles:
         for _use, path in names.files:
             if path in ownership.owners:
                 readers[kind_of(path)].add(ownership.owners[path])
-        listed = ownership.paths[Use.LISTED]
+        listed = ownership.listed_folders()
         stamps = {}
         for (use, path), stamp in names.files.items():
             if use is Use.TREE:

@@ -31,6 +31,10 @@ class Use(StrEnum):
     PASSED = "passed"
     """Compiled code or a program has got the path. It may also open other files in the same folder."""
     LISTED = "listed"
+    MATCHED = "matched"
+    """It has searched a folder with a pattern. `MATCHING` and a regular expression follow the path of the folder."""
+    CONTENT = "content"
+    """No element has this use. Its stamp is the hash of a small file: see `Baseline.contents`."""
     LINK = "link"
     """It has read the target of a symbolic link, as `realpath` does."""
     TREE = "tree"
@@ -47,12 +51,16 @@ Entry = tuple[Use, str]
 """A use and a path. A path inside the working directory is relative."""
 Stamps = dict[Entry, bytes]
 
+MATCHING = "\0"
+
 MISSING = b""
 FOLDER = b"folder"
 UNKNOWN = b"unknown"
 """This stamp matches no state of the file."""
 IGNORED = b"ignored"
 """This stamp matches each state of the file."""
+IN_USE = b"in use"
+"""The stamp of an open SQLite database begins with this. Closing it changes the file, but not the data."""
 
 MAX_FILES = 100_000
 FINE_TICK_S = 0.01
@@ -81,7 +89,7 @@ class Stamp(NamedTuple):
 
 
 class Folder(NamedTuple):
-    """The data files in the folder `path` whose names have this `ending`. With `is_deep`, subfolders count too."""
+    """The data files in the folder `path`, or its files with an `ending`. With `is_deep`, subfolders count too."""
 
     path: str
     is_deep: bool
@@ -134,7 +142,16 @@ class Paths:
                 return Stamp(_digest(posix.readlink(whole)))
             if use is Use.LISTED:
                 return Stamp(_digest(sorted({*posix.listdir(whole)} - _SKIPPED)))
+            if use is Use.MATCHED:
+                folder, _, expression = whole.partition(MATCHING)
+                names = {*posix.listdir(folder)} - _SKIPPED
+                return Stamp(_digest(sorted(filter(re.compile(expression).match, names))))
             status = posix.stat(whole)
+            if use is Use.CONTENT:
+                is_small = stat.S_ISREG(status.st_mode) and status.st_size <= _MAX_HASHED
+                if not is_small or posix.access(f"{whole}-wal", os.F_OK):
+                    return Stamp(UNKNOWN)
+                return Stamp(_content(whole, object()))
             if stat.S_ISREG(status.st_mode):
                 return self._stamp_file(whole, status)
         except (OSError, ValueError):  # a task cannot read it either
@@ -160,7 +177,7 @@ class Paths:
         if posix.access(f"{path}-wal", os.F_OK):
             with contextlib.suppress(OSError):
                 if (log := posix.stat(f"{path}-wal")).st_size:
-                    value = _digest((value, log.st_size, log.st_ctime_ns))
+                    value = IN_USE + _digest((value, log.st_size, log.st_ctime_ns))
                     changed = max(changed, log.st_ctime)
         return Stamp(value, changed, is_unread)
 
@@ -202,7 +219,9 @@ class Paths:
         files = self._walk([folder.path], folder.is_deep)
         if files is None:
             return None
-        return [file for file in files if file.endswith(folder.ending) and is_data(file)]
+        if folder.ending:
+            return [file for file in files if file.endswith(folder.ending)]
+        return list(filter(is_data, files))
 
     def survey(
         self, folders: Iterable[Folder], skipped: Collection[str]

@@ -15,6 +15,8 @@ from typing import NamedTuple
 from rustray._runtime.cache.stamps import (
     FOLDER,
     IGNORED,
+    IN_USE,
+    MATCHING,
     MAX_FILES,
     MISSING,
     UNKNOWN,
@@ -81,6 +83,8 @@ class Baseline:
         The folders of `common` and of each `Evidence`. None stands for a folder with too many files.
     common
         The folders that count for all elements.
+    contents
+        The stamp and the hash of some shared inputs. A script may write the same bytes again at each start.
     final
         These stamps replace all others, because the run itself has written the files. They are `UNKNOWN` until its end.
     """
@@ -91,6 +95,7 @@ class Baseline:
     named: Stamps = field(default_factory=dict)
     listings: dict[Folder, Listing | None] = field(default_factory=dict)
     common: list[Folder] = field(default_factory=list)
+    contents: dict[str, tuple[bytes, bytes]] = field(default_factory=dict)
     final: Stamps = field(default_factory=dict)
 
     def _stamps(self) -> Stamps:
@@ -101,12 +106,14 @@ class Baseline:
 
     def entries(self) -> set[Entry]:
         """Return the entries whose present stamps a `Judge` needs."""
-        return set(self._stamps())
+        return {*self._stamps(), *((Use.CONTENT, path) for path in self.contents)}
 
     def watched(self) -> set[str]:
         """Return the existing files that count."""
         return {
-            path for (_use, path), stamp in self._stamps().items() if stamp not in (MISSING, FOLDER, IGNORED)
+            path.partition(MATCHING)[0]
+            for (_use, path), stamp in self._stamps().items()
+            if stamp not in (MISSING, FOLDER, IGNORED)
         }
 
     def growing_folders(self) -> set[Folder]:
@@ -158,9 +165,15 @@ class Judge:
             if entry in self.baseline.final:
                 now = self._present.stamps[entry]
                 stamp = self.baseline.final[entry]
-            if stamp != now or stamp == UNKNOWN:
+            if stamp == UNKNOWN or (stamp != now and not self._has_same_content(entry[1], stamp)):
                 verdict = worst([verdict, _of_file(entry[1], stamp, now)])
         return verdict
+
+    def _has_same_content(self, path: str, stamp: bytes) -> bool:
+        if path not in self.baseline.contents:
+            return False
+        now = self._present.stamps[Use.CONTENT, path]
+        return now != UNKNOWN and self.baseline.contents[path] == (stamp, now)
 
     def _of_folder(self, folder: Folder, listing: Listing | None, inputs: Collection[str]) -> Verdict:
         files = self._present.files.get(folder, ())
@@ -196,7 +209,8 @@ def worst(verdicts: Iterable[Verdict]) -> Verdict:
 
 
 def _of_file(path: str, before: bytes, now: bytes) -> Verdict:
-    if before == UNKNOWN:
+    path = path.partition(MATCHING)[0]
+    if before == UNKNOWN or (before.startswith(IN_USE) and now not in (before, MISSING)):
         return Verdict(State.IN_DOUBT, f"{path} may have changed during or after the earlier run")
     if before in (now, IGNORED):
         return SAME

@@ -331,3 +331,49 @@ def test_an_edit_during_the_run_is_not_an_output(action: str, depends_on: str | 
     write_number("in", 1)
     assert sweep(source, inputs(), depends_on=depends_on)[0][0] == 1
     assert sweep(source, [0], depends_on=depends_on)[0][0] == 2
+
+
+@pytest.mark.parametrize("search", ["glob.glob(f'data/s{x}*.csv')", "Path('data').glob(f's{x}*.csv')"])
+def test_a_search_depends_only_on_its_matches(search: str) -> None:
+    source = (
+        f"import glob\nfrom pathlib import Path\ndef f(x): return [Path(p).read_text() for p in {search}]"
+    )
+    write_number("data/s0a.csv", 1)
+    first = sweep(source, [0, 1])
+    write_number("data/s1a.csv", 2)
+    second = sweep(source, [0, 1])
+    assert second[0] == first[0] and second[1][0] == ["2"]
+
+
+def test_a_shared_file_that_is_written_again_with_the_same_bytes() -> None:
+    results = []
+    for number in 1, 1, 2:
+        write_number("config.json", number)
+        results.append(sweep("def f(x): return open('config.json').read()"))
+    assert results[0] == results[1] and {text for text, _random in results[2]} == {"2"}
+
+
+@pytest.mark.parametrize("arguments", ["sim.py", "-m sim"])
+def test_a_module_beside_a_started_script(arguments: str) -> None:
+    Path("sim.py").write_text("import model; print(model.N)")
+    for number in 1, 22:
+        write_number("model.py", number)
+        source = f"import sys\ndef f(x): return int(os.popen(sys.executable + ' -S {arguments}').read())"
+        assert sweep(source, [0])[0][0] == number
+
+
+def test_an_output_that_is_built_by_appending() -> None:
+    source = (
+        "from pathlib import Path\ndef f(x):\n Path(x).unlink(missing_ok=True)\n return open(x, 'a').close()"
+    )
+    for _ in range(2):
+        sweep(source, ["a"])
+        os.remove("a")
+
+
+@pytest.mark.slow
+def test_a_tiny_output_of_compiled_code() -> None:
+    pytest.importorskip("polars")
+    source = "import polars\ndef f(x): return polars.DataFrame({'n': [x]}).write_csv(f'{x}.csv')"
+    write_number("0.csv", 1)
+    assert sweep(source, [0]) == sweep(source, [0])

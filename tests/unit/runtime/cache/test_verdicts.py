@@ -6,7 +6,7 @@ from collections import defaultdict
 
 import pytest
 
-from rustray._runtime.cache.stamps import IGNORED, MISSING, UNKNOWN, Folder, Stamps, Use
+from rustray._runtime.cache.stamps import IGNORED, IN_USE, MISSING, UNKNOWN, Folder, Stamps, Use
 from rustray._runtime.cache.verdicts import SAME, Baseline, Evidence, Judge, Listing, Present, State, Verdict
 
 DATA = Folder("data", is_deep=True)
@@ -80,3 +80,7 @@ def test_a_folder_counts_only_for_its_elements(listing: Listing | None, cause: s
 def test_a_lost_or_older_baseline_is_a_doubt() -> None:
     assert judge(Baseline(version=2), Evidence({}, version=2)) is SAME
     assert judge(Baseline(version=1), Evidence({}, version=2)).state is State.IN_DOUBT
+
+
+def test_a_database_that_was_still_open_is_a_doubt() -> None:
+    assert judge(Baseline(), Evidence({FILE: IN_USE + b"old"})).state is State.IN_DOUBT
