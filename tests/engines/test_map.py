@@ -100,7 +100,6 @@ def test_a_time_limit_and_a_stop_cancel_async_elements(tmp_path: Path) -> None:
     eventually(lambda: not os.listdir(tmp_path))
 
 
-@pytest.mark.linux
 def test_saved_values_follow_the_files_of_the_workers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

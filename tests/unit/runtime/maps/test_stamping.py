@@ -73,7 +73,8 @@ def test_only_the_end_of_a_map_waits_for_named_files(run: Run) -> None:
         run.finish(index, use=None)
     assert run.access.waits == 0
     run.stamper.drain(is_last=True)
-    assert run.states() == [State.SAME] * 9 and run.access.waits == 2
+    # One look each for the names, their folder, and the content of the shared file.
+    assert run.states() == [State.SAME] * 9 and run.access.waits == 3
     Path("file").write_text("22")
     assert run.states() == [State.CHANGED] * 9
 
