@@ -122,7 +122,7 @@ class _MoreModules(Exception):
 
 
 class _Attempt:
-    """Pickles a snapshot for the local modules that are known at its start. It has the attributes of `PackedSnapshot`."""
+    """Pickles a snapshot for the local modules known at its start. It has the attributes of `PackedSnapshot`."""
 
     def __init__(
         self, value: Any, cell: CodeType | None, *, is_for_calls: bool, roots: Sequence[str]

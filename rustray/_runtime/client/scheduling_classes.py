@@ -44,7 +44,7 @@ def scheduling_class(
     `content` is the key under which the function's run times are kept: see `api.functions.code_hash`. By default it
     is the hash of the pickle. `environment` is a result of `class_environment`, and `changes` has the changed working
     directory and variables. By default, both come from this process. `is_batch` is described at `Code`. `limit` is the
-    number of tasks with this `content` that may run at once in the whole job. `recipes` is described at `PackedSnapshot`.
+    number of tasks with this `content` that may run at once in the whole job. For `recipes`, see `PackedSnapshot`.
     """
     session.backend.check_options(options)
     key = key_of(code.pickle)

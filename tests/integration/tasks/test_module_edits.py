@@ -289,3 +289,12 @@ def test_an_edit_inside_a_tuple_that_differs_from_a_new_import(load: Load) -> No
     module = load(f"from {config.__name__} import RATE\ndef run(x, rows=[RATE]): return rows[0]")
     task = rustray.remote(module.run)
     assert rustray.get([task.remote(0) for module.run.__defaults__[0][0] in (2, 3)]) == [2, 3]
+
+
+def test_the_old_function_of_an_edited_and_reloaded_module_is_watched(load: Load) -> None:
+    module = load("RATE = 1\ndef run(x, rows=[0]): return rows[0]")
+    old = module.run
+    module.RATE = 2
+    importlib.reload(module)
+    task = rustray.remote(old)
+    assert rustray.get([task.remote(0) for old.__defaults__[0][0] in (2, 3)]) == [2, 3]

@@ -133,6 +133,8 @@ def absorb(before: Mapping[Node, State], author: str | None, *, is_in_doubt: boo
         now = changed_states()
         touched = {}
         for node in [*now, *before]:
+            if nodes.get(id(node.value)) is not node:
+                continue  # a reload has replaced it
             state = now.get(node, node.state)
             if not is_identical(before.get(node, node.state), state) and not belongs_to_library(node):
                 touched[node] = merged(node.state, before.get(node, node.state), state)
