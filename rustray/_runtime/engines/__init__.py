@@ -105,7 +105,7 @@ class Engine(Protocol):
         """Return whether the engine has cancelled the task in this thread, but could not stop it."""
 
     def send_events(self, address: str, events: Events) -> None:
-        """Send events to the `event_address` of a process, in order. Blocks until they are stored."""
+        """Send events to the `event_address` of a process, in order. It may block."""
 
     def listen(self, take: Callable[[Events], object]) -> None:
         """Call `take(events)` for all events that are sent to this process, in any thread."""

@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import operator
 import pickle
-import threading
+import pkgutil
 import time
-import types
 import uuid
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any
+from concurrent.futures import Future
+from typing import Any, NamedTuple
 
 import distributed
 from dask.task_spec import List as TaskList
@@ -23,12 +23,10 @@ from distributed.worker_state_machine import SecedeEvent
 
 from rustray._base import errors
 from rustray._base.runtime_env.versions import installed
-from rustray._base.wire.builds import BUILD
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
-from rustray._runtime.engines import dask_values, unsupported
-from rustray._runtime.engines.channel import EngineChannel
+from rustray._runtime.engines import dask_values, package, unsupported
+from rustray._runtime.engines.dask_graphs import COLLECT_S, GraphSender
 from rustray._runtime.engines.dask_values import DaskValue
-from rustray._runtime.engines.hosted_actor import HostedActor
 from rustray._runtime.engines.records import (
     EngineJob,
     EngineNode,
@@ -36,12 +34,7 @@ from rustray._runtime.engines.records import (
     LargeValue,
     Native,
     Request,
-    Status,
 )
-from rustray._runtime.engines.worker import run_task, with_stored_values, worker_of_process
-
-TURN_S = 10.0
-"""Seconds for which a call of an actor waits for earlier calls that have not arrived."""
 
 
 class _Ref:
@@ -82,6 +75,13 @@ class _CallResult:
         )
 
 
+class _Function(NamedTuple):
+    name: str
+    code: bytes
+    resources: dict[str, float]
+    priorities: Iterator[int]
+
+
 class DaskEngine:
     """In the driver, `disconnect` closes the `client`. Without it, the client is borrowed. A worker gives neither."""
 
@@ -101,6 +101,8 @@ class DaskEngine:
         self._turns = defaultdict[str, Callable[[], int]](lambda: itertools.count().__next__)
         """For each actor, the number of the next call of this process."""
         self._worker: Native = None if client else distributed.get_worker()
+        self._graphs = GraphSender(self._client)
+        self._events = deque[tuple[str, Events]]()
         self._id = uuid.uuid4().hex
         self._registered: list[str] = []
         """The names of actors that end with this program."""
@@ -108,10 +110,13 @@ class DaskEngine:
     # -- tasks -----------------------------------------------------------------------------------------
 
     def function(self, name: str, code: bytes, spec: ClassSpec) -> Native:
-        return name, code, self._options(spec)
+        # Each further task of a function has a lower priority. So a new cell does not wait behind a long map.
+        # Nested tasks keep the highest priority, because their parents wait for them.
+        priorities = itertools.repeat(0) if self._worker else itertools.count(0, -1)
+        return _Function(name, code, self._resources(spec), priorities)
 
-    def _options(self, spec: ClassSpec) -> dict[str, Any]:
-        """Return Dask's options. A task or actor uses one thread of a worker."""
+    def _resources(self, spec: ClassSpec) -> dict[str, float]:
+        """Return Dask's resources. A task or actor uses one thread of a worker."""
         resources = dict(spec["resources"])
         refused = {
             "num_cpus, if it is more than 1,": resources.pop("CPU", 0) > 1,
@@ -122,7 +127,7 @@ class DaskEngine:
         for option, given in refused.items():
             if given:
                 raise unsupported(self, f"The option {option}")
-        return {"resources": resources} if resources else {}
+        return resources
 
     def submit(
         self,
@@ -132,19 +137,34 @@ class DaskEngine:
         returns: int,
         retries: int,
     ) -> EngineJob:
-        name, code, options = function
-        packed, values = dask_values.pack(self._client, (code, payload))
-        key = f"{name}-{uuid.uuid4().hex}"
-        statuses = [TaskRef(need.future.key) for need in needs if isinstance(need, _Ref)]
+        packed, values = dask_values.pack(self._client, (function.code, payload))
+        key = f"{function.name}-{uuid.uuid4().hex}"
+        awaited = [need.future for need in needs if isinstance(need, _Ref)]
+        statuses = [TaskRef(future.key) for future in awaited]
         buffers = TaskList(*(TaskRef(future.key) for future in values))
         # Dask would queue all tasks of a map at the one worker that has its large variable, while the others are idle.
         # It gives a "data producer" to any worker with a free thread.
-        task = Task(key, _RUN, packed, buffers, *statuses, _data_producer=bool(values))
+        task = Task(
+            key,
+            operator.call,
+            _in_worker("execute"),
+            package.package_name(),
+            packed,
+            buffers,
+            *statuses,
+            _data_producer=bool(values),
+        )
         # Dask runs the task of a lost worker again by itself. Its option `retries` is for errors of the user's code.
-        return EngineJob(_Ref(self._client.get({key: task}, key, sync=False, **options)))
+        future = self._graphs.add(
+            task, [*values, *awaited], priority=next(function.priorities), resources=function.resources
+        )
+        if self._worker:
+            self._graphs.flush()  # the running task may return the future at once
+        return EngineJob(_Ref(future))
 
     def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
         if isinstance(job.status, _Ref):
+            self._graphs.flush()
             self._client.cancel([job.status.future], force=True)
 
     def this_node(self) -> str:
@@ -158,8 +178,16 @@ class DaskEngine:
     def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
         packed = pickle.dumps((actor, spec, payload), protocol=5)
         key = f"{spec['name']}-{uuid.uuid4().hex}"
-        options = self._options(spec)
-        future = self._client.submit(_CREATE_ACTOR, packed, key=key, actor=True, pure=False, **options)
+        self._graphs.flush()
+        future = self._client.submit(
+            operator.call,
+            _in_worker("create_actor"),
+            package.package_name(),
+            packed,
+            key=key,
+            actor=True,
+            resources=self._resources(spec),
+        )
         if spec["registered"]:
             name = _registered(spec["registered"], spec["namespace"])
             try:
@@ -174,6 +202,7 @@ class DaskEngine:
         return native, self._call_method(native, "failure")
 
     def call(self, actor: Native, payload: Request, returns: int) -> EngineJob:
+        self._graphs.flush()
         turn = self._turns[actor.future.key]()
         # A call contains its large values. An upload would wait for a free thread, which an actor does not need.
         return EngineJob(self._call_method(actor, "call", self._id, turn, pickle.dumps(payload, protocol=5)))
@@ -284,11 +313,26 @@ class DaskEngine:
     # -- events ----------------------------------------------------------------------------------------
 
     def send_events(self, address: str, events: Events) -> None:
-        self._worker.log_event(address, pickle.dumps(events))
+        self._events.append((address, events))
+        loop = self._worker.loop
+        loop.add_callback(loop.call_later, COLLECT_S, self._flush_events)
+
+    def _flush_events(self) -> None:
+        """Send one message for all threads of this worker."""
+        by_address = defaultdict[str, list[Events]](list)
+        while self._events:
+            address, events = self._events.popleft()
+            by_address[address].append(events)
+        for address, messages in by_address.items():
+            self._worker.log_event(address, pickle.dumps(messages))
 
     def listen(self, take: Callable[[Events], object]) -> None:
+        def on_event(event: tuple[float, bytes]) -> None:
+            for events in pickle.loads(event[1]):
+                take(events)
+
         self.event_address = f"rustray-{uuid.uuid4().hex}"
-        self._client.subscribe_topic(self.event_address, lambda event: take(pickle.loads(event[1])))
+        self._client.subscribe_topic(self.event_address, on_event)
 
     # -- the cluster -----------------------------------------------------------------------------------
 
@@ -362,84 +406,6 @@ class _ActorLost(Exception):
     """The worker of an actor has ended, or the actor was killed."""
 
 
-# -- in the workers ----------------------------------------------------------------------------------------
-
-
-def execute(packed: bytes, buffers: Sequence[memoryview], *ready: object) -> object:
-    code, payload = pickle.loads(packed, buffers=buffers)
-    try:
-        status = run_task(DaskEngine, code, payload, *ready)
-    finally:
-        pool = getattr(threadpoolexecutor.thread_state, "executor", None)
-        if pool is not None and threading.current_thread() not in pool._threads:
-            # `release` has started another thread in place of this one, which therefore ends after its task.
-            threadpoolexecutor.thread_state.proceed = False
-    if isinstance(status, list):
-        return status
-    return with_stored_values(worker_of_process(DaskEngine, "").engine, status)
-
-
-def create_actor(packed: bytes) -> _DaskActor:
-    return _DaskActor(*pickle.loads(packed))
-
-
-class _DaskActor:
-    """An Dask actor that contains an actor of RustRay. Its methods run in the event loop of the worker."""
-
-    def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
-        self._hosted = HostedActor(DaskEngine, actor, spec, payload)
-        self._thread = ThreadPoolExecutor(1, "rustray-actor")
-        self._next = defaultdict[str, int](int)
-        """For each process, the number of its next call. Dask does not keep the order of calls."""
-        self._moved = asyncio.Condition()
-
-    async def failure(self) -> bytes | None:
-        return self._hosted.failure
-
-    async def description(self) -> tuple[bytes, HandleSpec]:
-        return self._hosted.id, self._hosted.spec["handle"]
-
-    async def call(self, caller: str, turn: int, packed: bytes) -> Status:
-        async with self._moved:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._moved.wait_for(lambda: self._next[caller] >= turn), TURN_S)
-            answer = self._start(pickle.loads(packed))
-            self._next[caller] = turn + 1
-            self._moved.notify_all()
-        status = self._hosted.finish(await asyncio.wrap_future(answer))
-        return with_stored_values(worker_of_process(DaskEngine, "").engine, status)
-
-    def _start(self, payload: Request) -> Future[EngineChannel]:
-        if not self._hosted.is_concurrent:
-            return self._thread.submit(self._hosted.submit, payload)
-        channel = self._hosted.submit(payload)
-        started: Future[EngineChannel] = Future()
-        channel.status.add_done_callback(lambda _status: started.set_result(channel))
-        return started
-
-
-def _by_value(function: str) -> Callable[..., object]:
-    """Return a function that calls a function of this module.
-
-    The returned function is pickled with its code, so that the scheduler can read it without RustRay.
-    """
-    build = BUILD
-
-    def call(*args: object) -> object:
-        import importlib
-
-        module = importlib.import_module("rustray._runtime.engines.dask_engine")
-        if getattr(module, "BUILD", None) != build:
-            raise module.errors.VersionMismatchError(
-                "Another program has sent another build of RustRay to the Dask workers. Use one build for all "
-                "programs of this cluster, and restart this program or kernel."
-            )
-        return getattr(module, function)(*args)
-
-    copied = types.FunctionType(call.__code__, {"__name__": "__main__"}, function, None, call.__closure__)
-    copied.__module__ = "__main__"
-    return copied
-
-
-_RUN = _by_value("execute")
-_CREATE_ACTOR = _by_value("create_actor")
+def _in_worker(function: str) -> Task:
+    """Stands for a function of `dask_worker`. The scheduler unpickles each task, but does not have RustRay."""
+    return Task(None, pkgutil.resolve_name, f"{__package__}.dask_worker:{function}")

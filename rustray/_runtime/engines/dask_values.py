@@ -17,9 +17,9 @@ from itertools import accumulate, pairwise
 from typing import Any
 from weakref import WeakValueDictionary
 
-import dask
 import distributed
 
+from rustray._runtime.engines.dask_graphs import large_graphs
 from rustray._runtime.engines.records import Buffer, LargeValue, Sources
 
 _lock = threading.RLock()
@@ -54,8 +54,7 @@ class DaskValue:
         with _lock:
             # `Client.restart` cancels all futures, and Dask gives up a task that was on several lost workers.
             if self._future is None or self._future.status in ("cancelled", "error"):
-                # Dask's warning advises what this function does: to send the data once, and to pass its future.
-                with dask.config.set({"distributed.admin.large-graph-warning-threshold": "1PB"}):
+                with large_graphs():
                     key = f"rustray-value-{uuid.uuid4().hex}"
                     self._future = client.submit(memoryview, _Upload(self._data), key=key)
             return self._future

@@ -1,0 +1,78 @@
+"""Sends tasks that are submitted in quick succession as one graph. A graph costs Dask more than a task does."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+import dask
+import distributed
+from dask.task_spec import Task
+
+COLLECT_S = 0.005
+_configuring = threading.Lock()
+"""Dask has one configuration for all threads."""
+
+
+class _Unsent(NamedTuple):
+    task: Task
+    priority: int
+    resources: Mapping[str, float]
+    futures: Sequence[distributed.Future]  # Dask must not forget the task's inputs before it knows the task
+
+
+class GraphSender:
+    """Any thread may call the methods."""
+
+    def __init__(self, client: distributed.Client) -> None:
+        self._client = client
+        self._lock = threading.Lock()
+        self._unsent: list[_Unsent] = []
+
+    def add(
+        self,
+        task: Task,
+        inputs: Sequence[distributed.Future],
+        *,
+        priority: int,
+        resources: Mapping[str, float],
+    ) -> distributed.Future:
+        future = distributed.Future(task.key, self._client)
+        with self._lock:
+            if not self._unsent:
+                loop = self._client.loop
+                loop.add_callback(loop.call_later, COLLECT_S, self.flush)
+            self._unsent.append(_Unsent(task, priority, resources, [future, *inputs]))
+        return future
+
+    def flush(self) -> None:
+        """Send the tasks now. Call this before any other message that may name one of them."""
+        with self._lock, large_graphs():
+            unsent, self._unsent = self._unsent, []
+            # Dask cancels a whole graph if one of its inputs was cancelled. So only tasks with equal inputs share one.
+            for (resources, _inputs), group in groupby(
+                unsent, lambda row: (row.resources, row.task.dependencies)
+            ):
+                rows = list(group)
+                graph = {row.task.key: row.task for row in rows}
+                priorities = Counter({row.task.key: row.priority for row in rows})  # 0 for the inputs
+                if self._client.status == "running":
+                    self._client.get(
+                        graph,
+                        list(graph),
+                        sync=False,
+                        resources=resources,
+                        priority=priorities.__getitem__,
+                        fifo_timeout=0,
+                    )
+
+
+@contextlib.contextmanager
+def large_graphs() -> Iterator[None]:
+    """Hide Dask's advice to send large data once and to pass its future. RustRay does just that."""
+    with _configuring, dask.config.set({"distributed.admin.large-graph-warning-threshold": "1PB"}):
+        yield

@@ -1,0 +1,91 @@
+"""The functions and the actor that Dask runs for RustRay."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import pickle
+import threading
+from collections import defaultdict
+from collections.abc import Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+
+from distributed import threadpoolexecutor
+
+from rustray._base import errors
+from rustray._base.wire.messages.specs import ActorSpec, HandleSpec
+from rustray._runtime.engines import package
+from rustray._runtime.engines.channel import EngineChannel
+from rustray._runtime.engines.dask_engine import DaskEngine
+from rustray._runtime.engines.hosted_actor import HostedActor
+from rustray._runtime.engines.records import (
+    Request,
+    Status,
+)
+from rustray._runtime.engines.worker import run_task, with_stored_values, worker_of_process
+
+TURN_S = 10.0
+"""Seconds for which a call of an actor waits for earlier calls that have not arrived."""
+
+
+def execute(package_name: str, packed: bytes, buffers: Sequence[memoryview], *ready: object) -> object:
+    _check_build(package_name)
+    code, payload = pickle.loads(packed, buffers=buffers)
+    try:
+        status = run_task(DaskEngine, code, payload, *ready)
+    finally:
+        pool = getattr(threadpoolexecutor.thread_state, "executor", None)
+        if pool is not None and threading.current_thread() not in pool._threads:
+            # `release` has started another thread in place of this one, which therefore ends after its task.
+            threadpoolexecutor.thread_state.proceed = False
+    if isinstance(status, list):
+        return status
+    return with_stored_values(worker_of_process(DaskEngine, "").engine, status)
+
+
+def create_actor(package_name: str, packed: bytes) -> _DaskActor:
+    _check_build(package_name)
+    return _DaskActor(*pickle.loads(packed))
+
+
+class _DaskActor:
+    """An Dask actor that contains an actor of RustRay. Its methods run in the event loop of the worker."""
+
+    def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
+        self._hosted = HostedActor(DaskEngine, actor, spec, payload)
+        self._thread = ThreadPoolExecutor(1, "rustray-actor")
+        self._next = defaultdict[str, int](int)
+        """For each process, the number of its next call. Dask does not keep the order of calls."""
+        self._moved = asyncio.Condition()
+
+    async def failure(self) -> bytes | None:
+        return self._hosted.failure
+
+    async def description(self) -> tuple[bytes, HandleSpec]:
+        return self._hosted.id, self._hosted.spec["handle"]
+
+    async def call(self, caller: str, turn: int, packed: bytes) -> Status:
+        async with self._moved:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._moved.wait_for(lambda: self._next[caller] >= turn), TURN_S)
+            answer = self._start(pickle.loads(packed))
+            self._next[caller] = turn + 1
+            self._moved.notify_all()
+        status = self._hosted.finish(await asyncio.wrap_future(answer))
+        return with_stored_values(worker_of_process(DaskEngine, "").engine, status)
+
+    def _start(self, payload: Request) -> Future[EngineChannel]:
+        if not self._hosted.is_concurrent:
+            return self._thread.submit(self._hosted.submit, payload)
+        channel = self._hosted.submit(payload)
+        started: Future[EngineChannel] = Future()
+        channel.status.add_done_callback(lambda _status: started.set_result(channel))
+        return started
+
+
+def _check_build(package_name: str) -> None:
+    if package_name != package.package_name():
+        raise errors.VersionMismatchError(
+            "Another program has sent another build of RustRay to the Dask workers. Use one build for all programs of "
+            "this cluster, and restart this program or kernel."
+        )
