@@ -15,7 +15,6 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.integrations.registry import check_class
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable, is_code
@@ -301,20 +300,6 @@ class Watch:
             if now != before:
                 return name
         return None
-
-
-def hash_variables(bindings: Bindings) -> list[tuple[Variable, bytes | None]]:
-    """Return each variable with its own hash. Unlike with a `Watch`, all changed variables can be found later."""
-    # A hash may find more code, and so the list of variables grows during this loop.
-    return [
-        (variable, _Hasher({}, bindings=bindings).digest(variable.value))
-        for variable in bindings.variables
-        if variable.value is not ABSENT and not is_generator(variable.value)
-    ]
-
-
-def has_changed(variable: Variable, digest: bytes | None) -> bool:
-    return _Hasher({}).digest(variable.reader()()) != digest
 
 
 def _visible(namespace: Mapping[str, object]) -> set[str]:

@@ -72,13 +72,21 @@ class Taken(NamedTuple):
 class Overlay(dict[str, object]):
     """The variables of a cell in a workspace. The functions of the `notebook` get the workspace's global variables.
 
-    The `hidden` variables of the notebook are not sent.
+    The `hidden` variables of the notebook are not sent. The edits of the local `modules` are sent even if the cell does
+    not name them, because the workspace has imported them.
     """
 
-    def __init__(self, variables: dict[str, object], notebook: dict[str, object], hidden: set[str]) -> None:
+    def __init__(
+        self,
+        variables: dict[str, object],
+        notebook: dict[str, object],
+        hidden: set[str],
+        modules: Sequence[str] = (),
+    ) -> None:
         super().__init__(variables)
         self.notebook = notebook
         self.hidden = hidden
+        self.modules = modules
 
 
 def take(value: object, name: str, cell: CodeType | None = None, is_for_engine: bool = False) -> Taken:
@@ -113,7 +121,7 @@ class _Attempt:
         self._cell = cell
         self.overlay = value if type(value) is Overlay else Overlay({}, {}, set())
         self.bindings = Bindings(enters_modules=False)
-        self.bindings.modules |= dict.fromkeys(roots)
+        self.bindings.modules |= dict.fromkeys([*roots, *self.overlay.modules])
         self._start(self.bindings)
         self._version = baseline.version
         self._imports = imports_for(self.bindings.modules)

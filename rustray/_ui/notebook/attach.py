@@ -22,12 +22,12 @@ from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapReader
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook import connect, saved_cells
+from rustray._ui.notebook.cell_card import CellCard
 from rustray._ui.notebook.cell_client import CellClient, earlier_clients, result_of
 from rustray._ui.notebook.cell_records import CellState
 from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.map_owner import ServerOwner
 from rustray._ui.notebook.named_cells import named_cells
-from rustray._ui.notebook.plain_cell import CellCard
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.records import OUTPUTS
 
@@ -161,7 +161,10 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     state = MapState(layout, cell.started, cell.ended)
     state.add_inputs([decode(item) for chunk in chunks for item in chunk])
     state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
-    card = (MapCard if cell.mapped else CellCard)(state, cell.cell, label)
+    if cell.mapped:
+        card = MapCard(state, cell.cell, label)
+    else:
+        card = CellCard(state, cell.cell, label)
     owner = ServerOwner(client, cell.cell, state)
     if cell.ended is None:
         owner.show_output()

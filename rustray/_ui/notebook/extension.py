@@ -15,12 +15,14 @@ from rustray._base.text.command_line import Parser
 from rustray._runtime.api.connect import is_initialized
 from rustray._runtime.console import tracebacks
 from rustray._ui.notebook import commands
-from rustray._ui.notebook.cell_magics import ACTOR, REMOTE, CellMagics
+from rustray._ui.notebook.cell_magics import CellMagics
+from rustray._ui.notebook.cell_options import ACTOR, REMOTE
 from rustray._ui.notebook.commands import Text
 from rustray._ui.notebook.connect import already_connected
 from rustray._ui.notebook.line_magic import RUSTRAY, ConsoleMagics
 from rustray._ui.notebook.local_cells import after_cell
 from rustray._ui.notebook.named_cells import named_cells
+from rustray._ui.notebook.workspace_completion import complete_in_workspace
 
 if TYPE_CHECKING:
     from IPython.core.completer import CompletionContext
@@ -63,7 +65,9 @@ def _unregister(ipython: InteractiveShell) -> None:
 
 def _with_body(lines: list[str]) -> list[str]:
     """Add an empty line to a cell such as `%%remote --help`, because IPython rejects a cell magic without a body."""
-    return [*lines, "\n"] if len(lines) == 1 and lines[0].startswith(("%%remote", "%%actor")) else lines
+    if len(lines) == 1 and lines[0].startswith(("%%remote", "%%actor")):
+        return [*lines, "\n"]
+    return lines
 
 
 def prepare_connection(shell: InteractiveShell, cluster: str) -> Text:
@@ -93,7 +97,9 @@ def complete(parser: Parser, typed: str, names: Names) -> list[str]:
     if not words:
         return _starting_with(last, parser.commands)
     command = parser.commands.get(words[0])
-    return [] if command is None else _arguments(command, words[1:], last, names)
+    if command is None:
+        return []
+    return _arguments(command, words[1:], last, names)
 
 
 def split(typed: str) -> tuple[list[str], str]:
@@ -108,7 +114,9 @@ def _arguments(parser: Parser, words: Sequence[str], last: str, names: Names) ->
     previous = options.get(words[-1]) if words else None
     if previous is not None and previous.nargs != 0:  # the word at the cursor is the value of this option
         kind = parser.live_names.get(previous.dest)
-        return _starting_with(last, names(kind)) if kind else []
+        if kind:
+            return _starting_with(last, names(kind))
+        return []
     used = {options[flag].dest for word in words if (flag := word.partition("=")[0]) in options}
     completions = _starting_with(last, (flag for flag, action in options.items() if action.dest not in used))
     if last.startswith("-"):
@@ -149,7 +157,15 @@ def attach_completer(shell: InteractiveShell) -> None:
         text = context.text_until_cursor
         magic = magic_at(text, context.cursor_line)
         if magic is None:
-            return {"completions": [], "suppress": False}
+            typed, names = complete_in_workspace(context.full_text, text)
+            if not names:
+                return {"completions": [], "suppress": False}
+            return {
+                "completions": [SimpleCompletion(text=name, type="instance") for name in names],
+                "matched_fragment": typed,
+                # A variable of the workspace hides the notebook's variable with its attributes.
+                "suppress": "." in typed,
+            }
         candidates = complete(*magic, lambda kind: commands.names(kind, shell.user_ns))
         return {
             "completions": [SimpleCompletion(text=name, type="keyword") for name in candidates],
@@ -164,7 +180,7 @@ def attach_completer(shell: InteractiveShell) -> None:
 
 def detach_completer(shell: InteractiveShell) -> None:
     matchers = getattr(shell.Completer, "custom_matchers", [])
-    matchers[:] = [one for one in matchers if getattr(one, "matcher_identifier", "") != __name__]
+    matchers[:] = [matcher for matcher in matchers if getattr(matcher, "matcher_identifier", "") != __name__]
 
 
 def magic_at(text: str, line: int) -> tuple[Parser, str] | None:
@@ -173,7 +189,8 @@ def magic_at(text: str, line: int) -> tuple[Parser, str] | None:
     `line` is the number of the line in the cell. Cell magics are on line 0.
     """
     if line == 0 and (match := _CELL_MAGIC.fullmatch(text)):
-        return REMOTE if match[1] == "remote" else ACTOR, match[2]
+        parser = {"remote": REMOTE, "actor": ACTOR}[match[1]]
+        return parser, match[2]
     if match := _LINE_MAGIC.fullmatch(text):
         return RUSTRAY, match[1]
     return None
