@@ -76,11 +76,10 @@ class Python(NamedTuple):
 
 
 class RayCluster(NamedTuple):
-    """The addresses for a Ray Client, for nodes and drivers, and for `ray job submit`."""
+    """The addresses for a Ray Client, and for drivers."""
 
     address: str
     head: str
-    dashboard: str
 
 
 @pytest.fixture(scope="session")
@@ -95,9 +94,8 @@ def ray_cluster(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Ite
 
 
 @contextlib.contextmanager
-def ray_head(python: Python, log: Path, cpus: int, *, takes_jobs: bool = False) -> Iterator[RayCluster]:
-    """Start a Ray cluster. Jobs need Ray's dashboard, which has about ten further processes."""
-    port, client_port, dashboard_port = free_port(6500), free_port(20100), free_port(8300)
+def ray_head(python: Python, log: Path, cpus: int) -> Iterator[RayCluster]:
+    port, client_port = free_port(6500), free_port(20100)
     options = [
         "--head",
         "--block",
@@ -106,7 +104,7 @@ def ray_head(python: Python, log: Path, cpus: int, *, takes_jobs: bool = False) 
         f"--ray-client-server-port={client_port}",
     ]
     options += ["--node-ip-address=127.0.0.1", f"--temp-dir=/tmp/r{os.getpid()}-{port}"]
-    options += [f"--include-dashboard={takes_jobs}", f"--dashboard-port={dashboard_port}"]
+    options += ["--include-dashboard=false"]
     options += ["--disable-usage-stats", "--object-store-memory=200000000"]
     options += [
         "--min-worker-port=0",
