@@ -122,7 +122,6 @@ def ray_head(python: Python, log: Path, cpus: int) -> Iterator[RayCluster]:
                 yield RayCluster(
                     f"ray://127.0.0.1:{client_port}",
                     f"127.0.0.1:{port}",
-                    f"http://127.0.0.1:{dashboard_port}",
                 )
                 return
             cluster.close()
