@@ -74,6 +74,22 @@ machine, both versions run the same code. A fast link between overloaded machine
 costs time.
 """
 METHOD = """\
+## Dask as the engine
+
+[engines.py](engines.py) compares maps with `client.scatter` and `client.map` on the same two workers. The figures are
+medians of three runs. Bytes count once for each link: to the scheduler, and from there to each worker.
+
+| work | figure | RustRay | Dask | ratio |
+| --- | --- | ---: | ---: | ---: |
+| three maps that read 100 MB | MB on all links | 301 | 301 | 1.0 |
+| | CPU seconds of the program | 0.36 | 0.092 | 3.9 |
+| | CPU seconds of all processes | 2.7 | 0.93 | 2.9 |
+| 200 MB of results | MB on all links | 401 | 401 | 1.0 |
+| 256 elements of 0.2 s on 64 threads | seconds | 4.5 | 1.4 | 3.3 |
+
+RustRay compares the variable before each map, and gives each worker a new copy. Dask does neither. In the last row,
+other programs kept both cores busy, and the CPU was the limit: an element costs 11 ms in all processes, against 3 ms.
+
 ## Method
 
 - Each system has two workers and runs in a new process. Libraries use one thread. [workloads.py](workloads.py) has
