@@ -155,6 +155,8 @@ class WorkerID(UniqueID): ...
 CELL_SERVER_CLASS = "CellServer"
 CELL_SERVER_PREFIX = "rustray-cells-"
 """The names of cell servers start with this."""
+MAP_HOST_CALL = "rustray.map host"
+"""The name of the calls that control the worker of an async map."""
 RANK_CLASS = "WorkspaceRank"
 WORKSPACE_PREFIX = "rustray-workspace-"
 """The names of a workspace's placement group, actors and keys start with this."""
@@ -165,6 +167,8 @@ FILE_SERVER_PREFIX = "rustray-files-"
 def is_internal_code(name: str) -> bool:
     """Whether an actor class, a function or a method ("Class.method") belongs to RustRay."""
     if name.endswith(".__ray_ready__"):  # RustRay adds this method to each actor
+        return True
+    if name == MAP_HOST_CALL:
         return True
     # The other calls of a rank are the user's cells.
     prepares_rank = name in (f"{RANK_CLASS}.prepare", f"{RANK_CLASS}.join", f"{RANK_CLASS}.attributes")

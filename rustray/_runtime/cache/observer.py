@@ -142,6 +142,11 @@ class Observer:
 
     def _search(self, read: Stamps, has_changed: Callable[[], bool]) -> None:
         began = time.thread_time()
+        # Async elements overlap, so an element that still runs may have made the change.
+        running = [
+            observation.files() for observation in events.observations() if observation.observer is self
+        ]
+        read = _inputs(files.stamps(has_unseen_writes=False) for files in running) | read
         if has_changed():
             self.keep(read)
         for holder in list(self._holders):
@@ -216,6 +221,8 @@ class BatchFiles:
                 read -= 2 * files.size_of(Use.READ)  # a reader may go back
         # Imports, fonts and TLS connections are read too.
         has_unseen_reads = read > 0 and len(sys.modules) == self._modules and not has_open_stream()
+        if 0 < written <= _WRITE_SLACK:
+            return has_unseen_reads, any(files.has_changed_file(most_bytes=written) for files in elements)
         return has_unseen_reads, abs(written) > _WRITE_SLACK
 
 

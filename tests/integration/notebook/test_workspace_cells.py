@@ -41,7 +41,7 @@ def test_own_variables_hide_those_of_the_notebook_and_are_not_sent(notebook: Not
     assert (shown.value, shown.text) == ("(20, 30)", {"stdout": "", "stderr": ""})
     assert notebook.run("model.locked()").value == "False"
     cell(notebook, "only_there = 1")
-    assert "%%remote -w w -o only_there" in notebook.run("only_there").text["stderr"]
+    assert "%rustray get only_there" in notebook.run("only_there").text["stderr"]
     assert cell(notebook, "pass", "-o only_there").value is None
     assert notebook.run("only_there").value == "1"
 
@@ -115,7 +115,7 @@ def test_variables_and_reloads_of_local_modules_arrive(notebook: Notebook, tmp_p
 
 
 LAYERS = """
-import functools
+import contextlib, functools
 {constant}
 def logged(function):
     @functools.wraps(function)
@@ -124,6 +124,12 @@ def logged(function):
     return wrapper
 @logged
 def decorated():
+    return {version}
+@contextlib.contextmanager
+def nothing():
+    yield
+@nothing()
+def managed():
     return {version}
 def version():
     return {version}
@@ -169,13 +175,15 @@ def test_existing_objects_get_edited_code(
             os.utime(file, (time.time() + 10 * version,) * 2)
             assert not notebook.run(after_edit).error
             shown = cell(
-                notebook, "[layers.version(), version(), model.run(), layers.decorated(), decorated()]"
+                notebook,
+                "[layers.version(), version(), model.run(), layers.decorated(), decorated(), layers.managed()]",
             )
-            decorated = version
-            if is_in_notebook and at_start == AUTORELOAD:
-                # See findings/autoreload-keeps-the-old-body-of-a-decorated-function.sh.
-                decorated = int(notebook.run("layers.decorated()").value or "")
-            assert (shown.value, shown.text["stderr"]) == (str([version] * 3 + [decorated] * 2), "")
+            assert (shown.value, shown.text["stderr"]) == (str([version] * 6), "")
+            if is_in_notebook and "%%remote" not in at_start + after_edit:
+                in_tasks = notebook.run(
+                    "rustray.map(lambda _: layers.decorated() + layers.managed(), [0])[0]"
+                )
+                assert in_tasks.value == str(2 * version)
     finally:
         notebook.run("%autoreload 0")
 
@@ -287,6 +295,7 @@ def test_a_last_value_that_cannot_be_pickled_is_shown(notebook: Notebook) -> Non
     source = "import sqlite3\nsqlite3.connect(':memory:').execute('select 1')"
     assert str(cell(notebook, source).value).startswith("<sqlite3.Cursor")
     assert "has stayed in its workspace" in notebook.run("_.fetchall()").error
+    assert cell(notebook, "_.fetchall()").value == "[(1,)]"
     assert "cannot pickle" in notebook.run(f"%%remote -w w -o rows\n{source}").error
 
 

@@ -91,8 +91,8 @@ def test_a_function_that_always_fails_stops_early() -> None:
 @pytest.mark.parametrize(
     ("function", "text"),
     [
-        (lambda xs: (xs, xs), "got 4 inputs, but returned 2 values"),
-        (dict.fromkeys, "returned a dict"),
+        (lambda xs: [xs, xs], "got 4 inputs, but returned 2 values"),
+        (dict.fromkeys, "keys are its inputs"),
         (np.mean, "returned .*float64"),
     ],
 )
@@ -123,7 +123,7 @@ def test_a_crash_and_a_time_limit_name_their_input(fault: Callable[[], object], 
 
 def test_a_failed_loading_is_not_divided() -> None:
     model = rustray.per_worker(divmod, 1, 0)
-    with pytest.raises(rustray.MapError, match="1 failed.*could not load"):
+    with pytest.raises(rustray.MapError, match="1 failed.*could not be set up"):
         rustray.map(lambda xs: model(), range(100), batch_size=8)
 
 
