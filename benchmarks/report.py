@@ -72,8 +72,7 @@ is a DataFrame with repeated values, which shrinks to a seventh. The ratio is th
 Other programs kept both cores busy, with a load of 8 to 27. So the last four rows are uncertain by about 30 %. On one
 machine, both versions run the same code. A fast link between overloaded machines can look slow, and then compression
 costs time.
-"""
-METHOD = """\
+
 ## Dask as the engine
 
 [engines.py](engines.py) compares maps with `client.scatter` and `client.map` on the same two workers. The figures are
@@ -89,7 +88,8 @@ medians of three runs. Bytes count once for each link: to the scheduler, and fro
 
 RustRay compares the variable before each map, and gives each worker a new copy. Dask does neither. In the last row,
 other programs kept both cores busy, and the CPU was the limit: an element costs 11 ms in all processes, against 3 ms.
-
+"""
+METHOD = """\
 ## Method
 
 - Each system has two workers and runs in a new process. Libraries use one thread. [workloads.py](workloads.py) has
