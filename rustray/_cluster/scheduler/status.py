@@ -119,7 +119,7 @@ class SchedulerStatus:
 
     def job_of(self, key: bytes) -> JobNumber:
         """Return the job of an existing scheduling class."""
-        return self._ledger.classes[key].job.number
+        return JobNumber(self._ledger.classes[key].job.number)
 
     def holders(self, key: bytes, resources: Iterable[str]) -> list[Holder]:
         """Return the demands that use these resources on nodes that could run the class, the largest first."""
@@ -133,7 +133,7 @@ class SchedulerStatus:
                 if names & {name for name, units in lease.takes.items() if units}:
                     held[lease.demand] += 1
         return [
-            {**_owner(demand), "pinned": demand.cls.pinned, "leases": count}
+            Holder(**_owner(demand), pinned=demand.cls.pinned, leases=count)
             for demand, count in held.most_common()
         ]
 

@@ -68,7 +68,7 @@ class OldDefinitions:
             if only not in (None, module) or depth >= len(layers) or (new := layers[depth]) is old:
                 continue
             if type(old) is _CACHED:
-                old.cache_clear()
+                old.cache_clear()  # type: ignore[attr-defined]
             try:
                 from IPython.extensions.autoreload import update_generic
 

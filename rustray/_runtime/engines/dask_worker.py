@@ -49,7 +49,7 @@ def create_actor(package_name: str, packed: bytes) -> _DaskActor:
 
 
 class _DaskActor:
-    """An Dask actor that contains an actor of RustRay. Its methods run in the event loop of the worker."""
+    """A Dask actor that contains an actor of RustRay. Its methods run in the event loop of the worker."""
 
     def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
         self._hosted = HostedActor(DaskEngine, actor, spec, payload)
