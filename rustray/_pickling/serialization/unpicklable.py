@@ -46,7 +46,10 @@ def serialization_error(value: object, name: str, error: Exception) -> Serializa
     if isinstance(error, RecursionError):
         advice = "Use a flat structure such as a list, or increase the limit with sys.setrecursionlimit()."
     elif isinstance(part, types.CoroutineType):
-        advice = "Await it. For rustray.map, write an `async def` function, or a functools.partial of one."
+        advice = (
+            "If a lambda or a decorator wraps an async function, map over "
+            "`async def call(x): return await function(x)`."
+        )
     else:
         advice = (
             "Create this object in the task or in an actor, leave it out with __getstate__, or define how to send it "

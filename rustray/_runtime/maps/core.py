@@ -182,7 +182,10 @@ class MapCore:
             return
         plan = self.plan
         if plan.gives_up:
-            self._stop(Status.GAVE_UP)
+            self.next_tick = math.inf
+            # Open calls of a service are paid for, and a value from one of them lets the map continue.
+            if not (plan.overlap and plan.batches):
+                self._stop(Status.GAVE_UP)
             return
         plan.on_workers(workers, now)
         while self._backoff.due_at <= now:

@@ -78,6 +78,14 @@ def test_many_bad_inputs_are_still_found(bad: range, concurrency: int) -> None:
     assert world.results == {index: world.expected(index) for index in range(COUNT)}
 
 
+def test_an_early_stop_waits_for_open_calls() -> None:
+    world = healthy(group=1, concurrency=32)
+    world.quota = 0
+    world.run()
+    assert world.core.status is Status.GAVE_UP
+    assert len(world.results) == len(world.calls) < COUNT
+
+
 def test_the_pause_does_not_keep_a_hopeless_map_running() -> None:
     world = healthy(group=40, concurrency=32)
     world.quota = 0
