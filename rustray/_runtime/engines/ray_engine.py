@@ -386,7 +386,7 @@ def _options(spec: ClassSpec) -> dict[str, object]:
 
 
 class _RayActor:
-    """An Ray actor that contains an actor of RustRay. It runs one call after another."""
+    """A Ray actor that contains an actor of RustRay. It runs one call after another."""
 
     def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
         self.hosted = HostedActor(RayEngine, actor, spec, payload)
