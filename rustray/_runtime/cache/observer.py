@@ -157,9 +157,10 @@ class Observer:
 
 
 class BatchFiles:
-    """The files of one batch. `elements` has them by position."""
+    """The files of one batch. `elements` has them by position. With `overlaps`, other batches run meanwhile."""
 
-    def __init__(self, observer: Observer) -> None:
+    def __init__(self, observer: Observer, *, overlaps: bool = False) -> None:
+        self._overlaps = overlaps
         self.observer = observer
         self.elements: dict[int, ElementFiles] = {}
         self._id = os.urandom(8)
@@ -215,6 +216,8 @@ class BatchFiles:
             for files in elements:
                 growth |= Counter(files.growth_of_logs())
             written = max(0, written - growth.total())
+        if self._overlaps:  # the bytes that were read may belong to other batches
+            return False, abs(written) > _WRITE_SLACK
         read = counters.read - self._counters.read - _READ_SLACK
         for files in elements:
             if read > 0:

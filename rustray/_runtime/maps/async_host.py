@@ -33,7 +33,7 @@ from rustray._runtime.worker.executor import PartialFailure
 from rustray._runtime.worker.time_limits import Clock
 
 LINE_EVERY_S = 2.0
-"""A long element reports its line at this interval, which is below `tasks.LINE_OVERDUE_S`."""
+"""A long element reports its line at this interval."""
 SEARCH_EVERY_S = 1.0
 """The time between two searches for changed variables."""
 SEND_S = 0.05
@@ -109,7 +109,7 @@ class AsyncHost:
             task.only_element = elements.indices[0]
         threads = ElementThreads(self._pool)
         element_threads.set(threads)
-        files = BatchFiles(loaded.observer)
+        files = BatchFiles(loaded.observer, overlaps=True)
         error = None
         began = perf_counter()
         try:
@@ -126,11 +126,7 @@ class AsyncHost:
         task.elements = count
         outcome.seconds = array("d", [(perf_counter() - began) / count]) * count
         files.end_group(range(count), reason="")
-        reads = files.report(range(count), loaded.loads.has_changed)
-        # The bytes that the process has read meanwhile may belong to other elements.
-        outcome.reads = reads._replace(
-            has_unseen_reads=any(own.has_program for own in files.elements.values())
-        )
+        outcome.reads = files.report(range(count), loaded.loads.has_changed)
         if perf_counter() >= self._next_search:
             self._next_search = perf_counter() + SEARCH_EVERY_S
             outcome.changed = loaded.copy.change()

@@ -6,7 +6,7 @@ import functools
 import inspect
 import math
 from collections.abc import Callable, Coroutine, Iterable
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from rustray._base.errors import OptionError
 from rustray._base.model import option_checks as check
@@ -37,8 +37,46 @@ QUIET_S = 0.5
 """A map that ends within this time shows no progress. An optimiser runs hundreds of them."""
 
 
+@overload
 def map(  # noqa: A001
-    function: Callable[..., Coroutine[Any, Any, T]] | Callable[..., T] | RemoteFunction,
+    function: Callable[..., Coroutine[Any, Any, T]],
+    /,
+    *iterables: Iterable[Any],
+    timeout: float | None = None,
+    cache: bool = False,
+    max_concurrency: int | None = None,
+    max_rate: float | None = None,
+    retry_delay: float = RETRY_DELAY_S,
+    batch_size: int | None = None,
+    resume: bool | Literal["force"] | MapResults[Any] = False,
+    depends_on: DependsOn | None = None,
+    errors: Literal["raise", "keep"] = "raise",
+    block: bool = True,
+    seed: int | None = None,
+    progress: bool = True,
+    **options: Unpack[MapKeywords],
+) -> MapResults[T]: ...
+@overload
+def map(  # noqa: A001
+    function: Callable[..., T] | RemoteFunction,
+    /,
+    *iterables: Iterable[Any],
+    timeout: float | None = None,
+    cache: bool = False,
+    max_concurrency: int | None = None,
+    max_rate: float | None = None,
+    retry_delay: float = RETRY_DELAY_S,
+    batch_size: int | None = None,
+    resume: bool | Literal["force"] | MapResults[Any] = False,
+    depends_on: DependsOn | None = None,
+    errors: Literal["raise", "keep"] = "raise",
+    block: bool = True,
+    seed: int | None = None,
+    progress: bool = True,
+    **options: Unpack[MapKeywords],
+) -> MapResults[T]: ...
+def map(  # noqa: A001
+    function: Callable[..., Any] | RemoteFunction,
     /,
     *iterables: Iterable[Any],
     timeout: float | None = None,

@@ -228,7 +228,9 @@ class BatchTasks:
                     continue
                 activity.batches[getattr(task.sent_to, "node", 0)] += 1  # an engine does not name the node
                 if (element := _running_element(batch)) is not None:
-                    if min(seconds, time.monotonic() - sent.line_at) > LINE_OVERDUE_S:
+                    is_overdue = min(seconds, time.monotonic() - sent.line_at) > LINE_OVERDUE_S
+                    # A query for each async element would slow down a worker that is already late.
+                    if is_overdue and not self._request.rules.is_async:
                         sent.line = self._session.describer.line_of(task) or sent.line
                     activity.elements.append(RunningElement(element, seconds, sent.line))
         # On an engine, all tasks have the same runner, and they report their start only after a while.
