@@ -94,9 +94,13 @@ class AsyncHost:
                 call.cancel()
 
     async def close(self) -> None:
-        """End the thread of this actor's own loop. A Dask worker outlives its actors."""
-        if (own_loop := asyncio.get_running_loop()) is not self._loop:
-            own_loop.call_soon(own_loop.stop)
+        """Prepare for the end of this actor."""
+        own_loop = asyncio.get_running_loop()
+        if own_loop is self._loop:
+            # The user cannot close a client from `per_worker`, and aiohttp would report each open connection.
+            own_loop.set_exception_handler(lambda _loop, _context: None)
+        else:
+            own_loop.call_soon(own_loop.stop)  # a Dask worker outlives its actors, and would keep this thread
 
     async def _run(
         self, task: Running, elements: Elements, source: Any
