@@ -64,9 +64,9 @@ def _recording(module: ModuleType, spec: ModuleSpec, source: Source) -> Iterator
     stack = _thread.imports
     is_outermost = not (stack and stack[-1].includes(spec.name))
     if is_outermost:
-        stack.append(
-            _PackageImport(spec.name, isinstance(spec.loader, SourceFileLoader), baseline.changed_states())
-        )
+        is_plain = isinstance(spec.loader, SourceFileLoader)
+        # What a test file changes in other modules remains an edit, so its import needs no comparison.
+        stack.append(_PackageImport(spec.name, is_plain, baseline.changed_states() if is_plain else {}))
     current = stack[-1]
     number = next(modules.import_numbers)
     earlier = modules.variables_of(module).copy()
