@@ -80,7 +80,13 @@ class CellShell(TaskShell):
     """Runs the magics and shell commands of a `%%remote` cell or of a function, with its global variables."""
 
     def __init__(self, space: dict[str, Any]) -> None:
+        before = space.copy()
         InteractiveShell.__init__(self, user_ns=space)
+        # A new shell empties the last outputs. They would count as assignments of the cell, and reach the notebook.
+        for name in "_", "__", "___":
+            space.pop(name, None)
+            if name in before:
+                space[name] = before[name]
         space["_dh"] = [os.getcwd()]  # %cd needs this list of folders
 
     @property

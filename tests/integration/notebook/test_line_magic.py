@@ -27,11 +27,19 @@ def notebook(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Notebook]:
             "@rustray.remote\ndef nap(s):\n    time.sleep(s)\n    return s\n"
             "@rustray.remote\nclass Counter:\n    def one(self):\n        return 1\n"
             "counter = Counter.options(name='the-counter').remote()\nrustray.get(counter.one.remote())\n"
-            "dozing = nap.options(num_cpus=2).remote(3600)\nqueued = [nap.remote(3600)]"
+            "dozing = nap.remote(0)\nrustray.get(dozing)"
         )
         yield opened
     finally:
         opened.close()
+
+
+@pytest.fixture
+def busy(notebook: Notebook) -> Iterator[None]:
+    """The task `dozing` has all CPUs, and `queued` has a further task."""
+    notebook.run("dozing = nap.options(num_cpus=2).remote(3600)\nqueued = [nap.remote(3600)]")
+    yield
+    notebook.run("%rustray cancel --all")
 
 
 def completed(notebook: Notebook, code: str) -> list[str]:
@@ -45,6 +53,7 @@ def completed(notebook: Notebook, code: str) -> list[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("busy")
 def test_names_and_options_are_completed(notebook: Notebook) -> None:
     assert completed(notebook, "%rustray sta") == ["status"]
     assert completed(notebook, "%rustray init --n") == ["--name", "--num-cpus", "--new"]
@@ -61,6 +70,7 @@ def test_names_and_options_are_completed(notebook: Notebook) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("busy")
 def test_commands_return_the_same_as_the_python_functions_in_their_help(notebook: Notebook) -> None:
     looking = ("status", "nodes", "tasks", "actors", "objects", "jobs", "attach")
     pairs = {
@@ -90,6 +100,7 @@ def test_commands_return_the_same_as_the_python_functions_in_their_help(notebook
     assert "logs" in (notebook.run("%rustray logs").value or "")
 
 
+@pytest.mark.usefixtures("busy")
 def test_cancel_tasks(notebook: Notebook) -> None:
     assert "1 task" in notebook.run("%rustray cancel queued").text["stdout"]
     notebook.run("rustray.wait(queued)")  # it may have started

@@ -54,6 +54,7 @@ def test_magics_in_a_remote_cell(notebook: Notebook) -> None:
     )
     assert notebook.run("place").value == "['/']"
     assert notebook.run("%%remote\n%%time\nhere * 0").value == "0"
+    assert notebook.run("_").value == "0"
     for magic in ("%%remote", "%%actor"):
         assert f"usage: {magic}" in notebook.run(f"{magic} --help").text["stdout"]
 
