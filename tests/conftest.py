@@ -6,6 +6,7 @@ import atexit
 import compileall
 import contextlib
 import gc
+import importlib
 import itertools
 import os
 import shutil
@@ -58,6 +59,8 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["IPYTHONDIR"] = os.path.join(os.environ["JUPYTER_RUNTIME_DIR"], "ipython")
     os.mkdir(os.environ["IPYTHONDIR"])
     config.add_cleanup(use_own_ports().close)
+    # A worker repeats the import that has first loaded a module. That would be the import of the browser's helpers.
+    importlib.import_module("tests.support")
 
 
 def folder_until_exit(prefix: str) -> str:

@@ -26,7 +26,9 @@ LARGE_BYTES = 1 << 20
 
 
 def is_large(package: str) -> bool:
-    members = (local for local in modules.recorded.copy().values() if local.package == package)
+    # pytest imports all test files of a package, although a test uses only one of them.
+    plain = (local for local in modules.recorded.copy().values() if local.is_plain)
+    members = (local for local in plain if local.package == package)
     return package in sys.modules and sum(len(local.source.text) for local in members) >= LARGE_BYTES
 
 

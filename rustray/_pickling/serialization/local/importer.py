@@ -26,7 +26,7 @@ from rustray._base.errors import DeserializationError
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local import baseline, dependencies, homes
 from rustray._pickling.serialization.local.contents import read_contents
-from rustray._pickling.serialization.local.nodes import Kind, Node, State
+from rustray._pickling.serialization.local.nodes import Kind, Node, State, read_state
 from rustray._pickling.serialization.modules import LocalModule, Source
 
 in_use: set[str] = set()
@@ -119,8 +119,12 @@ def _finish(ended: _PackageImport) -> None:
 
 
 def _may_have_edits(names: Collection[str], changed: Iterable[Node]) -> bool:
-    if any(local.is_in_doubt or not local.has_baseline for local in filter(None, map(modules.find, names))):
-        return True
+    for local in filter(None, map(modules.find, names)):
+        is_unseen = local.is_in_doubt or not local.has_baseline
+        # An empty __init__.py is often imported before RustRay, but it has no variable that an import could read.
+        is_empty = not local.source.text.strip() and not read_state(local.module, Kind.MODULE).attributes
+        if is_unseen and not is_empty:
+            return True
     suspects = [node for node in changed if node.module in names]
     if names:
         opaque = [

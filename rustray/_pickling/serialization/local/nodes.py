@@ -258,7 +258,7 @@ def read_state(value: Any, kind: Kind) -> State:
     match kind:
         case Kind.FUNCTION:
             slots = {name: getattr(value, name) for name in FUNCTION_SLOTS}
-            cells = {f"<{name}>": cell for name, cell in _cells(value)}
+            cells = {_cell_key(name): cell for name, cell in _cells(value)}
             return State(slots | cells | vars(value))
         case Kind.OBJECT:
             return _read_object(value)
@@ -340,8 +340,13 @@ def _read_wrapper(wrapper: Any) -> dict[str, Any]:
         for name, cell in _cells(wrapper):
             with contextlib.suppress(ValueError):  # the variable has no value
                 if type(cell.cell_contents) is FunctionType:
-                    parts[f"<{name}>"] = cell.cell_contents
+                    parts[_cell_key(name)] = cell.cell_contents
     return parts
+
+
+def _cell_key(name: str) -> str:
+    """Return the name of a closure's variable in a `State`. `is_identical` compares such names by their identity."""
+    return sys.intern(f"<{name}>")
 
 
 def _cells(function: FunctionType) -> Iterable[tuple[str, CellType]]:
