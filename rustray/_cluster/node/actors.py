@@ -134,7 +134,7 @@ class HostedActors:
     def _worker_of(self, client: ClientNumber, actor: bytes) -> WorkerProcess | None:
         worker = self._clients.connected[client].worker
         if worker is None or worker.actor != actor:
-            log.warning("ignored a message: client %x does not host actor %s", client, actor.hex())
+            log.warning("ignored a message: client %d does not host actor %s", client, actor.hex())
             return None
         return worker
 

@@ -262,7 +262,7 @@ class NodeAgent:
         client = message.client
         if node_of(client) != node:
             log.warning(
-                "ignored a message from node %d about client %x, which belongs to another node", node, client
+                "ignored a message from node %d about client %d, which belongs to another node", node, client
             )
         elif isinstance(message, client_node.ReturnLease):
             self.leases.on_return(client, message.lease)

@@ -76,7 +76,7 @@ class ClientMessages:
             try:
                 self.handle(client.client, message)
             except Exception as error:
-                self.disconnect(client, self._boundary.refuse(f"client {client.client:x}", message, error))
+                self.disconnect(client, self._boundary.refuse(f"client {client.client}", message, error))
                 return
 
     def handle(self, client: ClientNumber, message: Message) -> None:
@@ -87,7 +87,7 @@ class ClientMessages:
             refused = message.unchecked if isinstance(message, Invalid) else message
             if refused is None or type(refused) not in self._refusals.handlers:
                 raise
-            self._refusals(refused, client, self._boundary.refuse(f"client {client:x}", message, error))
+            self._refusals(refused, client, self._boundary.refuse(f"client {client}", message, error))
 
     def disconnect(self, client: Client, error: RustRayError) -> None:
         """Close the connection of a client. Its session ends with `error`."""

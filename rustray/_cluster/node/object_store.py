@@ -283,7 +283,7 @@ class StoreService:
     def _on_map(self, message: client_node.MapSegment, client: ClientNumber) -> None:
         segment = message.segment
         if segment not in self._segments:
-            raise InvalidRequest(f"client {client:x} wants to map segment {segment}, which does not exist")
+            raise InvalidRequest(f"client {client} wants to map segment {segment}, which does not exist")
         file = self._segments[segment]
         self._mapped.setdefault(segment, set()).add(client)
         self._send(client, client_node.SegmentOpened(message.request, file.size), fds=[file.fd])

@@ -71,7 +71,7 @@ class Space:
         self.spills = 0
         self.bytes_to_disk = 0
         """Total size of the blocks that were given out on disk, for new objects and for those that leave the memory."""
-        self.describe: Callable[[ClientNumber], str] = "client {:x}".format
+        self.describe: Callable[[ClientNumber], str] = "client {}".format
         self._lifecycle = lifecycle
         self._table = lifecycle.table
         self._memory = self._table.memory

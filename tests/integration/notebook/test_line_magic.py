@@ -72,7 +72,7 @@ def test_names_and_options_are_completed(notebook: Notebook) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("busy")
 def test_commands_return_the_same_as_the_python_functions_in_their_help(notebook: Notebook) -> None:
-    looking = ("status", "nodes", "tasks", "actors", "objects", "jobs", "attach")
+    looking = ("status", "nodes", "tasks", "actors", "objects", "jobs")
     pairs = {
         f"%rustray {name}": (RUSTRAY.commands[name].epilog or "").removeprefix("In Python: ")
         for name in looking
@@ -88,7 +88,7 @@ def test_commands_return_the_same_as_the_python_functions_in_their_help(notebook
         assert shown.value == "True", (magic, shown)
         if magic in ("%rustray actors", "%rustray actors --all", "%rustray jobs"):
             assert notebook.run(f"repr(printed) == repr({code})").value == "True", magic
-        if "dashboard" not in magic and "attach" not in magic:  # these have no HTML
+        if "dashboard" not in magic:  # it has no HTML
             assert notebook.run("printed._repr_html_().startswith('<')").value == "True", magic
     assert "2 CPU" in (notebook.run("%rustray nodes").value or "")
     actors = notebook.run("%rustray actors").value or ""

@@ -76,7 +76,7 @@ def test_a_task_can_read_its_assigned_resources():
 def test_a_function_has_one_snapshot_for_all_its_options(monkeypatch):
     captured, taken = [5], []
     take = snapshot.take
-    monkeypatch.setattr(snapshot, "take", lambda *args: taken.append(args) or take(*args))
+    monkeypatch.setattr(snapshot, "take", lambda *args, **kwargs: taken.append(args) or take(*args, **kwargs))
 
     @rustray.remote
     def read():

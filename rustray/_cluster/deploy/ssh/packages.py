@@ -26,6 +26,7 @@ REQUIREMENTS = (
     "psutil>=5.9.4",
     "rich>=13.7.0",
     "setproctitle>=1.3.7; sys_platform == 'linux'",
+    "xxhash>=3.4.1",
 )
 """The dependencies in pyproject.toml. RustRay may run from a folder, without metadata."""
 

@@ -168,7 +168,7 @@ def test_only_the_client_of_a_lease_can_return_it(
     lend(agent, one.client, 70)
     handle_message(agent, two, client_node.ReturnLease(70))
     assert 70 in agent.leases.here and node_head.LeaseReturned(70) not in head
-    assert f"client {two.client:x} returned lease 46, which belongs to client {one.client:x}" in caplog.text
+    assert f"client {two.client} returned lease 70, which belongs to client {one.client}" in caplog.text
     handle_message(agent, one, client_node.ReturnLease(70))
     assert not agent.leases.here and node_head.LeaseReturned(70) in head
     caplog.clear()

@@ -30,6 +30,12 @@ def get_default_dtype():
     pause.calls.append("get_default_dtype")
     return "torch.float64"
 
+def get_deterministic_debug_mode():
+    return 0
+
+def get_float32_matmul_precision():
+    return "highest"
+
 class default_generator:
     initial_seed = lambda: pause.calls.append("initial_seed")
 

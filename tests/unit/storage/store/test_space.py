@@ -243,7 +243,7 @@ def test_a_request_is_refused_if_the_disk_is_full_and_the_next_one_tries_again()
     [full] = store.do("refuse", delayed.request)
     assert isinstance(full, SpaceRefused) and (full.client, full.request) == (A, 1)
     assert "no space for 10,485,760 bytes" in full.text and "disk full" in full.text
-    assert f"20.0 MiB by this process, 10.0 MiB by client {B:x}." in full.text
+    assert f"20.0 MiB by this process, 10.0 MiB by client {B}." in full.text
     assert store.do("refuse", delayed.request) == []
     assert store.do("want", A, oid(1)) == [Deliver(A, oid(1), IN_BLOCK, (1, 0, SIZE))]
     store.is_disk_full = False
