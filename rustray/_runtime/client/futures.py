@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import concurrent.futures
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from rustray._runtime.client.node_link import NodeLink
@@ -22,9 +23,12 @@ class Futures:
         self._table = table
         self._link = link
         self._callbacks: concurrent.futures.ThreadPoolExecutor | None = None
+        self.on_created: Callable[[], None] = lambda: None
+        """Called in the thread that asks for a future. Nothing else shows that this thread may wait."""
 
     def future_of(self, ref: ObjectRef) -> concurrent.futures.Future[Any]:
         self._link.check_open()  # check first, because the lock may stay locked forever in a forked child
+        self.on_created()
         future: concurrent.futures.Future[Any] = concurrent.futures.Future()
         with self._table.lock:
             if self._callbacks is None:
@@ -53,6 +57,7 @@ class Futures:
 
     def asyncio_future_of(self, ref: ObjectRef, loop: asyncio.AbstractEventLoop) -> asyncio.Future[Any]:
         self._link.check_open()
+        self.on_created()
         future: asyncio.Future[Any] = loop.create_future()
         self._table.take_no_space(ref._entry)
 

@@ -115,6 +115,11 @@ class Calls:
             jobs += [source.job for source in asked if isinstance(source, Promised)]
         return list(dict.fromkeys(job.status for job in jobs))
 
+    def has_unknown_parent(self) -> bool:
+        """Return whether a helper thread has submitted an open task. Any task of this worker may be waiting for it."""
+        with self.session.objects.lock:
+            return any(submission.task.parent is None for submission in self.open.values())
+
     def request(self, name: str, call: Call, entries: Sequence[Entry], environment: Environment) -> Request:
         """Return the request for a call that refers to `entries`."""
         if call.timeout:

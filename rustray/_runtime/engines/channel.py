@@ -33,6 +33,7 @@ class EngineChannel:
         self.client = request.client
         self.origin = request.origin
         self.environment = request.environment
+        self.has_futures = False
         self._noted: set[str] = set()
         self.resources: dict[str, float] = {}
         self.thread = 0  # the thread of a task; 0 for actors

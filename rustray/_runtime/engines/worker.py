@@ -85,6 +85,7 @@ class EngineWorker:
         self.output.install()
         session.process_context = ProcessContext()
         self._files = UnsyncedFiles(engine.name)
+        session.objects.futures.on_created = self._note_future
         session.project.explain = self._files.explain
         # Without this, input() would read the standard input of the worker, which is closed or empty.
         builtins.input = lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
@@ -153,8 +154,17 @@ class EngineWorker:
         waiting = [channel for lease, channel in list(self._channels.items()) if lease in before]
         idle = used - used_before < IDLE_SHARE * (now - since)
         if waiting and idle and (refs := self._backend.calls.awaited()):
+            has_unknown_parent = self._backend.calls.has_unknown_parent()
             for channel in waiting:
-                self._release(channel, refs)
+                if channel.has_futures or has_unknown_parent:
+                    self._release(channel, refs)
+                else:
+                    # The task may only sleep. It keeps its turn, or it would continue in another task's environment.
+                    self.engine.release(channel.thread, refs)
+
+    def _note_future(self) -> None:
+        if (task := running.get()) is not None:
+            cast(EngineChannel, task.channel).has_futures = True
 
     # -- tasks -----------------------------------------------------------------------------------------
 
