@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Any
 
-from rustray._base.metrics.functions import Owned, Ran
+from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.histogram import SECONDS
 from rustray._base.wire.messages.node_head import (
     SAMPLED,
@@ -23,7 +23,7 @@ def ran(name: str = "f", seconds: float = 0.5, count: int = 1, **more: Any) -> A
 
 
 def owned(name: str = "f", **more: Any) -> Any:
-    return Owned(name, 0, {}, {}, {}, 0.0, 0, 0, 0)._replace(**more)
+    return OwnerMetrics(name, 0, {}, {}, {}, 0.0, 0, 0, 0)._replace(**more)
 
 
 def sample(time: float, machine: str = "m", gpus: Any = (), links: Any = (), **more: float) -> UsageSample:

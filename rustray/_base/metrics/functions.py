@@ -1,7 +1,7 @@
 """The metrics of all functions, as workers and owners report them.
 
 Workers report the runs of tasks (`Ran`, see `worker.metrics`). Owners report waiting, running, failed and cancelled
-tasks (`Owned`, see `client.metrics`). A retried task has several runs. It counts as failed when its owner gives up.
+tasks (`OwnerMetrics`, see `client.metrics`). A retried task has several runs. It fails when its owner gives up.
 
 A map counts as one task for each element, and its batches do not count. Its owner reports all these counts
 (`maps.job`). Workers only measure the run times.
@@ -59,7 +59,7 @@ class Ran(NamedTuple):
     elements: Count = 0
 
 
-class Owned(NamedTuple):
+class OwnerMetrics(NamedTuple):
     """The tasks of one function whose owners are on one node.
 
     `waiting`, `running` and `suspended` describe the present. The other numbers count since the previous report.
@@ -96,9 +96,9 @@ class Owned(NamedTuple):
     def has_tasks(self) -> bool:
         return bool(self.waiting or self.running or self.suspended)
 
-    def present(self) -> Owned:
+    def present(self) -> OwnerMetrics:
         """Return this row without the numbers that count since the previous report."""
-        return Owned(self.name, self.waiting, self.running, self.suspended, map=self.map)
+        return OwnerMetrics(self.name, self.waiting, self.running, self.suspended, map=self.map)
 
 
 class Measured(NamedTuple):
@@ -121,7 +121,7 @@ class Functions:
         self._metrics: dict[str, FunctionMetrics] = {}
         """In the order of the latest reports."""
         self._other = FunctionMetrics()
-        self._present: dict[str, list[Owned]] = {}
+        self._present: dict[str, list[OwnerMetrics]] = {}
         """The latest reports by node."""
         self._sent_until = 0.0
         """Time of the latest report that the other heads know."""
@@ -164,7 +164,7 @@ class Functions:
                 metrics.memory.add(row.memory)
                 metrics.peak = max(metrics.peak, row.memory)
 
-    def owned(self, node: str, rows: Iterable[Owned], now: float) -> None:
+    def owned(self, node: str, rows: Iterable[OwnerMetrics], now: float) -> None:
         """Process the report from a node about its owners.
 
         The report replaces the node's previous one: functions without a row have no tasks there.
@@ -228,7 +228,7 @@ class Functions:
             if count
         ]
 
-    def _now(self) -> Iterable[tuple[str, Owned]]:
+    def _now(self) -> Iterable[tuple[str, OwnerMetrics]]:
         rows = (row for rows in self._present.values() for row in rows)
         return ((row.name if row.name in self._metrics else OTHER, row) for row in rows)
 
@@ -248,7 +248,7 @@ _MOST = ("longest", "peak", "last")
 
 
 class FunctionMetrics:
-    """The metrics of one function. `Ran` and `Owned` describe the numbers.
+    """The metrics of one function. `Ran` and `OwnerMetrics` describe the numbers.
 
     `peak` is the largest memory of a worker, and `last` is the time of the latest report. `ahead` is described at
     `FunctionRow`. `map` is from the latest report of an owner, and the other heads do not get it.
@@ -270,7 +270,7 @@ class FunctionMetrics:
             name: getattr(self, name) for name in ("finished", "failed", "cancelled", "ahead")
         }
 
-    def add_owned(self, row: Owned) -> None:
+    def add_owned(self, row: OwnerMetrics) -> None:
         self.wait.merge(row.waits, row.waited)
         self.ahead -= sum(row.waits.values())
         self.finished += row.finished
@@ -299,7 +299,7 @@ class FunctionMetrics:
             self._before_pause[name] = self._before_pause.get(name, 0) + count
         return self
 
-    def row(self, name: str, present: list[Owned], histograms: bool) -> FunctionRow:
+    def row(self, name: str, present: list[OwnerMetrics], histograms: bool) -> FunctionRow:
         """`present` has the unfinished tasks of this function."""
         maps = [one.map for one in present] or [self.map]
         run = self.run

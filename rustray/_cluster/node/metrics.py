@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from rustray._base.metrics.functions import Owned, Ran
+from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.task_events import BUDGET, CANCELLED, FAILED, Event, RunningTask, notable
 from rustray._base.model.ids import ClientNumber, is_internal_code, number_of, task_id
 from rustray._base.wire.messages.client_node import TaskCounts, TasksOwned, TasksRan
@@ -26,8 +26,8 @@ class MetricsCollector:
         self.finished = self.failed = 0
         self.ran = self.errors = 0
         self._ran: list[Ran] = []
-        self._owned: list[Owned] = []
-        self._present: dict[int, list[Owned]] = {}  # the waiting and running tasks of each owner
+        self._owned: list[OwnerMetrics] = []
+        self._present: dict[int, list[OwnerMetrics]] = {}  # the waiting and running tasks of each owner
         self._running: dict[int, list[RunningTask]] = {}  # the long tasks that each worker runs now
         self._started: dict[int, RunningTask] = {}  # see `note_started`
         self._last_ended: dict[int, int] = {}

@@ -24,7 +24,7 @@ from rustray._pickling.serialization.local.layers import (
 
 
 @dataclass
-class Snapshot:
+class CodeSnapshot:
     """What a worker receives.
 
     Attributes
@@ -72,7 +72,7 @@ def _layers_of_others() -> list[Layer]:
 class Copy:
     """A worker's copy of a snapshot. Creating it makes it the active copy, or an addition to the active copy.
 
-    `code` is a pickle of the `Snapshot`. With `is_fresh`, local modules lose what earlier tasks have loaded into them.
+    `code` is a pickle of the `CodeSnapshot`. With `is_fresh`, local modules lose what earlier tasks have loaded.
     Raises DeserializationError.
 
     Attributes
@@ -88,7 +88,7 @@ class Copy:
     was_used = False
 
     def __init__(self, code: bytes, is_addition: bool = False, *, is_fresh: bool = False) -> None:
-        snapshot: Snapshot = serialization.deserialize(code)
+        snapshot: CodeSnapshot = serialization.deserialize(code)
         self._is_addition = is_addition
         self.modules = snapshot.local
         self.layer: Layer | None = None

@@ -25,7 +25,7 @@ from rustray._pickling.integrations.registry import integration
 from rustray._pickling.serialization import Packed, classes, modules
 from rustray._pickling.serialization.bindings import NUMBA_FUNCTION, Bindings, is_code
 from rustray._pickling.serialization.changes import content_hash
-from rustray._pickling.serialization.copies import Snapshot, find_lasting, variables_of
+from rustray._pickling.serialization.copies import CodeSnapshot, find_lasting, variables_of
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting, note_ref
 from rustray._pickling.serialization.local import baseline, homes, importer
@@ -49,7 +49,7 @@ SMALL_BUFFER_BYTES = 64 << 10
 
 
 class PackedSnapshot(NamedTuple):
-    """A pickled `Snapshot`.
+    """A pickled `CodeSnapshot`.
 
     Attributes
     ----------
@@ -158,7 +158,7 @@ class _Attempt:
         if not self._covered.issuperset(self.bindings.modules):
             raise _MoreModules
 
-    def run(self, *, is_for_engine: bool) -> Snapshot | None:
+    def run(self, *, is_for_engine: bool) -> CodeSnapshot | None:
         """Return None if another attempt is needed."""
         if self._version != baseline.version:  # what counts as imported code may have changed
             return None
@@ -171,14 +171,14 @@ class _Attempt:
             note_ref(ref)
         return snapshot
 
-    def _pickle(self, *, is_for_engine: bool) -> Snapshot:
+    def _pickle(self, *, is_for_engine: bool) -> CodeSnapshot:
         sources = self._imports.pack_sources(with_unimported=is_for_engine)
         if not sources:
             pickler = _Pickler(self)
             self._dump_value(pickler)
             self.generators = pickler.search.found
             pickler.dump(self.generators)
-            return Snapshot(pickler.pieces(), pickler.buffers, list(self.bindings.submodules))
+            return CodeSnapshot(pickler.pieces(), pickler.buffers, list(self.bindings.submodules))
 
         scope = self._imports.scope
         changes = scope.find_changes()
@@ -226,7 +226,7 @@ class _Attempt:
             is_exclusive=is_exclusive,
             driver=process_name() if is_for_engine and not importer.in_use else None,
         )
-        return Snapshot(values.pieces(), values.buffers, list(self.bindings.submodules), local)
+        return CodeSnapshot(values.pieces(), values.buffers, list(self.bindings.submodules), local)
 
     def _can_pickle(self, edits: object, scope: Scope, changes: Changes) -> bool:
         try:

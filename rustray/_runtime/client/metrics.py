@@ -1,7 +1,7 @@
 """The owner's part of the metrics.
 
 Workers measure how long tasks run (`worker.metrics`). Only the owner knows how long they waited, and how they ended.
-It reports this to the node, twice a second and grouped by function: see `metrics.functions.Owned`.
+It reports this to the node, twice a second and grouped by function: see `metrics.functions.OwnerMetrics`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import chain, islice
 
-from rustray._base.metrics.functions import Owned
+from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.model import ids
 from rustray._base.wire.messages.client_node import TasksOwned
 from rustray._runtime.client.actor_target import call_name
@@ -64,18 +64,20 @@ class MetricsReporter:
             self._send(TasksOwned(rows))
         self._had_tasks = any(row.has_tasks for row in rows)
 
-    def _waiting_for_arguments(self) -> list[Owned]:
+    def _waiting_for_arguments(self) -> list[OwnerMetrics]:
         waiting = self._tasks.arguments.waiting
         counted = Counter(task.target for task in islice(waiting.values(), COUNTED_ONE_BY_ONE))
         scale = max(1, len(waiting) / COUNTED_ONE_BY_ONE)
         return [
-            Owned(target.name, round(count * scale)) for target, count in counted.items() if target.is_counted
+            OwnerMetrics(target.name, round(count * scale))
+            for target, count in counted.items()
+            if target.is_counted
         ]
 
 
-def _tasks_of(target: SchedulingClass) -> list[Owned]:
+def _tasks_of(target: SchedulingClass) -> list[OwnerMetrics]:
     busy = [lease for lease in target.leases if lease.in_flight]
-    row = Owned(
+    row = OwnerMetrics(
         target.name,
         waiting=target.queued + sum(len(lease.in_flight) - 1 for lease in busy),
         running=dict(Counter(lease.node for lease in busy if not lease.suspended)),
@@ -84,11 +86,11 @@ def _tasks_of(target: SchedulingClass) -> list[Owned]:
     return [row] if row.has_tasks else []
 
 
-def _calls_of(channel: ActorChannel) -> list[Owned]:
+def _calls_of(channel: ActorChannel) -> list[OwnerMetrics]:
     # Only the actor knows which of its calls are running. So all calls are counted under the method of the oldest call.
     oldest = next(chain(channel.in_flight.values(), channel.queue, channel.incomplete.values()), None)
     if oldest is None:
         return []
     running = len(channel.in_flight) if channel.concurrent else min(1, len(channel.in_flight))
     nodes = {ids.node_of(channel.worker): running} if running else {}
-    return [Owned(channel.name_of(oldest), channel.unanswered - running, nodes)]
+    return [OwnerMetrics(channel.name_of(oldest), channel.unanswered - running, nodes)]

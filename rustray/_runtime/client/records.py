@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from rustray._base import logs
 from rustray._base.errors import TaskTimeoutError
-from rustray._base.metrics.functions import Owned
+from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.metrics.histogram import Histogram
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber
@@ -318,7 +318,7 @@ def returns_of(num_returns: int | str, ahead: int | None) -> Returns:
 
 @dataclass(slots=True, eq=False, repr=False)
 class TaskMetrics:
-    """The owner's counters for one function or actor method. See `metrics.functions.Owned`."""
+    """The owner's counters for one function or actor method. See `metrics.functions.OwnerMetrics`."""
 
     waits: Histogram = field(default_factory=Histogram)  # seconds from submission to start
     failed: int = 0
@@ -332,11 +332,11 @@ class TaskMetrics:
         """
         self.waits.add(max(0.0, now - elapsed - first.submitted), count)
 
-    def take(self, name: str) -> list[Owned]:
+    def take(self, name: str) -> list[OwnerMetrics]:
         """Return a row with the counters since the last call, or no row if nothing has happened."""
         if not (self.waits.count or self.failed or self.cancelled or self.retried):
             return []
-        taken = Owned(name, 0, {}, {}, *self.waits.take(), self.failed, self.cancelled, self.retried)
+        taken = OwnerMetrics(name, 0, {}, {}, *self.waits.take(), self.failed, self.cancelled, self.retried)
         self.failed = self.cancelled = self.retried = 0
         return [taken]
 

@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 
 from rustray._base import logs
 from rustray._base.errors import ObjectLostError, error_packing
-from rustray._base.metrics.functions import Owned
+from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.model import ids
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.structs import Struct
@@ -130,7 +130,7 @@ class Tasks:
         """Streams whose generators were garbage-collected."""
         self.finished = 0  # since the start: see `Target.is_counted`
         self.failed = 0
-        self._maps: dict[str, Owned] = {}
+        self._maps: dict[str, OwnerMetrics] = {}
         """The next report of each map, by its id."""
         self.failures: deque[tuple[Task, bytes, str | None]] = deque()
         """The errors that `TaskDescriber` has not reported yet, each with its input if only one element has failed."""
@@ -447,7 +447,7 @@ class Tasks:
             self._counted = (finished + more, failed + more_failed, now)
             self._link.send(TaskCounts(more, more_failed))
 
-    def count_map(self, id: str, row: Owned) -> None:
+    def count_map(self, id: str, row: OwnerMetrics) -> None:
         """Take the state of a map, and the numbers of its elements that have ended since the last call."""
         with self._objects.lock:
             self.finished += row.finished
@@ -460,7 +460,7 @@ class Tasks:
                 )
             self._maps[id] = row
 
-    def take_maps(self) -> list[Owned]:
+    def take_maps(self) -> list[OwnerMetrics]:
         """Return the reports of all maps. The caller has the lock."""
         taken = self._maps
         self._maps = {id: row.present() for id, row in taken.items() if row.has_tasks}

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from rustray._base.metrics.errors import ErrorLog
-from rustray._base.metrics.functions import FunctionMetrics, Owned
+from rustray._base.metrics.functions import FunctionMetrics, OwnerMetrics
 from rustray._base.metrics.task_events import FAILED, Event, RunningTask, TaskEvents
 from rustray._base.model.ids import NodeNumber
 from rustray._base.model.rows import FunctionRow, Sample
@@ -46,24 +46,24 @@ class Activity:
     _errors: ErrorLog = field(default_factory=ErrorLog)
     _ended: Counter[int] = field(default_factory=Counter)
     """The number of finished tasks in each second."""
-    _maps: list[Owned] = field(default_factory=list)
+    _maps: list[OwnerMetrics] = field(default_factory=list)
 
     def add(self, event: Event, is_counted: bool) -> None:
         """Record a finished task. A batch appears only in the task stream."""
         self._events.add([event])
         if is_counted:
             failed = event.outcome == FAILED
-            runs = self._count(Owned(event.function, finished=not failed, failed=failed))
+            runs = self._count(OwnerMetrics(event.function, finished=not failed, failed=failed))
             runs.run.add(event.seconds)
             runs.longest = max(runs.longest, event.seconds)
 
-    def add_maps(self, rows: list[Owned]) -> None:
+    def add_maps(self, rows: list[OwnerMetrics]) -> None:
         """Record the result of `Tasks.take_maps`."""
         self._maps = rows
         for row in rows:
             self._count(row)
 
-    def _count(self, row: Owned) -> FunctionMetrics:
+    def _count(self, row: OwnerMetrics) -> FunctionMetrics:
         runs = self._runs[row.name]
         runs.add_owned(row)
         runs.last = self.clock()
@@ -119,7 +119,9 @@ class Activity:
         present = [row for row in self._maps if row.has_tasks]
         for function in self.functions():
             if function.is_counted and (function.waiting or function.begun):
-                present.append(Owned(function.name, function.waiting, {NodeNumber(0): len(function.begun)}))
+                present.append(
+                    OwnerMetrics(function.name, function.waiting, {NodeNumber(0): len(function.begun)})
+                )
                 self._runs[function.name].last = self.clock()
         return [
             runs.row(name, [row for row in present if row.name == name], histograms)

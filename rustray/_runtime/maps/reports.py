@@ -9,7 +9,7 @@ from collections import Counter
 from typing import Any
 
 from rustray._base.errors import RustRayError
-from rustray._base.metrics.functions import Owned
+from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.model.rows import MapRow
 from rustray._runtime.api.progress import Count, seconds_left
 from rustray._runtime.maps.events import Deliver
@@ -118,7 +118,7 @@ class ElementCounter:
         self._failed += len(piece.errors)
         self._last_piece = time.monotonic()
 
-    def take_row(self, running: Counter[Any], retries: int, has_ended: bool) -> Owned:
+    def take_row(self, running: Counter[Any], retries: int, has_ended: bool) -> OwnerMetrics:
         """Return the present state, and the changes since the last call. `running` has the batches by node."""
         now = time.monotonic()
         total = max(self._inputs, self._total or 0)
@@ -144,7 +144,7 @@ class ElementCounter:
         self._reported = count
         new_retries = retries - self._reported_retries
         self._reported_retries = retries
-        return Owned(
+        return OwnerMetrics(
             self._name,
             waiting=progress["waiting"],
             running=dict(running),

@@ -30,7 +30,7 @@ from rustray._base.system.files import sync_folder
 from rustray._storage.durable import sorted_files
 from rustray._storage.durable.sorted_files import Extent, Function, Row, short_hash
 from rustray._storage.durable.store import DurableStore
-from rustray._storage.durable.tree import Snapshot, Tree
+from rustray._storage.durable.tree import Tree, TreeView
 
 FILE_NAME = "cache-2"
 """The folder of the tree. The number is the format."""
@@ -127,7 +127,7 @@ class ResultTable:
         with state.lock:
             unwritten = dict(state.functions)
 
-        def read(snapshot: Snapshot) -> list[Function]:
+        def read(snapshot: TreeView) -> list[Function]:
             tables = [unwritten, *(index.functions for index in snapshot.indexes().values())]
             named = [one for table in tables for one in table.values() if one.name == encoded]
             return [one for one in named if not sorted_files.is_cleared(one, snapshot.cleared)]
@@ -148,7 +148,7 @@ class ResultTable:
             rows = sorted(state.rows.values(), key=sorted_files.by_key)
             unwritten = dict(state.functions)
 
-        def read(snapshot: Snapshot) -> list[Summary]:
+        def read(snapshot: TreeView) -> list[Summary]:
             indexes = snapshot.indexes()
             entries: dict[int, int] = defaultdict(int)
             sizes: dict[int, int] = defaultdict(int)
@@ -186,7 +186,7 @@ class ResultTable:
                 state.tree.clear([short_hash(_encoded(name)) for name in names], state.next_stamp())
             # On a full disk, files that also have other results stay until a later compaction.
             with contextlib.suppress(OSError), state.compacting:
-                state.tree.run(Snapshot.clean)
+                state.tree.run(TreeView.clean)
 
 
 class _State:
@@ -250,7 +250,7 @@ class _State:
         keys: Sequence[bytes],
         unwritten: Mapping[bytes, Row],
         functions: Mapping[int, Function],
-        snapshot: Snapshot,
+        snapshot: TreeView,
     ) -> dict[bytes, CacheEntry]:
         rows = dict(unwritten)
         files: dict[bytes, str] = {}

@@ -58,12 +58,12 @@ class Tree:
             return set()
         return again
 
-    def run(self, work: Callable[[Snapshot], T]) -> T:
+    def run(self, work: Callable[[TreeView], T]) -> T:
         """Call `work` with the present files, and again if one of them disappears."""
         while True:
             names = self.names()
             try:
-                with contextlib.closing(Snapshot(self, names)) as snapshot:
+                with contextlib.closing(TreeView(self, names)) as snapshot:
                     return work(snapshot)
             except OSError as error:
                 # Network file systems report a deleted file as stale.
@@ -105,7 +105,7 @@ class Tree:
 
     def compact(self, limit: int, evicts: bool) -> None:
         """Drop what was cleared or damaged, apply the size limit, and merge small files."""
-        self.run(Snapshot.clean)
+        self.run(TreeView.clean)
         if evicts:
             self.run(lambda snapshot: snapshot.evict(sorted_files.choose_evicted(snapshot.files(), limit)))
         while self.run(lambda snapshot: snapshot.merge(sorted_files.choose_merged(snapshot.files(), limit))):
@@ -120,7 +120,7 @@ class Tree:
             os.unlink(f"{self.path}/{name}")
 
 
-class Snapshot:
+class TreeView:
     """One listing of the folder, for one thread. Files stay open only until `close`, so deleted files free space."""
 
     def __init__(self, tree: Tree, names: set[str]) -> None:

@@ -5,7 +5,7 @@ The node passes some of them on to the head. If such a message has the fields `c
 
 from typing import Literal
 
-from rustray._base.metrics.functions import Measured, Owned, Ran
+from rustray._base.metrics.functions import Measured, OwnerMetrics, Ran
 from rustray._base.metrics.task_events import Event, RunningTask
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_CLIENT, NO_JOB, ClientNumber, JobNumber, LeaseNumber, NodeNumber
@@ -387,7 +387,7 @@ class TasksRan(ClientToNode):
 class TasksOwned(ClientToNode):
     """The state of the tasks that the client has submitted."""
 
-    rows: list[Owned]
+    rows: list[OwnerMetrics]
 
 
 class MeasuredRunTimes(ClientToNode, Reported):

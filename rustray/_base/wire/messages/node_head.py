@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from rustray._base.metrics.functions import Owned, Ran
+from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.task_events import Event, RunningTask
 from rustray._base.model.durable import DurableRecord, Write
 from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber
@@ -457,7 +457,7 @@ class TaskReport(Reported):
     """The metrics of the tasks of the node's clients. `skipped` counts the finished tasks without an event."""
 
     ran: list[Ran]
-    owned: list[Owned]
+    owned: list[OwnerMetrics]
     ended: list[Event]
     skipped: Count
     running: list[RunningTask]

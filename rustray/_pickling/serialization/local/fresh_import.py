@@ -140,7 +140,7 @@ def _ask_new_process(
             log.seek(0)
             raise SerializationError(
                 f"RustRay imports {doubted[0].name} in a new process, to find what your program has changed in it. "
-                f"This process has ended with status {status}. Import rustray before your own modules, and change "
+                f"This process has ended with status {status}. Import rustray before local modules, and change "
                 f"them only after all imports.\n{log.read()[-2000:].decode(errors='replace')}"
             )
         answer.seek(0)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from rustray._base.metrics.functions import Owned, Ran
+from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.histogram import SECONDS
 from rustray._base.metrics.task_events import BUDGET, Event, RunningTask
 from rustray._base.wire.messages.client_node import TasksOwned, TasksRan
@@ -71,7 +71,7 @@ def test_present_state_is_repeated_and_counters_are_reported_once() -> None:
     metrics.on_tasks_owned(TasksOwned([owned(waiting=3, failed=1), owned("g", retried=1)]), 5)
     metrics.on_tasks_owned(TasksOwned([owned(waiting=2, cancelled=1)]), 5)
 
-    def report() -> list[Owned]:
+    def report() -> list[OwnerMetrics]:
         message = metrics.take()
         assert message is not None
         return message.owned
@@ -79,7 +79,7 @@ def test_present_state_is_repeated_and_counters_are_reported_once() -> None:
     rows = report()
     assert [row.waiting for row in rows if row.waiting] == [2]
     assert [sum(row[at] for row in rows) for at in (6, 7, 8)] == [1, 1, 1]
-    assert report() == [Owned._make(owned(waiting=2))]
+    assert report() == [OwnerMetrics._make(owned(waiting=2))]
     metrics.forget(5)
     assert report() == []
     assert metrics.take() is None

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from rustray._base.metrics.functions import Owned
+from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.wire.messages.client_node import (
     AddClass,
     ClassesUnused,
@@ -47,7 +47,7 @@ def test_reports_include_all_classes(bench: Bench) -> None:
         reporter.report()
         bench.backend.connection.flush()
         (rows,) = (message.rows for message in bench.to_node.receive() if isinstance(message, TasksOwned))
-        reports = [Owned._make(row) for row in rows]
+        reports = [OwnerMetrics._make(row) for row in rows]
         assert sum(row.waiting for row in reports if row.name == "f") == 1
         retried.update({row.name: row.retried for row in reports if row.retried})
     assert retried == {f"g{at}": 1 for at in range(35)}

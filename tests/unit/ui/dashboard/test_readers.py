@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from rustray._base.metrics.functions import Functions, Owned
+from rustray._base.metrics.functions import Functions, OwnerMetrics
 from rustray._base.text.colours import FUNCTIONS, Colours
 from rustray._base.wire.codec import decoder_of, encode
 from rustray._base.wire.messages.client_node import Ask
@@ -235,10 +235,10 @@ def test_a_panel_that_was_hidden_continues_its_count() -> None:
 
 def test_a_view_that_opens_during_a_run_counts_only_this_run() -> None:
     functions = Functions()
-    functions.owned("node", [Owned("f", finished=500)], 10.0)
-    functions.owned("node", [Owned("f", waiting=40)], 20.0)
+    functions.owned("node", [OwnerMetrics("f", finished=500)], 10.0)
+    functions.owned("node", [OwnerMetrics("f", waiting=40)], 20.0)
     for at, waiting in ((30.0, 39), (40.0, 38)):  # the time between the ends of long tasks is not a pause
-        functions.owned("node", [Owned("f", waiting=waiting, finished=1)], at)
+        functions.owned("node", [OwnerMetrics("f", waiting=waiting, finished=1)], at)
     progress = Progress()
     progress.add(functions.rows(), 50.0)
     assert (row(progress, 50.0).done, row(progress, 50.0).total) == (2, 40)
