@@ -133,7 +133,13 @@ class SchedulerStatus:
                 if names & {name for name, units in lease.takes.items() if units}:
                     held[lease.demand] += 1
         return [
-            Holder(**_owner(demand), pinned=demand.cls.pinned, leases=count)
+            {
+                "job": demand.cls.job.number,
+                "class": demand.cls.name,
+                "client": demand.client,
+                "pinned": demand.cls.pinned,
+                "leases": count,
+            }
             for demand, count in held.most_common()
         ]
 
