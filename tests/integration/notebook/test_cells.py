@@ -494,4 +494,5 @@ def test_a_cell_does_not_keep_an_hdf5_file_open(notebook: Notebook, tmp_path: Pa
         f"{write}\nfile = h5py.File({str(tmp_path / 'data.h5')!r})\ndef read(): return int(file['x'][0])"
     )
     assert notebook.run("%%remote\ndataset = file['x']\nread() + len(dataset)").value == "4"
-    assert notebook.run(f"file.close()\n{write}\ndel file, read").error == ""
+    # `dataset` has come back with its own handle of the file. After it is deleted, only a worker could have one.
+    assert notebook.run(f"del dataset\nfile.close()\n{write}\ndel file, read").error == ""

@@ -177,9 +177,14 @@ def test_a_function_with_a_failure_continues_after_a_restart(tmp_path: Path) -> 
         notebook.close()
 
 
+def cached_values() -> int:
+    """The table also has lists of files and unfinished runs. Their names contain parentheses."""
+    return sum(row.entries for row in ResultTable(store_folder()).summary() if "(" not in row.function)
+
+
 def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path) -> None:
     sweep = "%%remote --map 'n in range(100)' -o squares --cache\nwork(n)"
-    # The cache cannot see these files, because only the environment of the processes has their folder.
+    # The elements only append to "runs", and those that look for "open" do not finish before it exists.
     setup = (
         "import os, time\nfrom pathlib import Path\nfrom tests.support import tick, ticks\ndef work(n):\n"
         "    folder = os.environb[b'SWEEP'].decode() + os.sep\n"
@@ -187,7 +192,7 @@ def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path)
         "        time.sleep(0.02)\n"
         "    tick(Path(folder + 'runs'))\n    return n * n"
     )
-    cached = sum(row.entries for row in ResultTable(store_folder()).summary())
+    cached = cached_values()
     notebook = Notebook(SWEEP=str(tmp_path))
     try:
         notebook.run(OPEN)
@@ -197,7 +202,7 @@ def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path)
         notebook.start(sweep)
         notebook.read(lambda message: bool(re.search(r"6\d of 100 done", str(message["content"]))))
         # The results of a running map reach the disk within a second.
-        eventually(lambda: sum(row.entries for row in ResultTable(store_folder()).summary()) >= cached + 60)
+        eventually(lambda: cached_values() >= cached + 60)
         for process in [kernel, *server.children(recursive=True), server]:
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.kill()
