@@ -132,8 +132,8 @@ def test_causes_in_the_users_code_are_shown(notebook: Notebook) -> None:
 
 
 def test_hint_for_a_variable_that_exists_only_on_a_worker(notebook: Notebook) -> None:
-    notebook.run("%%remote --name first\nfar = 5; print(far)")
-    hint = "rustray: far "
+    notebook.run("%%remote --name first -o other\nfar = other = 5")
+    hint = "rustray: `far` "
     for source in ("far + 1", "%%remote\nfar + 1"):
         shown = notebook.run(source)
         assert "name 'far' is not defined" in shown.error and shown.text["stderr"].startswith(hint), shown
