@@ -111,7 +111,8 @@ class _Hasher(DigestPickler):
         if self._bindings is None and issubclass(kind, type):
             return int, (id(value),)
         if is_bare_array(value, kind) and value.ndim and value.flags.c_contiguous and not _writes_file(value):
-            return int, (value.dtype, value.shape, PickleBuffer(value.view("u1").data))
+            data: Any = value.view("u1")  # NumPy's annotations know buffers only from Python 3.12
+            return int, (value.dtype, value.shape, PickleBuffer(data))
         if self.immutable is not None and kind.__name__ == "ArrowStringArray":
             # pandas replaces the Arrow array of a column for each change.
             self.immutable.append(value.__arrow_array__())
