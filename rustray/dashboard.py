@@ -2,7 +2,7 @@
 
 Examples
 --------
->>> rustray.dashboard()                      # resources, progress and tasks
+>>> rustray.dashboard()                      # the overview: health, runs, resources and tasks
 >>> rustray.dashboard("tasks", "nodes")      # the named panels; rustray.dashboard.PANELS lists all names
 """
 

@@ -64,7 +64,7 @@ def command_parser() -> Parser:
         "Open the dashboard in a browser.",
         "The dashboard is a page of a running Jupyter server.",
     )
-    dashboard.add_argument("panel", nargs="?", default="", metavar="PANEL", help="default: all panels")
+    dashboard.add_argument("panel", nargs="?", default="", metavar="PANEL", help="default: the overview")
     dashboard.add_argument("--name", metavar="NAME", help="default: the newest cluster")
     dashboard.add_argument("--no-browser", action="store_true", help="only print the URL")
     return parser
@@ -114,7 +114,7 @@ def first_page() -> str:
 
 
 def dashboard_url(panel: str, cluster: str) -> str:
-    """Return the URL of a panel on the user's newest Jupyter server with a dashboard. "" means all panels."""
+    """Return the URL of a panel on the user's newest Jupyter server with a dashboard. "" means the overview."""
     from jupyter_server.serverapp import list_running_servers
 
     from rustray._ui.dashboard.feed import check_panels

@@ -25,9 +25,10 @@ from tornado import web
 
 from rustray._base.model.option_checks import unknown_name
 from rustray._cluster.deploy.registry import NameTakenError, preferred_name
-from rustray._ui import dashboard
 from rustray._ui.dashboard import PANELS, prometheus
 from rustray._ui.dashboard.diagnosis_tables import details_html
+from rustray._ui.dashboard.feed import OVERVIEW
+from rustray._ui.dashboard.scripts import script_with
 from rustray.errors import ClusterStartError, OptionError, RustRayError, SessionError
 from rustray_jupyter.clusters import LOG_LINES, ClusterManager, NoSuchClusterError
 
@@ -203,8 +204,6 @@ class MetricsHandler(ClusterAPIHandler):
 # The pages of the dashboard load nothing from other servers.
 
 HERE = Path(__file__).parent
-FEED_SCRIPT = Path(dashboard.__file__).with_name("feed.js")
-"""Draws and updates panels, here and in notebooks."""
 THEMES = ("light", "dark")
 YEAR_S = 365 * 24 * 3600
 HOST = re.compile(r"[A-Za-z0-9.-]+(:\d+)?")
@@ -212,7 +211,7 @@ HOST = re.compile(r"[A-Za-z0-9.-]+(:\d+)?")
 
 
 class PageHandler(JupyterHandler):
-    """A page with the panels named in the path, as "a,b". Without a path it shows all panels.
+    """A page with the panels named in the path, as "a,b". Without a path, or with "overview", it shows the overview.
 
     Query arguments:
 
@@ -225,13 +224,14 @@ class PageHandler(JupyterHandler):
     @web.authenticated
     @authorized
     async def get(self, path: str = "") -> None:
-        panels = parse_panels(path, PANELS) if path else list(PANELS)
+        is_overview = path in ("", OVERVIEW)
+        panels = list(PANELS) if is_overview else parse_panels(path, PANELS)
         if not panels:
             # The error page shows only `reason`.
             raise web.HTTPError(404, reason=f"Unknown panel. Panels: {', '.join(PANELS)}")
         theme = self.get_argument("theme", "")
         cluster = self.get_argument("cluster", "")
-        plots = await asyncio.to_thread(items, panels)
+        plots = await asyncio.to_thread(items, panels, is_overview=is_overview)
         nonce = secrets.token_urlsafe(16)
         self.set_header("Cache-Control", "no-store")
         self.finish(self._page(panels, cluster, theme if theme in THEMES else "light dark", plots, nonce))
@@ -248,7 +248,7 @@ class PageHandler(JupyterHandler):
             "panels": panels,
             "items": plots,
         }
-        title = f"{cluster or 'RustRay'} · {', '.join(panels)}"
+        title = f"{cluster or 'RustRay'} · {self.path_kwargs.get('path', OVERVIEW)}"
         return Template((HERE / "page.html").read_text()).substitute(
             title=escape(title),
             theme=theme,
@@ -256,7 +256,7 @@ class PageHandler(JupyterHandler):
             nonce=nonce,
             bokeh=escape(f"{root}/static/bokeh.min.js?v={bokeh_version}"),
             config=json.dumps(config).replace("<", "\\u003c"),
-            script="".join(path.read_text() for path in (FEED_SCRIPT, HERE / "page.js")),
+            script=script_with(HERE / "page.js"),
         )
 
 
@@ -307,8 +307,8 @@ def parse_panels(text: str, known: Collection[str]) -> list[str]:
     return names if set(names) <= set(known) else []
 
 
-def items(panels: Collection[str]) -> Sequence[object]:
+def items(panels: Collection[str], *, is_overview: bool = False) -> Sequence[object]:
     """Return the empty plots that `feed.js` draws. The first call takes long, because it imports Bokeh."""
     from rustray._ui.dashboard import plots
 
-    return plots.items(list(panels))
+    return plots.items(list(panels), is_overview=is_overview)

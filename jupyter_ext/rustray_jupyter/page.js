@@ -12,7 +12,6 @@ const headers = { "X-XSRFToken": config.xsrf };
 let clusterUrl = "";
 const panels = await Panels.show(Bokeh, config.items, document.querySelector("main"), {
   details: (target) => fetchDetails(clusterUrl, target, headers),
-  fillsWindow: config.panels.length === 1,
 });
 let visible = false;
 let onVisible = () => {};
@@ -23,6 +22,10 @@ watchVisibility(panels.element, (now) => {
   if (visible) onVisible();
   else socket?.close();
 });
+
+setInterval(async () => {
+  if (visible && clusterUrl) panels.setOutage(await outageOf(clusterUrl, headers));
+}, OUTAGE_MS);
 
 // Returns the name of the cluster to show, or undefined if it is not running. A page without a fixed cluster shows the
 // server's preferred cluster, else the newest.
@@ -53,10 +56,13 @@ async function receive() {
   const name = await findCluster();
   if (!visible) return true;
   if (!name) {
+    clusterUrl = "";
+    panels.setOutage(null);
     panels.setState("ended", notRunning());
     return false;
   }
   clusterUrl = `${config.root}/api/clusters/${encodeURIComponent(name)}`;
+  panels.setCluster(name);
   const url = new URL(`${clusterUrl}/live`, document.baseURI);
   url.protocol = url.protocol.replace("http", "ws");
   url.search = new URLSearchParams({ panels: config.panels.join(",") });

@@ -31,4 +31,4 @@ def sample(time: float, machine: str = "m", gpus: Any = (), links: Any = (), **m
     return UsageSample(machine, values, list(gpus), list(links))
 
 
-SCHEDULED = {"waiting": 3, "levels": [1, 2, 0, 0], "suspended": 1, "leases": 4, "idle": 1}
+SCHEDULED = {"waiting": 3, "levels": [1, 2, 0, 0], "suspended": 1, "leases": 4}

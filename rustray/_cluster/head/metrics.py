@@ -13,6 +13,7 @@ from typing import NamedTuple, cast
 
 from rustray._base.metrics.functions import Functions, PackedMetrics
 from rustray._base.metrics.task_events import Event, RunningTask, TaskEvents
+from rustray._base.metrics.usage_history import Buckets, UsageHistory
 from rustray._base.model.rows import ClusterSample, GpuRow, NodeSample
 from rustray._base.wire.codec import decoder_of, encode
 from rustray._base.wire.messages import Message
@@ -74,10 +75,11 @@ class Samples:
 
     With each sample of the first node, the latest samples of all nodes are combined into a sample of the cluster. The
     values of a machine count once if several nodes run on it. Gateways have no resources, so only the tasks of their
-    drivers count.
+    drivers count. `history` has the earlier usage of the cluster.
     """
 
     def __init__(self) -> None:
+        self.history = UsageHistory()
         self._cluster: deque[ClusterSample] = deque(maxlen=MAX_SAMPLES)
         self._latest: dict[str, UsageSample] = {}
         self._gateways: dict[str, UsageSample] = {}
@@ -101,6 +103,7 @@ class Samples:
             self._nodes.setdefault(node, deque(maxlen=MAX_SAMPLES)).append(stored)
         if node == next(iter(self._latest or self._gateways)):
             self._cluster.append(self._cluster_sample(values["time"], scheduler()))
+            self.history.add(self._cluster[-1])
 
     def _cluster_sample(self, time: float, leases: LeaseTotals) -> ClusterSample:
         nodes = sorted(self._latest.values(), key=lambda node: node.values["time"])
@@ -113,10 +116,7 @@ class Samples:
         cpus = max(1, total["cpus"])
         total["cpu"] = min(100.0, sum(node.values["cpu"] * node.values["cpus"] for node in nodes) / cpus)
         total["machine_cpu"] = sum(machine["machine_cpu"] * machine["cpus"] for machine in machines) / cpus
-        total["busy"] = max(0, total["busy"] - leases["idle"])
-        sample = {**total, **leases}
-        del sample["idle"]
-        return cast(ClusterSample, sample)
+        return cast(ClusterSample, {**total, **leases})
 
     def forget(self, node: str) -> None:
         self._latest.pop(node, None)
@@ -146,6 +146,10 @@ class Samples:
         return self.since(since), nodes
 
     def apply(self, cluster: Sequence[ClusterSample], nodes: Iterable[LatestSample]) -> None:
+        known_until = self._cluster[-1]["time"] if self._cluster else 0.0
+        for sample in cluster:
+            if sample["time"] > known_until:
+                self.history.add(sample)
         while cluster and self._cluster and self._cluster[-1]["time"] >= cluster[0]["time"]:
             self._cluster.pop()
         self._cluster.extend(cluster)
@@ -186,9 +190,7 @@ class NodeMetrics(Part):
     def on_sample(self, message: UsageSample, node: str) -> None:
         gateway = self._nodes.is_gateway(node)
         self._received[node] = self._wall()
-        self.samples.add(
-            node, message, lambda: self._status.totals(self._disconnected_gateways()), gateway=gateway
-        )
+        self.samples.add(node, message, self._status.totals, gateway=gateway)
         self.network[node] = message.links
 
     def silence(self, node: str) -> float:
@@ -212,7 +214,7 @@ class NodeMetrics(Part):
 
 SEND_EVERY_S = 1.0
 ALL_SAMPLES_EVERY = 30
-"""Every 30th message contains all samples of the cluster and all functions, for heads that have just started."""
+"""Every 30th message contains all samples, the usage history and all functions, for heads that have just started."""
 NODES_SENT = 200
 """Maximum number of nodes whose samples the other heads receive."""
 MAX_MESSAGE_BYTES = 768 << 10
@@ -229,6 +231,7 @@ class HistoryChanges(Message):
     nodes: list[LatestSample]
     functions: dict[str, PackedMetrics]
     events: list[Event]
+    usage: Buckets | None
 
 
 class History:
@@ -260,7 +263,10 @@ class History:
         if cluster:
             self._sent_until = cluster[-1]["time"]
         functions = self.functions.changes(everything)
-        packed = encode([HistoryChanges(self._epoch, cluster, nodes, functions, self.events.changes())])
+        usage = self.samples.history.buckets() if everything else None
+        packed = encode(
+            [HistoryChanges(self._epoch, cluster, nodes, functions, self.events.changes(), usage)]
+        )
         return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
 
     def apply(self, packed: bytes) -> None:
@@ -269,5 +275,7 @@ class History:
         if isinstance(changes, HistoryChanges) and changes.epoch >= self._epoch:
             self._epoch = changes.epoch
             self.samples.apply(changes.cluster, changes.nodes)
+            if changes.usage is not None:
+                self.samples.history.restore(changes.usage)
             self.functions.apply(changes.functions)
             self.events.add(changes.events)

@@ -98,6 +98,7 @@ class Queries(Part):
         on(queries.ListLevels, lambda _, answer: answer(status.queues()))
         on(queries.CountTasks, lambda _, answer: answer(self.tasks()))
         on(queries.ClusterSamples, lambda query, answer: answer(metrics.samples.since(query.since)))
+        on(queries.GetUsageHistory, lambda _, answer: answer(metrics.samples.history.buckets()))
         on(queries.NodeSamples, lambda query, answer: answer(metrics.samples.of_nodes(query.since)))
         on(
             queries.ListFunctionMetrics,

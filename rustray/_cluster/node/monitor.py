@@ -15,9 +15,11 @@ from rustray._base.system.gpus import nvml
 from rustray._base.system.limits import usable_cpus
 from rustray._base.system.processes import cpu_use, this_machine
 from rustray._base.wire.messages.node_head import LinkUsage, UsageSample
+from rustray._cluster.node.inspection import COMPUTES_PERCENT
 
 if TYPE_CHECKING:
     from rustray._cluster.node.agent import NodeAgent
+    from rustray._cluster.node.clients import WorkerProcess
 
 log = logging.getLogger(__name__)
 
@@ -26,6 +28,8 @@ IDLE_SAMPLE_S = 4.0
 """Seconds between two samples while all workers with a lease rest, and no report waits. A sample costs about 1 ms."""
 MACHINE_SAMPLES = 2
 """Samples between two measurements of disks, networks and CPU limits, which take longer than the rest."""
+BUSY_S = 1.0
+"""A worker counts as busy for this time after a task. By then, it has reported its next task."""
 
 
 class Rates:
@@ -54,6 +58,7 @@ class Monitor:
         self._next_sample = 0.0
         self._samples = 0
         self._cpus = 0.0
+        self._busy = 0
         self._rates = Rates()
         # Otherwise, the work before the first sample would be in no rate.
         counters = "tasks", "failed", "ran", "ran_failed", "spilled", "restored"
@@ -68,7 +73,7 @@ class Monitor:
 
     def tick(self, now: float) -> None:
         """Do the measurements that are due. Called ten times a second, or once a second while the node is idle."""
-        is_active = self._node.leases.are_active or self._node.task_metrics.has_news
+        is_active = self._busy > 0 or self._node.leases.are_active or self._node.task_metrics.has_news
         self._node.memory.tick()
         if now >= self._next_sample or (is_active and now >= self._next_sample - IDLE_SAMPLE_S + SAMPLE_S):
             self._next_sample = now + IDLE_SAMPLE_S
@@ -81,7 +86,7 @@ class Monitor:
         now = time.monotonic()
         node = self._node
         store = node.store.ledger.stats()
-        workers = node.pool.workers.values()
+        workers = [worker for worker in node.pool.workers.values() if not worker.is_internal]
         metrics = node.task_metrics
         metrics.note_started(node.leases.started_tasks(), time.time())
         counters = {
@@ -96,9 +101,11 @@ class Monitor:
             self._cpus = usable_cpus()
             self._machine.take(now, machine_counters())
         self._samples += 1
+        cpu = self._own_cpu(now)
+        self._busy = sum(self._is_busy(worker, now) for worker in workers)
         values = {
             "time": time.time(),
-            "cpu": self._own_cpu(now),
+            "cpu": cpu,
             "machine_cpu": psutil.cpu_percent(),
             "cpus": self._cpus,
             "memory": node.memory.used,
@@ -106,9 +113,7 @@ class Monitor:
             **self._machine.latest,
             **self._rates.take(now, counters),
             "workers": len(workers),
-            "busy": sum(
-                bool(worker.leases) and not (worker.suspended or worker.is_internal) for worker in workers
-            ),
+            "busy": self._busy,
             "suspended": sum(worker.suspended for worker in workers),
             "store": store["used"],
             "store_capacity": store["capacity"],
@@ -118,6 +123,15 @@ class Monitor:
         node.head(UsageSample(self._id, values, self._gpus.rows, self._link_rows(now)))
         if not node.outage.lasts and (message := metrics.take()) is not None:
             node.head(message)
+
+    def _is_busy(self, worker: WorkerProcess, now: float) -> bool:
+        """Return whether a worker runs the user's code. All counts of busy workers come from here."""
+        if worker.suspended or not worker.leases:
+            return False
+        if now - worker.task_since < BUSY_S or self._node.task_metrics.running_on(worker.client):
+            return True
+        # An actor does not report its constructor, its own threads, or a call that holds the GIL.
+        return 100 * self._processes.latest.get(f"{worker.pid}_per_s", 0.0) >= COMPUTES_PERCENT
 
     def _own_cpu(self, now: float) -> float:
         """Return the percent of the cores that this node, its workers and their child processes use."""

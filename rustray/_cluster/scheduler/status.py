@@ -31,13 +31,12 @@ class NodeUse(TypedDict):
 
 
 class LeaseTotals(TypedDict):
-    """The numbers of missing, suspended, granted and unused leases. `levels` has the missing leases by level."""
+    """The numbers of missing, suspended and granted leases. `levels` has the missing leases by level."""
 
     waiting: int
     levels: list[int]
     suspended: int
     leases: int
-    idle: int
 
 
 class SchedulerStatus:
@@ -73,14 +72,13 @@ class SchedulerStatus:
             for node in self._ledger.nodes.by_name.values()
         }
 
-    def totals(self, disconnected: Collection[NodeNumber] = ()) -> LeaseTotals:
+    def totals(self) -> LeaseTotals:
         levels = [row["waiting"] for row in self.queues()]
         return {
             "waiting": sum(levels),
             "levels": levels,
             "suspended": len(self._ledger.suspended),
             "leases": len(self._ledger.leases),
-            "idle": sum(1 for _lease in self._idle(disconnected)),
         }
 
     def queues(self) -> list[LevelRow]:

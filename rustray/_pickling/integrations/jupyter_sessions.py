@@ -1,4 +1,4 @@
-"""Jupyter Server: asks the server that has started this kernel for the present paths of its open notebooks.
+"""Jupyter Server: asks the server that has started this kernel for its open notebooks, and for its dashboard.
 
 A running kernel is not notified of a rename. Its variable JPY_SESSION_NAME keeps the old path.
 """
@@ -18,10 +18,9 @@ def open_notebooks(connection_file: Path) -> dict[str, list[str]]:
 
     The result is empty if no server answers, for example because it needs a password instead of a token.
     """
-    server_file = connection_file.with_name(f"jpserver-{os.environ.get('JPY_PARENT_PID')}.json")
     notebooks: dict[str, list[str]] = {}
     try:
-        server = json.loads(server_file.read_bytes())
+        server = _server(connection_file)
         for session in json.loads(_get(server["url"] + "api/sessions", server["token"])):
             path = os.path.join(server["root_dir"], session["path"])
             if session["type"] == "notebook" and os.path.isfile(path):
@@ -29,6 +28,24 @@ def open_notebooks(connection_file: Path) -> dict[str, list[str]]:
     except (OSError, ValueError, KeyError, TypeError):
         return {}
     return notebooks
+
+
+def dashboard_path(connection_file: Path, cluster: str) -> str:
+    """Return the URL of a cluster's dashboard, or "" if the server cannot show this cluster.
+
+    The URL has no token, and no host, because the browser may reach the server through a proxy.
+    """
+    try:
+        server = _server(connection_file)
+        _get(f"{server['url']}rustray/api/clusters/{cluster}", server["token"])
+        return f"{server['base_url']}rustray/dashboard?cluster={cluster}"
+    except (OSError, ValueError, KeyError, TypeError):
+        return ""
+
+
+def _server(connection_file: Path) -> dict[str, str]:
+    server_file = connection_file.with_name(f"jpserver-{os.environ.get('JPY_PARENT_PID')}.json")
+    return dict(json.loads(server_file.read_bytes()))
 
 
 def _get(url: str, token: str) -> bytes:

@@ -63,10 +63,16 @@ def adoption_hint(what: str, has_it: Callable[[str], object]) -> str:
     )
 
 
+def kernel_connection_file() -> Path:
+    shell = kernel_shell()
+    assert shell is not None
+    return Path(str(shell.config.get("IPKernelApp", {}).get("connection_file") or os.getpid()))
+
+
 def _identify() -> NotebookRecord:
     shell = kernel_shell()
     assert shell is not None
-    connection_file = Path(str(shell.config.get("IPKernelApp", {}).get("connection_file") or os.getpid()))
+    connection_file = kernel_connection_file()
     kernel = connection_file.stem
     path = str(shell.user_ns.get("__vsc_ipynb_file__") or os.environ.get("JPY_SESSION_NAME") or "")
     sessions = open_notebooks(connection_file)

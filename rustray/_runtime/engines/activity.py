@@ -5,25 +5,35 @@ An engine reports its nodes and their use. Only this process knows its own tasks
 
 from __future__ import annotations
 
+import threading
 import time
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from rustray._base.metrics.errors import ErrorLog
 from rustray._base.metrics.functions import FunctionMetrics, OwnerMetrics
 from rustray._base.metrics.task_events import FAILED, Event, RunningTask, TaskEvents
+from rustray._base.metrics.usage_history import UsageHistory
 from rustray._base.model.ids import NodeNumber
 from rustray._base.model.rows import FunctionRow, Sample
 from rustray._base.wire.messages import queries
 from rustray._runtime.client import clock
 
 if TYPE_CHECKING:
+    from rustray._runtime.engines import EngineNode
     from rustray._runtime.engines.calls import EngineFunction
 
 TASKS_S = 5.0
 """The number of tasks per second is an average over this time."""
+MAX_SAMPLES = 600
+
+NodeUsages = dict[str, dict[str, float]]
+
+
+def usages_of(nodes: Iterable[EngineNode]) -> NodeUsages:
+    return {node["name"]: node["usage"] for node in nodes if node["alive"]}
 
 
 @dataclass
@@ -38,7 +48,7 @@ class Activity:
         Returns the functions of the session.
     """
 
-    usage: Callable[[], dict[str, dict[str, float]]]
+    usage: Callable[[], NodeUsages]
     functions: Callable[[], Iterable[EngineFunction]]
     clock: Callable[[], float] = time.time
     _events: TaskEvents = field(default_factory=TaskEvents)
@@ -46,7 +56,31 @@ class Activity:
     _errors: ErrorLog = field(default_factory=ErrorLog)
     _ended: Counter[int] = field(default_factory=Counter)
     """The number of finished tasks in each second."""
+    _failed: Counter[int] = field(default_factory=Counter)
     _maps: list[OwnerMetrics] = field(default_factory=list)
+    _samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=MAX_SAMPLES))
+    _history: UsageHistory = field(default_factory=UsageHistory)
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+    """Guards the counters of each second, the samples and the history."""
+
+    @property
+    def is_working(self) -> bool:
+        """Whether tasks are running, or have ended too recently for the samples to show it."""
+        return bool(self._ended) or any(function.begun for function in self.functions())
+
+    def add_sample(self, usages: NodeUsages) -> None:
+        """Record the present usage of the cluster."""
+        nodes = self._nodes(usages).values()
+        total = {name: sum(node[name] for node in nodes) for name in ZEROS}
+        total["cpu"] = sum(node["cpu"] * node["cpus"] for node in nodes) / max(1, total["cpus"])
+        with self._lock:
+            now = total["time"] = self.clock()
+            for name, counts in (("tasks_per_s", self._ended), ("failed_per_s", self._failed)):
+                for second in [second for second in counts if second < now - TASKS_S]:
+                    del counts[second]
+                total[name] = counts.total() / TASKS_S
+            self._samples.append(cast(Sample, total))
+            self._history.add(self._samples[-1])
 
     def add(self, event: Event, is_counted: bool) -> None:
         """Record a finished task. A batch appears only in the task stream."""
@@ -67,16 +101,23 @@ class Activity:
         runs = self._runs[row.name]
         runs.add_owned(row)
         runs.last = self.clock()
-        self._ended[int(runs.last)] += row.finished
+        with self._lock:
+            self._ended[int(runs.last)] += row.finished
+            self._failed[int(runs.last)] += row.failed
         return runs
 
     def answer(self, query: queries.Query[object]) -> object:
         """Return the result of a query of the panels, or None for another query."""
         match query:
             case queries.ClusterSamples():
-                return [self._cluster()]
+                self.add_sample(self.usage())
+                with self._lock:
+                    return [sample for sample in self._samples if sample["time"] > query.since]
+            case queries.GetUsageHistory():
+                with self._lock:
+                    return self._history.buckets()
             case queries.NodeSamples():
-                return {name: [{**sample, "gpus": []}] for name, sample in self._nodes().items()}
+                return {name: [{**sample, "gpus": []}] for name, sample in self._nodes(self.usage()).items()}
             case queries.ListTaskEvents():
                 return self._task_events(query.cursor)
             case queries.ListFunctionMetrics():
@@ -92,20 +133,10 @@ class Activity:
                 return {"used": 0, "capacity": 0}
         return None
 
-    def _nodes(self) -> dict[str, dict[str, float]]:
+    def _nodes(self, usages: NodeUsages) -> NodeUsages:
         zeros = dict.fromkeys(ZEROS, 0.0)
         now = self.clock()
-        return {name: {**zeros, "time": now, **sample} for name, sample in self.usage().items()}
-
-    def _cluster(self) -> dict[str, float]:
-        nodes = self._nodes().values()
-        now = self.clock()
-        for second in [second for second in self._ended if second < now - 2 * TASKS_S]:
-            del self._ended[second]
-        total = {name: sum(node[name] for node in nodes) for name in ZEROS}
-        total["cpu"] = sum(node["cpu"] * node["cpus"] for node in nodes) / max(1, total["cpus"])
-        ended = sum(count for second, count in self._ended.items() if second >= now - TASKS_S)
-        return {**total, "time": now, "tasks_per_s": ended / TASKS_S}
+        return {name: {**zeros, "time": now, **sample} for name, sample in usages.items()}
 
     def _task_events(self, cursor: int) -> dict[str, object]:
         running = [

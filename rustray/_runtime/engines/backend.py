@@ -32,7 +32,7 @@ from rustray._runtime.client.records import QUEUED, SENT, WAITING, Entry, Target
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, check_scheduling, unsupported
-from rustray._runtime.engines.activity import Activity
+from rustray._runtime.engines.activity import Activity, usages_of
 from rustray._runtime.engines.calls import Calls, EngineActor, EngineFunction
 from rustray._runtime.engines.capacity import Capacity, Demand
 from rustray._runtime.engines.environment import Environments
@@ -53,9 +53,8 @@ class EngineBackend:
         self._info = info
         self._listens = False
         self._functions: WeakValueDictionary[bytes, EngineFunction] = WeakValueDictionary()
-        self._activity = Activity(
-            lambda: {node["name"]: node["usage"] for node in engine.nodes() if node["alive"]}, self.functions
-        )
+        self._activity = Activity(lambda: usages_of(engine.nodes()), self.functions)
+        self.capacity.on_nodes.append(lambda nodes: self._activity.add_sample(usages_of(nodes)))
         self._freed: deque[bytes] = deque()
         """Objects without references in this process, until the next tick releases their tasks."""
         self._uncreated: dict[bytes, ActorSpec] = {}
@@ -327,7 +326,9 @@ class EngineBackend:
         demands = [
             Demand(function.name, function.resources) for function in self.functions() if function.waiting
         ]
-        self.capacity.tick(now, [*demands, *self._unconstructed.values()])
+        self.capacity.tick(
+            now, [*demands, *self._unconstructed.values()], is_working=self._activity.is_working
+        )
 
     def _check_connection(self) -> bool:
         """End the session if its connection has ended. Return whether the session continues."""

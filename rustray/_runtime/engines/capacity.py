@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from rustray._base.text import amounts
-from rustray._runtime.engines import Engine
+from rustray._runtime.engines import Engine, EngineNode
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +40,8 @@ class Capacity:
     def __init__(self, engine: Engine, advise: Callable[[str], object]) -> None:
         self._engine = engine
         self._advise = advise
+        self.on_nodes: list[Callable[[list[EngineNode]], None]] = []
+        """The thread calls these functions with each answer."""
         self._nodes: list[Resources] = []
         self._asked = -math.inf
         self._asking: threading.Thread | None = None
@@ -49,12 +51,12 @@ class Capacity:
     def slots(self, needed: Resources) -> int:
         return slots_of(self._nodes, needed)
 
-    def tick(self, now: float, demands: Sequence[Demand]) -> None:
+    def tick(self, now: float, demands: Sequence[Demand], *, is_working: bool = False) -> None:
         if not demands:
             self._empty_since = None
             self._notes = set()
         is_asking = self._asking is not None and self._asking.is_alive()
-        if demands and not is_asking and now >= self._asked + ASK_EVERY_S:
+        if (demands or is_working) and not is_asking and now >= self._asked + ASK_EVERY_S:
             self._asked = now
             self._asking = threading.Thread(
                 target=self.ask, args=(now, demands), name="rustray-nodes", daemon=True
@@ -64,10 +66,13 @@ class Capacity:
     def ask(self, now: float, demands: Sequence[Demand]) -> None:
         """Read the nodes, and print why the `demands` cannot start. Blocks."""
         try:
-            self._nodes = [node["resources"] for node in self._engine.nodes() if node["alive"]]
+            nodes = self._engine.nodes()
         except Exception:  # the tasks themselves report a lost connection
             log.debug("Cannot read the nodes of %s", self._engine.name, exc_info=True)
             return
+        self._nodes = [node["resources"] for node in nodes if node["alive"]]
+        for observer in self.on_nodes:
+            observer(nodes)
         if any(node.get("CPU") for node in self._nodes):
             self._empty_since = None
         elif self._empty_since is None:

@@ -19,7 +19,7 @@ from rustray._ui.dashboard.feed import PANELS, Feed
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-SHOWN = ("resources", "gpus", "progress", "workers", "errors")
+SHOWN = ("health", "resources", "gpus", "progress", "workers", "errors")
 UPDATE_S = 1.0
 BAR = 20
 """Width of a bar in characters."""
@@ -82,6 +82,16 @@ def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:
             for row, right, colour in zip(parts["y"], parts["right"], parts["color"], strict=True):
                 if row == y:
                     bar.append("━" * (round(right * BAR) - len(bar)), colour[:7] + " dim" * (len(colour) > 7))
-            grid.add_row(bar.append(" " * (BAR - len(bar))), Text(rows["name"][y]), Text(rows["details"][y]))
+            label = rows["name"][y]
+            details = rows["details"][y]
+            if "text" in rows:  # a `ListRow`
+                label = " · ".join(
+                    filter(None, (label, rows["text"][y].partition("\n")[0], rows["origin"][y]))
+                )
+                details += f" · {rows['time'][y]}"
+            grid.add_row(bar.append(" " * (BAR - len(bar))), Text(label), Text(details))
+        if alerts := table.get("alerts"):
+            for title, text in zip(alerts["title"], alerts["text"], strict=True):
+                lines.append(Text(f"{title} {text}", "bold red"))
         lines += [header, grid, *(Text(note, "dim") for note in table["note"]["text"]), ""]
     return Group(*lines)

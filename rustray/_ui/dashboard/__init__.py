@@ -14,12 +14,12 @@ __all__ = ["PANELS", "show"]
 
 
 def show(*panels: str) -> Dashboard:
-    """Show live panels as the output of a notebook cell. They also update while the kernel is busy.
+    """Show the live overview of the cluster as the output of a notebook cell. It also updates while the kernel is busy.
 
     Parameters
     ----------
     panels
-        Names from PANELS, in display order. Default: resources, progress and tasks, and gpus if there are any.
+        Names from PANELS, to show only these panels instead of the overview.
 
     Raises
     ------

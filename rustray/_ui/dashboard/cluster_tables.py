@@ -1,4 +1,4 @@
-"""The tables of the panels about machines: heads and network, nodes, resources, and the object store."""
+"""The tables of the panels about machines: heads and network, nodes, GPUs, and the object store."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from rustray._base.model.rows import (
     NodeRow,
     NodeSample,
     ObjectRow,
-    Sample,
     StoreRow,
 )
 from rustray._base.text import byte_size, duration
@@ -23,7 +22,6 @@ from rustray._ui.dashboard.columns import (
     BYTES,
     UNKNOWN,
     Bar,
-    Columns,
     PanelTable,
     axis,
     bar_labels,
@@ -34,7 +32,6 @@ from rustray._ui.dashboard.columns import (
     count_value,
     latest_sample,
     legend,
-    node_columns,
     note,
     number,
     plot_rows,
@@ -59,8 +56,12 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
     heads = sorted(answers["heads"], key=lambda row: str(row["address"]))
     leader = next((row for row in heads if row["state"] == "leader"), None)
     unreachable = sum(row["state"] == "unreachable" for row in heads)
+    name = answers["names"].node
+    links: list[LinkRow] = [
+        {**row, "from": name(row["from"]), "to": name(row["to"])} for row in answers["network"]
+    ]
     slowest = nlargest(
-        CONNECTIONS, (row for row in answers["network"] if row["rtt_s"]), key=lambda row: row["rtt_s"] or 0.0
+        CONNECTIONS, (row for row in links if row["rtt_s"]), key=lambda row: row["rtt_s"] or 0.0
     )
     times = [row["rtt_s"] or 0.0 for row in slowest]
     traffic = sum(row["bytes_per_s"] or 0.0 for row in answers["network"])
@@ -108,11 +109,13 @@ def _link_bar(row: LinkRow, longest_s: float) -> Bar:
 
 
 def _log_bar(row: HeadRow, leader: HeadRow | None) -> Bar:
-    """Show how much of the leader's log a head has."""
+    """Show how much of the leader's log a head has. A dead head has a full red bar."""
     label = row["state"]
     color = HEAD_COLOURS[row["state"]]
     total = leader["committed"] if leader else 0
-    share = 1.0 if row is leader else min(1.0, (row["committed"] or 0) / max(1, total))
+    share = (
+        1.0 if row is leader or label == "unreachable" else min(1.0, (row["committed"] or 0) / max(1, total))
+    )
     return stacked_bar(1.0, [(share, color, label), (1.0 - share, TRACK, label)])
 
 
@@ -156,14 +159,24 @@ class Tile:
     details: str = ""
 
 
+def node_tiles(answers: Answers, now: float) -> list[Tile]:
+    """Return the state of each node, and of the nodes that have just left."""
+    name = answers["names"].node
+    tiles = [
+        _tile(name(row["name"]), row, answers["node_metrics"].get(row["name"], ()))
+        for row in answers["nodes"]
+        if row["resources"] and row["alive"]
+    ]
+    for gone in answers["gone_nodes"]:
+        if (ago := now - gone["removed"]) < GONE_S:
+            state = STOPPED if gone["cause"] == NODE_LEFT else LOST
+            tiles.append(Tile(name(gone["name"]), state, f"{ago:.0f} s ago", details=gone["cause"]))
+    return tiles
+
+
 def nodes_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "nodes", "node_metrics" and "gone_nodes"."""
-    metrics = answers["node_metrics"]
-    tiles = [_tile(row, metrics.get(row["name"], ())) for row in answers["nodes"] if row["resources"]]
-    for row in answers["gone_nodes"]:
-        if (ago := now - row["removed"]) < GONE_S:
-            state = STOPPED if row["cause"] == NODE_LEFT else LOST
-            tiles.append(Tile(row["name"], state, f"{ago:.0f} s ago", details=str(row["cause"])))
+    tiles = node_tiles(answers, now)
     counts = {state: sum(tile.state == state for tile in tiles) for state in NODE_COLOURS}
     alive = len(tiles) - counts[LOST] - counts[STOPPED]
     fullest = max((tile.memory for tile in tiles if tile.memory is not None), default=None)
@@ -203,9 +216,9 @@ def nodes_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _tile(row: NodeRow, samples: Sequence[NodeSample]) -> Tile:
+def _tile(name: str, row: NodeRow, samples: Sequence[NodeSample]) -> Tile:
     if not samples:
-        return Tile(row["name"], HEALTHY, "starting")
+        return Tile(name, HEALTHY, "starting")
     latest = samples[-1]
     memory = latest["memory"] / max(1, latest["memory_total"])
     state = HEALTHY
@@ -223,7 +236,7 @@ def _tile(row: NodeRow, samples: Sequence[NodeSample]) -> Tile:
         *(f"GPU {gpu['index']}: {gpu['utilisation']:.0f} %" for gpu in latest["gpus"]),
     ]
     workers = f"{latest['busy']:.0f} of {latest['workers']:.0f} workers busy"
-    return Tile(row["name"], state, workers, latest["cpu"] / 100, memory, ", ".join(details))
+    return Tile(name, state, workers, latest["cpu"] / 100, memory, ", ".join(details))
 
 
 def _percent(share: float | None) -> str:
@@ -240,88 +253,28 @@ def _meters(index: int, tile: Tile) -> list[tuple[int, float, float, float, str]
     return meters
 
 
-RESOURCES = (
-    *("cpu", "memory", "memory_total", "store", "spilled", "tasks_per_s", "workers", "busy"),
-    *("net_in_per_s", "net_out_per_s", "disk_read_per_s", "disk_write_per_s"),
-)
-"""Keys of samples."""
-
-
-def resources_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "metrics" and "node_metrics"."""
-    samples = answers["metrics"]
-    nodes = answers["node_metrics"]
-    cluster = cluster_columns(samples, now, RESOURCES)
-    lines = node_columns(nodes, now, answers["node_colours"])
-    return {
-        "samples": cluster,
-        "nodes": lines,
-        "values": _resource_values(latest_sample(samples)),
-        "legend": legend(
-            [*_node_legend(lines["name"], lines["color"], len(nodes)), ("sent, written, spilled", DASHED)]
-        ),
-        "note": note("" if samples else "No samples yet"),
-        "set": {
-            **axis("memory", cluster["memory_total"], ends=()),
-            **axis("store", (*cluster["store"], *cluster["spilled"]), BYTES),
-            **axis("network", (*cluster["net_in_per_s"], *cluster["net_out_per_s"]), BYTES),
-            **axis("disk", (*cluster["disk_read_per_s"], *cluster["disk_write_per_s"]), BYTES),
-            **axis("tasks", cluster["tasks_per_s"]),
-        },
-    }
-
-
 def summary_table(answers: Answers, now: float) -> PanelTable:
     """Return the data of JupyterLab's sidebar from "metrics", "resources" and "jobs"."""
     samples = cluster_columns(answers["metrics"], now, ("cpu", "memory", "memory_total", "tasks_per_s"))
     total = answers["resources"].total
+    latest = latest_sample(answers["metrics"])
     return {
         "samples": {**samples, "tasks": samples["tasks_per_s"]},
-        "cluster": {"cpus": [total.get("CPU", 0.0)], "gpus": [total.get("GPU", 0.0)]},
+        "cluster": {
+            "cpus": [total.get("CPU", 0.0)],
+            "gpus": [total.get("GPU", 0.0)],
+            "cores": [latest["cpus"] if latest else 0],
+        },
         "jobs": {
             "namespace": present_paths([job["namespace"] for job in answers["jobs"] if job["end"] is None])
         },
     }
 
 
-def _node_legend(names: list[object], colors: list[object], nodes: int) -> list[tuple[str, str]]:
-    if GREY not in colors:
-        return [*zip(map(str, names), map(str, colors), strict=True)]
-    return [("nodes" if nodes == len(names) else f"the {len(names)} busiest nodes", GREY)]
-
-
-def _resource_values(sample: Sample | None) -> Columns:
-    if sample is None:
-        names = ("cpu", "CPU"), ("memory", "Memory"), ("tasks", "Tasks"), ("workers", "Workers")
-        return values(*((key, label, UNKNOWN, "", None) for key, label in names))
-    failed = f"{rate(sample['failed_per_s'])} failed" if sample["failed_per_s"] else ""
-    spilled = f", {byte_size(sample['spilled'])} spilled" if sample["spilled"] else ""
-    machine = f", whole machine {sample['machine_cpu']:.0f} %" if sample["machine_cpu"] else ""
-    network = sample["net_in_per_s"] + sample["net_out_per_s"]
-    disk = sample["disk_read_per_s"] + sample["disk_write_per_s"]
-    memory = sample["memory"]
-    store = sample["store"]
-    return values(
-        ("cpu", "CPU", f"{sample['cpu']:.0f} %", f"of {sample['cpus']:.0f} cores{machine}", sample["cpu"]),
-        ("memory", "Memory", byte_size(memory), f"of {byte_size(sample['memory_total'])}", memory),
-        (
-            "store",
-            "Object store",
-            byte_size(store),
-            f"of {byte_size(sample['store_capacity'])}{spilled}",
-            store,
-        ),
-        ("tasks", "Tasks", rate(sample["tasks_per_s"]), failed, sample["tasks_per_s"]),
-        ("workers", "Workers", f"{sample['busy']:.0f} busy", f"of {sample['workers']:.0f}", sample["busy"]),
-        ("network", "Network", byte_rate(network), "", network),
-        ("disk", "Disk", byte_rate(disk), "", disk),
-    )
-
-
 def gpus_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "node_metrics"."""
     nodes = sorted(answers["node_metrics"].items())
-    gpus = [(short_node(node, 18), gpu) for node, samples in nodes for gpu in samples[-1]["gpus"]]
+    gpus = [(answers["names"].node(node), gpu) for node, samples in nodes for gpu in samples[-1]["gpus"]]
     rows = []
     for node, gpu in gpus[:GPUS_SHOWN]:
         name = f"{node} GPU {gpu['index']}"
@@ -348,7 +301,9 @@ FREE = ("free", TRACK)
 
 def store_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "objects"."""
-    nodes = answers["objects"]
+    nodes: list[StoreRow] = [
+        {**row, "node": answers["names"].node(row["node"])} for row in answers["objects"]
+    ]
     copies: dict[str, list[tuple[str, ObjectRow]]] = {}
     for row in nodes:
         for item in row["objects"]:
@@ -399,7 +354,7 @@ def store_table(answers: Answers, now: float) -> PanelTable:
             count_value("nodes", "Nodes", len(nodes), shown_of(len(fullest), len(nodes))),
         ),
         "legend": legend((IN_MEMORY, SPILLED, FREE, ("spilled, restored", DASHED))),
-        "note": note("" if nodes else "No nodes yet"),
+        "note": note("" if count or any(history["store"]) else "No objects in shared memory"),
         "set": {
             **axis("used", (*history["store"], *history["spilled"]), BYTES),
             **axis("moved", (*history["spilled_per_s"], *history["restored_per_s"]), BYTES),

@@ -7,11 +7,18 @@ panel uses all sources except these:
 "legend"   "label" and "color"
 "note"     "text": one row that replaces an empty plot
 "set"      {name of a Bokeh model: {property: value}}, for example the height of a plot with one row per worker
+"dots"     marks beside the value "key": "color" and "title"
+"alerts"   banners above all panels: "level", "title" and "text"
+"badge"    "text": one row that appears on the panel's tab
+"spans"    {"hour" or "day": the entries that replace those of the table}. "default_span" has the "name" to show first.
+
+A panel without a plot shows "rows" and "parts" as a list: see `ListRow`. A click on a row with a "target" shows its details.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from rustray._base.model.rows import Sample, numbers
 from rustray._base.text import byte_size
@@ -42,6 +49,13 @@ def values(*rows: Value) -> Columns:
 def count_value(key: str, label: str, count: float, details: str = "") -> Value:
     """Return a row of "values" that shows a count."""
     return key, label, number(count), details, count
+
+
+def workers_value(sample: Sample | None) -> Value:
+    """Return the count of workers. Every panel takes it from the cluster's latest sample, so all panels agree."""
+    if sample is None:
+        return "workers", "Workers", UNKNOWN, "", None
+    return "workers", "Workers", f"{sample['busy']:.0f} busy", f"of {sample['workers']:.0f}", sample["busy"]
 
 
 def legend(rows: Iterable[tuple[str, str]]) -> Columns:
@@ -104,6 +118,25 @@ def ranked_bars(
     }
 
 
+class ListRow(NamedTuple):
+    """A row of a list, from left to right. `text` appears in full below the row, where it can be copied."""
+
+    state: str
+    color: str
+    name: str
+    origin: str
+    bar: Bar
+    details: str
+    time: str
+    text: str = ""
+    target: str = ""
+
+
+def list_sources(rows: Sequence[ListRow]) -> PanelTable:
+    texts = {name: column for name, column in columns(ListRow._fields, rows).items() if name != "bar"}
+    return {"rows": {"y": list(range(len(rows))), **texts}, "parts": bar_parts(row.bar for row in rows)}
+
+
 def plot_rows(plot: str, count: int, title_px: int = TITLE_PX, row_px: int = ROW_PX) -> Properties:
     """Return the entries of "set" that make space for `count` rows in a plot from `plots.bar_rows`."""
     count = max(1, count)
@@ -139,9 +172,7 @@ def short_function(name: str) -> str:
 
 
 def short_node(name: str, length: int) -> str:
-    """Shorten a node's name: remove the domain first, then leading characters."""
-    if len(name) > length:
-        name = name.partition(".")[0]
+    """Shorten a node's name: remove leading characters, because the names of hosts differ at their ends."""
     return name if len(name) <= length else f"…{name[1 - length :]}"
 
 
@@ -182,6 +213,11 @@ NODE_POINTS = 60
 NODE_COLUMNS = ("cpu", "memory", "store")
 
 
+def three_digits(amount: float) -> float:
+    """Round a number for a plot, which cannot show more. Short numbers compress well."""
+    return round(float(f"{amount:.3g}"), 4)
+
+
 def cluster_columns(samples: Sequence[Sample], now: float, names: Collection[str]) -> dict[str, list[float]]:
     """Return one row per sample.
 
@@ -212,7 +248,7 @@ def node_columns(
         lines["color"].append(colours[name] if len(busiest) <= len(FUNCTIONS) else GREY)
         lines["ago"].append([round(sample["time"] - now, 1) for sample in samples])
         for column in NODE_COLUMNS:
-            lines[column].append([round(numbers(sample)[column], 1) for sample in samples])
+            lines[column].append([three_digits(numbers(sample)[column]) for sample in samples])
     return lines
 
 

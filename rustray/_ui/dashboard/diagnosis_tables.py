@@ -14,19 +14,26 @@ from rustray._base.text.colours import FAILED, GREEN, RUNNING, SUSPENDED, WAITIN
 from rustray._base.wire.messages.queries import ListErrors, Querier
 from rustray._runtime.api.explain import Explainer
 from rustray._runtime.api.explanation import Explanation
+from rustray._ui.dashboard import runs
 from rustray._ui.dashboard.columns import (
     UNKNOWN,
+    ListRow,
     PanelTable,
     count_value,
+    latest_sample,
     legend,
+    list_sources,
     note,
+    number,
     plot_rows,
     ranked_bars,
     short_function,
     short_node,
-    shown_of,
     values,
+    workers_value,
 )
+from rustray._ui.dashboard.names import Names
+from rustray._ui.dashboard.overview_tables import RUN_TARGET
 from rustray._ui.dashboard.readers import Answers
 
 ROWS = 12
@@ -37,31 +44,27 @@ COMPUTES_PERCENT = 20
 def errors_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "errors"."""
     groups = answers["errors"]
-    rows = [
-        (
-            group.tasks,
-            FAILED,
-            _error_name(group),
-            f"{group.tasks:,} × · {short_duration(group.age_s)} ago",
-            group.key,
-        )
-        for group in groups[:ROWS]
-    ]
+    count = sum(group.tasks for group in groups)
     return {
-        **ranked_bars("", rows),
-        "values": values(
-            count_value("errors", "Errors", sum(group.tasks for group in groups)),
-            count_value("kinds", "Kinds", len(groups), shown_of(len(rows), len(groups))),
-        ),
-        "note": note("" if rows else "No errors"),
-        "set": plot_rows("bars", len(rows), TITLE_PX),
+        **list_sources([_error_row(group) for group in groups]),
+        "values": values(count_value("errors", "Total", count), count_value("kinds", "Kinds", len(groups))),
+        "badge": {"text": [number(count)]},
+        "note": note("" if groups else "No errors"),
     }
 
 
-def _error_name(group: ErrorGroup) -> str:
-    message = group.examples[0].get("error", "").partition("\n")[0][:120].rstrip(".")
-    error = ": ".join(filter(None, (short_function(group.function), group.type, message)))
-    return error + (group.line and f", at {group.line}")
+def _error_row(group: ErrorGroup) -> ListRow:
+    return ListRow(
+        state="failed",
+        color=FAILED,
+        name=group.function,
+        origin=group.line,
+        bar=[],
+        details=f"{group.tasks:,} ×",
+        time=f"{short_duration(group.age_s)} ago",
+        text=": ".join(filter(None, (group.type, group.examples[0].get("error")))),
+        target=group.key,
+    )
 
 
 def workers_table(answers: Answers, now: float) -> PanelTable:
@@ -78,12 +81,17 @@ def workers_table(answers: Answers, now: float) -> PanelTable:
     ]
     memory = sum(worker["memory"] for worker in workers)
     return {
-        **ranked_bars("", [_worker_row(worker, has_nodes) for worker in shown]),
+        **ranked_bars("", [_worker_row(worker, answers["names"], has_nodes) for worker in shown]),
         **ranked_bars("peak_", peaks),
         "values": values(
-            count_value("workers", "Workers", len(workers), shown_of(len(shown), len(workers))),
-            count_value("busy", "Busy", sum(bool(worker["function"]) for worker in workers)),
-            ("memory", "Memory", byte_size(memory), "", memory),
+            workers_value(latest_sample(answers["metrics"])),
+            (
+                "memory",
+                "Memory",
+                byte_size(memory),
+                f"the largest {ROWS} workers are shown" if len(workers) > ROWS else "",
+                memory,
+            ),
         ),
         "legend": legend((("computes", RUNNING), ("waits or is idle", WAITING), ("suspended", SUSPENDED))),
         "note": note("" if workers else "No workers"),
@@ -91,14 +99,17 @@ def workers_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _worker_row(worker: WorkerLoad, has_nodes: bool) -> tuple[float, str, str, str, str]:
+def _worker_row(worker: WorkerLoad, names: Names, has_nodes: bool) -> tuple[float, str, str, str, str]:
     cpu = worker["cpu"]
-    name = worker["function"] or "idle"
+    actor = names.actor(worker["node"], worker["pid"])
+    name = actor or worker["function"] or "idle"
     target = worker["actor"]
     if worker["running"]:
         target, function, seconds = worker["running"][0]
         name = f"{short_function(function)} for {short_duration(seconds)}"
-    place = f"{short_node(worker['node'], 14)} " * has_nodes
+        if actor:
+            name = f"{actor}: {name}"
+    place = f"{short_node(names.node(worker['node']), 14)} · " if has_nodes else ""
     share = UNKNOWN if cpu is None else f"{cpu:.0f}"
     details = f"{byte_size(worker['memory'])} · {share} % CPU · {place}pid {worker['pid']}"
     if worker["suspended"]:
@@ -111,8 +122,10 @@ def _worker_row(worker: WorkerLoad, has_nodes: bool) -> tuple[float, str, str, s
 
 
 def details_html(query: Querier, target: str) -> str:
-    """Return the details for a click. `target` is the id of a task or actor, or the key of a group of errors."""
+    """Return the details for a click. `target` identifies a run, a task, an actor or a group of errors."""
     try:
+        if target.startswith(RUN_TARGET):
+            return runs.details_html(query, target.removeprefix(RUN_TARGET))
         if is_id(target):
             return Explainer(query).of_id(target)._repr_html_()
         groups = [group for group in query(ListErrors()) if group.key == target]

@@ -5,17 +5,19 @@ Each query requests only new samples and events. Readers add these to the earlie
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from threading import Lock
 from typing import Never, cast
 
-from rustray._base.errors import OptionError
+from rustray._base.errors import OptionError, UnsupportedError
 from rustray._base.model.option_checks import unknown_name
 from rustray._base.text.colours import Colours
 from rustray._base.wire.messages.queries import (
     ClusterSamples,
     GetResources,
+    GetUsageHistory,
+    ListActors,
     ListErrors,
     ListFunctionMetrics,
     ListGoneNodes,
@@ -25,6 +27,7 @@ from rustray._base.wire.messages.queries import (
     ListLinks,
     ListNodes,
     ListObjects,
+    ListRuns,
     ListTaskEvents,
     ListWorkerLoads,
     NodeSamples,
@@ -35,12 +38,13 @@ from rustray._ui.dashboard.cluster_tables import (
     cluster_table,
     gpus_table,
     nodes_table,
-    resources_table,
     store_table,
     summary_table,
 )
 from rustray._ui.dashboard.columns import SPAN_S, PanelTable
 from rustray._ui.dashboard.diagnosis_tables import errors_table, workers_table
+from rustray._ui.dashboard.names import Names
+from rustray._ui.dashboard.overview_tables import health_table, runs_table
 from rustray._ui.dashboard.readers import (
     AnswerReader,
     Answers,
@@ -50,6 +54,7 @@ from rustray._ui.dashboard.readers import (
     SmoothedHistory,
     TaskTimeline,
 )
+from rustray._ui.dashboard.resource_tables import resources_table
 from rustray._ui.dashboard.task_tables import progress_table, queues_table, tasks_table
 
 QUERIES: dict[str, Callable[..., Query[object]]] = {
@@ -65,13 +70,21 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
     "network": ListLinks,
     "resources": GetResources,
     "jobs": ListJobs,
+    "history": GetUsageHistory,
+    "actors": ListActors,
+    "runs": ListRuns,
     "errors": ListErrors,
     "workers": ListWorkerLoads,
     "peaks": lambda: ListFunctionMetrics(histograms=False),
 }
 """The queries by the names under which panels find their answers."""
 
-INTERVALS_S = {"objects": 2.0} | dict.fromkeys(
+EMPTY_ON_ENGINES = ("heads", "actors")
+"""Ray and Dask cannot answer these queries, and the panels work without them."""
+NODES = ("nodes", "gone_nodes")
+"""The queries for the names of nodes."""
+
+INTERVALS_S = {"history": 5.0, "objects": 2.0, "actors": 2.0} | dict.fromkeys(
     ("nodes", "gone_nodes", "network", "resources", "jobs", "errors", "workers", "peaks"), 1.0
 )
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""
@@ -106,6 +119,8 @@ class Feed:
             answers = cast(Answers, {name: self._current(query, name) for name in names})
             answers["colours"] = self._colours
             answers["node_colours"] = self._node_colours
+            nodes = [*answers.get("nodes", ()), *answers.get("gone_nodes", ())]
+            answers["names"] = Names(nodes, answers.get("actors", ()))
             now = self._clock()
             return {name: panel.table(answers, now) for name, panel in selected.items()}
 
@@ -114,7 +129,12 @@ class Feed:
         now = self._clock()
         # The time since the last query is negative if the clock was set back.
         if not 0 <= now - self._queried.get(name, 0.0) < INTERVALS_S.get(name, 0.0):
-            reader.add(query(QUERIES[name](*reader.arguments(now))), now)
+            try:
+                reader.add(query(QUERIES[name](*reader.arguments(now))), now)
+            except UnsupportedError:
+                if name not in EMPTY_ON_ENGINES:
+                    raise
+                reader.add([], now)
             self._queried[name] = now
         return reader.current(now)
 
@@ -123,11 +143,12 @@ def empty_table(panel: str) -> PanelTable:
     """Return the table of a panel before the first query."""
     readers = new_readers()
     empty = {name: readers[name].current(0.0) if name in readers else [] for name in PANELS[panel].queries}
-    answers = cast(Answers, empty | {"colours": Colours(), "node_colours": Colours()})
+    answers = cast(Answers, empty | {"colours": Colours(), "node_colours": Colours(), "names": Names()})
     return PANELS[panel].table(answers, 0.0)
 
 
-DEFAULT = ("resources", "progress", "tasks")
+OVERVIEW = "overview"
+"""The name of all panels together, and of their first tab."""
 
 
 @dataclass(frozen=True)
@@ -135,27 +156,65 @@ class Panel:
     """One panel. `dashboard.plots` draws it.
 
     `table` returns the panel's table for the answers to `queries` and the time in seconds since the epoch.
+    `tabs` are the tabs of the overview that show the panel. A panel without tabs is always visible.
     """
 
     name: str
     title: str
     queries: tuple[str, ...]
     table: Callable[[Answers, float], PanelTable]
+    tabs: tuple[str, ...] = ()
+    is_on_engines: bool = True
 
 
 PANELS = {
     panel.name: panel
     for panel in (
-        Panel("resources", "Resources", ("metrics", "node_metrics"), resources_table),
-        Panel("tasks", "Tasks", ("task_events", "function_metrics", "metrics"), tasks_table),
-        Panel("progress", "Progress", ("function_metrics",), progress_table),
-        Panel("errors", "Errors", ("errors",), errors_table),
-        Panel("workers", "Workers", ("workers", "peaks"), workers_table),
-        Panel("gpus", "GPUs", ("node_metrics",), gpus_table),
-        Panel("queues", "Queues", ("metrics", "levels"), queues_table),
-        Panel("nodes", "Nodes", ("nodes", "node_metrics", "gone_nodes"), nodes_table),
-        Panel("store", "Object store", ("metrics", "objects"), store_table),
-        Panel("cluster", "Cluster", ("heads", "network"), cluster_table),
+        Panel("health", "Health", ("heads", "metrics", "node_metrics", *NODES), health_table),
+        Panel("runs", "Runs", ("runs", "function_metrics"), runs_table, tabs=(OVERVIEW,)),
+        Panel(
+            "resources",
+            "Resources",
+            ("metrics", "node_metrics", "history", "heads", *NODES),
+            resources_table,
+            tabs=(OVERVIEW, "resources"),
+        ),
+        Panel(
+            "tasks",
+            "Tasks",
+            ("task_events", "function_metrics", "actors", *NODES),
+            tasks_table,
+            tabs=(OVERVIEW,),
+        ),
+        Panel("progress", "Progress", ("function_metrics",), progress_table, tabs=("progress",)),
+        Panel("errors", "Errors", ("errors",), errors_table, tabs=("errors",)),
+        Panel(
+            "workers",
+            "Workers",
+            ("workers", "peaks", "metrics", "actors", *NODES),
+            workers_table,
+            tabs=("workers",),
+            is_on_engines=False,
+        ),
+        Panel("gpus", "GPUs", ("node_metrics", *NODES), gpus_table, tabs=("gpus",)),
+        Panel("queues", "Queues", ("metrics", "levels"), queues_table, tabs=("queues",), is_on_engines=False),
+        Panel("nodes", "Nodes", ("node_metrics", *NODES), nodes_table, tabs=("nodes",)),
+        Panel(
+            "store",
+            "Object store",
+            ("metrics", "objects", *NODES),
+            store_table,
+            tabs=("store",),
+            is_on_engines=False,
+        ),
+        Panel(
+            "cluster",
+            "Cluster",
+            ("heads", "network", *NODES),
+            cluster_table,
+            tabs=("cluster",),
+            is_on_engines=False,
+        ),
     )
 }
 
@@ -164,12 +223,14 @@ SUMMARY = Panel("summary", "", ("metrics", "resources", "jobs"), summary_table)
 """The data of JupyterLab's sidebar. It has no plot."""
 
 
-def check_panels(names: Iterable[str]) -> None:
-    """Raise OptionError if a name is not in PANELS."""
+def check_panels(names: Sequence[str]) -> None:
+    """Raise OptionError if a name is not in PANELS. The overview can only stand alone."""
+    if list(names) == [OVERVIEW]:
+        return
     for name in names:
         if not isinstance(name, str):
             raise OptionError(
-                f"{name!r} is not the name of a panel. Pass names as strings: rustray.dashboard({DEFAULT[0]!r})"
+                f"{name!r} is not the name of a panel. Pass names as strings: rustray.dashboard('tasks')"
             )
         if name not in PANELS:
             raise unknown_name("panel of the dashboard", name, PANELS)

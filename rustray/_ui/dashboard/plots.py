@@ -6,6 +6,7 @@ The page sets the colour of texts, because only the page knows whether it is lig
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
@@ -34,16 +35,16 @@ from bokeh.plotting import figure, row
 from bokeh.resources import Resources
 from bokeh.transform import dodge
 
-from rustray._base.text.colours import BLUE, FAILED, GREEN, GREY, LEVELS, ORANGE, PURPLE, SKY, SUSPENDED
-from rustray._ui.dashboard.columns import SPAN_S, PanelTable
+from rustray._base.text.colours import BLUE, FAILED, GREY, LEVELS, ORANGE, SUSPENDED
+from rustray._ui.dashboard.columns import NODE_COLUMNS, SPAN_S, PanelTable
 from rustray._ui.dashboard.feed import PANELS, empty_table
 from rustray._ui.dashboard.readers import STREAM_S
+from rustray._ui.dashboard.resource_tables import BYTE_FORMAT, CHARTS, Chart
 from rustray._ui.dashboard.task_tables import LEVEL_NAMES
 
 G = TypeVar("G", bound=Glyph)
 
 FONT = "system-ui, sans-serif"
-BYTE_FORMAT = "0[.]0 b"
 TEXT_TAG = "text"
 """Tag of the texts that get the page's text colour."""
 Source = ColumnDataSource
@@ -296,46 +297,31 @@ def queues_plot(sources: Sources) -> LayoutDOM:
     return side_by_side([depth, now], least_px=300, most=2)
 
 
-def resources_plot(sources: Sources) -> LayoutDOM:
-    """Draw CPU, memory, tasks, object store, network and disk, with a thin line per node if there are several."""
+def resource_chart(chart: Chart, sources: Sources) -> LayoutDOM:
+    """Draw one resource. The last two minutes are lines, and the longer spans are bars for means and peaks."""
     samples = sources["samples"]
-    nodes = sources["nodes"]
-    cpu = over_time("CPU, %", "cpu", "0", 100.0)
-    _add_nodes(cpu, nodes, "cpu")
-    _add_total(cpu, samples, "cpu", BLUE, "@cpu{0} %")
-    memory = over_time("Memory", "memory", BYTE_FORMAT)
-    _add_total(memory, samples, "memory", GREEN, "@memory{0.0 b} of @memory_total{0.0 b}")
-    _add_nodes(memory, nodes, "memory")
-    store = over_time("Object store", "store", BYTE_FORMAT)
-    _add_total(store, samples, "store", PURPLE, "@store{0.0 b}, @spilled{0.0 b} spilled")
-    add_dashed_line(store, samples, "spilled", ORANGE)
-    _add_nodes(store, nodes, "store")
-    network = over_time("Network, bytes/s", "network", BYTE_FORMAT)
-    _add_pair(network, samples, SKY, net_in_per_s="received", net_out_per_s="sent")
-    disk = over_time("Disk, bytes/s", "disk", BYTE_FORMAT)
-    _add_pair(disk, samples, GREY, disk_read_per_s="read", disk_write_per_s="written")
-    tasks = over_time("Tasks/s", "tasks")
-    _add_total(
-        tasks, samples, "tasks_per_s", ORANGE, "@tasks_per_s{0[.]0a}/s, @busy of @workers workers busy"
+    buckets = sources["buckets"]
+    plot = over_time("", chart.key, chart.unit)
+    plot.update(sizing_mode="stretch_both", height=None, min_border_left=44, min_border_top=8)
+    plot.axis.major_label_text_font_size = "10px"
+    amount = f"@{chart.column}{{{chart.unit}}}"
+    add_tooltip(
+        plot, add_area(plot, samples, chart.column, chart.color), [(chart.label, amount)], mode="vline"
     )
-    return side_by_side([cpu, memory, tasks, store, network, disk], least_px=150, most=3)
-
-
-def _add_total(plot: figure, source: Source, column: str, color: str, text: str) -> None:
-    add_tooltip(plot, add_area(plot, source, column, color), [("", text)], mode="vline")
-
-
-def _add_pair(plot: figure, source: Source, color: str, **labels: str) -> None:
-    """Add an area for the first column in `labels` and a dashed line for the second."""
-    first, second = labels
-    line = add_area(plot, source, first, color)
-    add_dashed_line(plot, source, second, color)
-    tooltip = [(label, f"@{column}{{0.0 b}}/s") for column, label in labels.items()]
-    add_tooltip(plot, line, tooltip, mode="vline")
-
-
-def _add_nodes(plot: figure, nodes: Source, column: str) -> None:
-    plot.multi_line("ago", column, source=nodes, color="color", line_width=1, line_alpha=0.8)
+    if chart.column in NODE_COLUMNS:
+        plot.multi_line(
+            "ago", chart.column, source=sources["nodes"], color="color", line_width=1, line_alpha=0.6
+        )
+    bars = partial(plot.quad, left="left", right="right", bottom=0, source=buckets, line_color=None)
+    peaks = bars(top=f"{chart.column}_peak", fill_color=chart.color, fill_alpha=0.35)
+    bars(top=chart.column, fill_color=chart.color)
+    # The page adds the column "clock", in the time zone of the browser.
+    tooltip = [("time", "@clock"), ("peak", f"@{chart.column}_peak{{{chart.unit}}}"), ("mean", amount)]
+    add_tooltip(plot, peaks, tooltip, mode="vline")
+    if chart.key == "tasks":
+        plot.varea("ago", y1=0, y2="failed_per_s", source=samples, color=FAILED)
+        bars(top="failed_per_s", fill_color=FAILED)
+    return plot
 
 
 def store_plot(sources: Sources) -> LayoutDOM:
@@ -360,10 +346,11 @@ def store_plot(sources: Sources) -> LayoutDOM:
 def tasks_plot(sources: Sources) -> LayoutDOM:
     """Draw a bar per task in the colour of its function. Failed tasks have an outline, and a cross at their end."""
     plot = bare_plot(
-        "Workers. Click a task for details, or drag to zoom.",
+        "",
         tags=[{"span": STREAM_S}],
         name="gantt",
-        height=70,
+        height=None,
+        sizing_mode="stretch_both",
         x_range=Range1d(start=-STREAM_S, end=0),
         y_range=FactorRange(name="lanes"),
         min_border_right=16,
@@ -372,7 +359,6 @@ def tasks_plot(sources: Sources) -> LayoutDOM:
     plot.ygrid.visible = False
     plot.xaxis.ticker = BasicTicker(desired_num_ticks=5)
     plot.xaxis.formatter = PrintfTickFormatter(format="%f s")
-    plot.xaxis.major_label_overrides = {0: "now"}
     bars = plot.hbar(
         "lane",
         height=0.76,
@@ -405,12 +391,8 @@ def workers_plot(sources: Sources) -> LayoutDOM:
 
 
 PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
-    "resources": resources_plot,
     "tasks": tasks_plot,
     "progress": progress_plot,
-    "errors": lambda sources: bar_rows(
-        "The newest first. Click an error for its details.", "bars", sources, ""
-    ),
     "workers": workers_plot,
     "gpus": lambda sources: bar_rows("", "bars", sources, ""),
     "queues": queues_plot,
@@ -418,8 +400,8 @@ PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
     "store": store_plot,
     "cluster": cluster_plot,
 }
-"""The function that draws each panel."""
-NOT_PLOTTED = ("values", "legend", "note", "set")
+"""The function that draws each panel with one layout."""
+NOT_PLOTTED = ("values", "legend", "note", "set", "dots", "alerts", "badge", "spans", "default_span")
 """Entries of a table that are not sources of a plot."""
 
 
@@ -431,13 +413,27 @@ def sources(table: PanelTable) -> dict[str, ColumnDataSource]:
     }
 
 
-def items(names: list[str]) -> list[dict[str, object]]:
-    """Return {"name", "title", "figure"} for each panel: an empty plot in the format of BokehJS's `embed_item`."""
+def figures(panel: str, table: PanelTable) -> dict[str, LayoutDOM]:
+    """Return the layouts of a panel. A key names the value that is the caption of its layout, or is ""."""
+    if panel == "resources":
+        return {chart.key: resource_chart(chart, sources(table)) for chart in CHARTS}
+    if panel in PLOTS:
+        return {"": PLOTS[panel](sources(table))}
+    return {}  # it has only text
+
+
+def _empty_figures(panel: str) -> dict[str, object]:
+    return {key: json_item(layout) for key, layout in figures(panel, empty_table(panel)).items()}
+
+
+def items(names: list[str], *, is_overview: bool = False) -> list[dict[str, object]]:
+    """Describe the panels for `feed.js`. "figures" are empty plots in the format of BokehJS's `embed_item`."""
     return [
         {
             "name": name,
             "title": PANELS[name].title,
-            "figure": json_item(PLOTS[name](sources(empty_table(name)))),
+            "tabs": PANELS[name].tabs if is_overview else (),
+            "figures": _empty_figures(name),
         }
         for name in names
     ]

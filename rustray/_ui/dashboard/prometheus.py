@@ -179,7 +179,7 @@ _ROWS: dict[str, tuple[tuple[str, str | Callable[[Row], float | None], str], ...
         ),
         ("node_failed_tasks_per_second", "failed_per_s", "Runs of tasks that raised an exception."),
         ("node_workers", "workers", "Worker processes."),
-        ("node_busy_workers", "busy", "Worker processes with a lease that are not suspended."),
+        ("node_busy_workers", "busy", "Worker processes that run a task or a call of an actor."),
         ("node_suspended_workers", "suspended", "Suspended worker processes."),
         ("store_spilled_bytes_per_second", "spilled_per_s", "Bytes spilled to disk."),
         (

@@ -11,8 +11,10 @@ from typing import Generic, TypedDict, TypeVar
 from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.functions import PAUSE_S
 from rustray._base.metrics.task_events import RUNNING, EventPage
+from rustray._base.metrics.usage_history import Buckets
 from rustray._base.model.ids import is_internal_code
 from rustray._base.model.rows import (
+    ActorRow,
     ClusterSample,
     FunctionRow,
     GoneNodeRow,
@@ -28,9 +30,11 @@ from rustray._base.model.rows import (
     WorkerLoad,
     numbers,
 )
+from rustray._base.model.runs import Run
 from rustray._base.text import pace_left
 from rustray._base.text.colours import Colours
 from rustray._base.wire.messages.queries import ClusterResources
+from rustray._ui.dashboard.names import Names
 
 A_contra = TypeVar("A_contra", contravariant=True)
 
@@ -40,6 +44,10 @@ class Answers(TypedDict, total=False):
 
     colours: Colours
     node_colours: Colours
+    names: Names
+    history: Buckets
+    actors: list[ActorRow]
+    runs: list[Run]
     metrics: list[ClusterSample]
     node_metrics: dict[str, list[NodeSample]]
     task_events: TaskTimeline
@@ -169,7 +177,9 @@ class NodeHistory(AnswerReader[Mapping[str, Sequence[Sample]]]):
 # second.
 
 STREAM_S = 60.0
-"""How long a finished task is shown."""
+"""The length of the stream."""
+STANDSTILL_S = 10.0
+"""The stream stops this long after the last task. So it still shows how a run has ended."""
 RESOLUTION_S = 0.08
 """Shorter tasks and shorter gaps are not drawn separately."""
 BARS_PER_WORKER = 400
@@ -213,11 +223,12 @@ class TaskBar:
 class TaskTimeline(AnswerReader[EventPage]):
     """The bars of the last STREAM_S seconds by worker, from the answers to "task_events".
 
-    The bars of running tasks end at the time of the answer.
+    The bars of running tasks end at the time of the answer. `last_task` is the end of the latest bar.
     """
 
     def __init__(self) -> None:
         self.cursor = -FIRST_EVENTS
+        self.last_task = 0.0
         self.workers: dict[Worker, deque[TaskBar]] = {}
         self.running: dict[Worker, list[TaskBar]] = {}
 
@@ -234,7 +245,12 @@ class TaskTimeline(AnswerReader[EventPage]):
             if not is_internal_code(function):
                 bar = TaskBar(min(since, now), now, max(0.0, now - since), function, RUNNING, 1, task)
                 self.running.setdefault((node, pid), []).append(bar)
-        self._remove_older(now - STREAM_S)
+        self.last_task = max((bar.end for bar in self.bars()), default=now)
+        self._remove_older(self.end(now) - STREAM_S)
+
+    def end(self, now: float) -> float:
+        """Return the time at the right edge of the stream."""
+        return min(now, self.last_task + STANDSTILL_S)
 
     def current(self, now: float) -> TaskTimeline:
         return self
@@ -280,7 +296,7 @@ class TaskTimeline(AnswerReader[EventPage]):
 
 RATE_S = 10.0
 """The rate is an average over this time."""
-SHOWN_S = 300.0
+SHOWN_S = 86_400.0
 """How long a function without tasks stays in the list."""
 
 ENDS = ("finished", "failed", "cancelled")
@@ -315,6 +331,7 @@ class ProgressRow:
     rate: float
     remaining_s: float | None
     last_active: float
+    is_map: bool = False
 
     @property
     def active(self) -> bool:
@@ -419,7 +436,9 @@ def _count(function: _FunctionProgress, row: Mapping[str, float], now: float) ->
 def _rows(name: str, function: _FunctionProgress, now: float) -> list[ProgressRow]:
     """Return a row for each map of a function, or else one for its tasks."""
     if function.maps:
-        return [ProgressRow(name, last_active=function.last_active, **one) for one in function.maps]
+        return [
+            ProgressRow(name, last_active=function.last_active, is_map=True, **one) for one in function.maps
+        ]
     first, ended_first = function.points[0]
     last, ended_last = function.points[-1]
     rate = 0.0

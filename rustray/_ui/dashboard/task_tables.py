@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from heapq import nlargest
 
@@ -9,7 +10,6 @@ from rustray._base.model.rows import LevelRow, numbers
 from rustray._base.text import duration, rate_text, short_duration
 from rustray._base.text.colours import CANCELLED, DONE, FAILED, GREY, LEVELS, RUNNING, SUSPENDED, WAITING
 from rustray._ui.dashboard.columns import (
-    UNKNOWN,
     Bar,
     Columns,
     PanelTable,
@@ -20,20 +20,18 @@ from rustray._ui.dashboard.columns import (
     cluster_columns,
     columns,
     count_value,
-    latest_sample,
     legend,
     note,
     number,
     plot_rows,
-    rate,
     short_function,
     short_node,
     shown_of,
     stacked_bar,
     values,
 )
+from rustray._ui.dashboard.names import Names
 from rustray._ui.dashboard.readers import (
-    SHOWN_S,
     STREAM_S,
     Answers,
     ProgressRow,
@@ -48,20 +46,18 @@ BARS = 1500
 FUNCTIONS_IN_LEGEND = 6
 RUNNING_ALPHA = 0.4
 """Running tasks are pale and have an outline in the colour of their function."""
-LANE_PX = 20
-FRAME_PX = 50
-"""The height of the title and the time axis."""
 
 
 def tasks_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "task_events", "function_metrics" and "metrics"."""
+    """Return the table of the panel from "task_events" and "function_metrics"."""
     stream = answers["task_events"]
+    end = stream.end(now)
     busiest = nlargest(
         LANES,
         {**stream.workers, **stream.running},
         key=lambda worker: sum(min(bar.busy, STREAM_S) for bar in stream.of(worker)),
     )
-    lanes = _lane_names(sorted(busiest))
+    lanes = _lane_names(busiest, answers["names"])
     longest = nlargest(
         BARS,
         ((lane, bar) for worker, lane in lanes.items() for bar in stream.of(worker)),
@@ -71,8 +67,8 @@ def tasks_table(answers: Answers, now: float) -> PanelTable:
     return {
         "bars": {
             "lane": [lane for lane, _bar in bars],
-            "left": [round(bar.start - now, 2) for _lane, bar in bars],
-            "right": [round(bar.end - now, 2) for _lane, bar in bars],
+            "left": [round(bar.start - end, 2) for _lane, bar in bars],
+            "right": [round(bar.end - end, 2) for _lane, bar in bars],
             "color": [answers["colours"][bar.function] for _lane, bar in bars],
             "alpha": [RUNNING_ALPHA if bar.is_running else 1.0 for _lane, bar in bars],
             "line": [_outline(bar, answers) for _lane, bar in bars],
@@ -83,28 +79,35 @@ def tasks_table(answers: Answers, now: float) -> PanelTable:
         },
         "failures": columns(
             ("lane", "ago"),
-            ((lane, round(min(0.0, bar.end - now), 2)) for lane, bar in bars if bar.outcome == "failed"),
+            ((lane, round(min(0.0, bar.end - end), 2)) for lane, bar in bars if bar.outcome == "failed"),
         ),
-        "values": _task_values(answers, stream),
+        "values": _task_values(answers, stream, now),
         "legend": legend([*_function_legend(answers, stream), *_outcome_legend(stream)]),
-        "note": note("" if bars else f"No tasks in the last {STREAM_S:.0f} s"),
-        "set": {
-            "gantt": {"height": max(1, len(lanes)) * LANE_PX + FRAME_PX},
-            "lanes": {"factors": [*lanes.values()][::-1]},
-        },
+        "note": note("" if bars else "No tasks yet"),
+        "set": {"lanes": {"factors": sorted(lanes.values(), reverse=True)}},
     }
 
 
-def _lane_names(workers: list[Worker]) -> dict[Worker, str]:
-    """Return process ids, with the node's name if there are several nodes. The names are unique."""
-    has_one_node = len({node for node, _pid in workers}) < 2
-    names = {
-        (node, pid): str(pid) if has_one_node else f"{short_node(node.removeprefix('node-'), 10)} {pid}"
-        for node, pid in workers
-    }
-    if len(set(names.values())) < len(names):
-        return {(node, pid): f"{node} {pid}" for node, pid in workers}
-    return names
+def _lane_names(workers: list[Worker], names: Names) -> dict[Worker, str]:
+    """Return a unique name for each worker: its actor or workspace, or else its host and process id."""
+    has_one_node = len({node for node, pid in workers if pid}) < 2
+    lanes = {}
+    for node, pid in workers:
+        if actor := names.actor(node, pid):
+            lanes[node, pid] = short_function(actor)
+        elif not pid:  # Ray and Dask name the worker only at the end of a task
+            lanes[node, pid] = "running"
+        elif has_one_node:
+            lanes[node, pid] = f"pid {pid}"
+        else:
+            lanes[node, pid] = f"{short_node(names.node(node), 14)} · {pid}"
+    uses = Counter(lanes.values())
+    seen = Counter[str]()
+    for worker, name in sorted(lanes.items()):
+        seen[name] += 1
+        if uses[name] > 1:
+            lanes[worker] = f"{name} ({seen[name]})"
+    return lanes
 
 
 def _function_legend(answers: Answers, stream: TaskTimeline) -> list[tuple[str, str]]:
@@ -141,16 +144,15 @@ def _run_time(bar: TaskBar) -> str:
     return f"{number(bar.tasks)} tasks, {duration(bar.busy / bar.tasks)} each"
 
 
-def _task_values(answers: Answers, stream: TaskTimeline) -> Columns:
-    sample = latest_sample(answers["metrics"])
-    finished = sample["tasks_per_s"] if sample else None
-    workers = len({*stream.workers, *stream.running})
-    return values(
-        ("tasks", "Tasks", UNKNOWN if finished is None else rate(finished), "", finished),
-        count_value("workers", "Workers", workers, shown_of(min(LANES, workers), workers)),
-        # The failed bars of the stream may be batches, so all counts come from the functions.
-        *_state_values(answers["function_metrics"], ("running", "waiting", "failed")),
-    )
+def _task_values(answers: Answers, stream: TaskTimeline, now: float) -> Columns:
+    # A bar of the stream may be a batch, so the counts come from the functions.
+    shown = _state_values(answers["function_metrics"], ("running", "waiting"))
+    if stream.end(now) < now:
+        idle_s = now - stream.last_task
+        shown.append(("idle", "Last task", f"{short_duration(idle_s)} ago", "", idle_s))
+    if len({*stream.workers, *stream.running}) > LANES:
+        shown.append(count_value("lanes", "Showing the busiest", LANES))
+    return values(*shown)
 
 
 def _state_values(rows: list[ProgressRow], states: Iterable[str]) -> list[Value]:
@@ -169,19 +171,19 @@ def progress_table(answers: Answers, now: float) -> PanelTable:
     rows = [row for row in answers["function_metrics"] if row.total != 0]
     shown = rows[:FUNCTIONS_SHOWN]
     return {
-        "parts": bar_parts(map(_task_bar, shown), "state", "count", "function"),
-        "rows": bar_labels((row.name, _progress_details(row)) for row in shown),
+        "parts": bar_parts(map(task_bar, shown), "state", "count", "function"),
+        "rows": bar_labels((row.name, progress_details(row)) for row in shown),
         "values": values(
             count_value("functions", "Functions", len(rows), shown_of(len(shown), len(rows))),
             *_state_values(rows, TASK_STATES),
         ),
         "legend": legend(TASK_STATES.items()),
-        "note": note("" if shown else f"No tasks in the last {SHOWN_S / 60:.0f} min"),
+        "note": note("" if shown else "No tasks in the last day"),
         "set": plot_rows("bars", len(shown), title_px=4),
     }
 
 
-def _task_bar(row: ProgressRow) -> Bar:
+def task_bar(row: ProgressRow) -> Bar:
     counts = {state: getattr(row, state) for state in TASK_STATES}
     return stacked_bar(
         row.total or sum(counts.values()),
@@ -189,7 +191,7 @@ def _task_bar(row: ProgressRow) -> Bar:
     )
 
 
-def _progress_details(row: ProgressRow) -> str:
+def progress_details(row: ProgressRow) -> str:
     """Return, for example, "120/300 · 52/s · 4 s left"."""
     details = [f"{row.done:,} done" if row.total is None else f"{row.done:,}/{row.total:,}"]
     if row.failed:
@@ -216,6 +218,7 @@ def queues_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "metrics" and "levels"."""
     samples = answers["metrics"]
     levels = answers["levels"]
+    is_used = any(sample["leases"] or sample["waiting"] for sample in samples)
     largest = max([1, *(sum(numbers(row)[state] for state in SLOT_STATES) for row in levels)])
     return {
         "samples": {
@@ -235,7 +238,7 @@ def queues_table(answers: Answers, now: float) -> PanelTable:
         "legend": legend(
             [*((f"level {level}", color) for level, color in enumerate(LEVELS)), *SLOT_STATES.values()]
         ),
-        "note": note("" if levels else "No queues yet"),
+        "note": note("" if is_used else "No slots were requested in the last two minutes"),
         "set": {
             **axis("depth", (max(sum(sample["levels"]), sample["suspended"]) for sample in samples)),
             **plot_rows("levels_now", len(levels)),

@@ -1,4 +1,4 @@
-// The browser side of `widget.py`, which joins `feed.js` and this file into one script. BokehJS comes with the widget, so
+// The browser side of `widget.py`, which also has `feed.js`. BokehJS comes with the widget, so
 // that nothing has to be downloaded or installed.
 
 const VISIBLE_INTERVAL_MS = 8000;
@@ -48,10 +48,16 @@ class Server {
     this.root = `${baseUrl}rustray/api/clusters`;
     this.token = token;
     this.headers = token ? { Authorization: `token ${token}` } : {};
+    const xsrf = document.cookie.match(/\b_xsrf=([^;]*)/)?.[1];
+    if (xsrf) this.headers["X-XSRFToken"] = xsrf;
     this.panels = panels;
     this.onTables = onTables;
     this.lastTry = 0;
     this.problem = "";
+  }
+
+  get url() {
+    return `${this.root}/${encodeURIComponent(this.cluster)}`;
   }
 
   // Connects if necessary. Returns whether the server may have data.
@@ -76,7 +82,7 @@ class Server {
       return;
     }
     if (!this.wanted) return;
-    const url = new URL(`${this.root}/${encodeURIComponent(this.cluster)}/live`, document.baseURI);
+    const url = new URL(`${this.url}/live`, document.baseURI);
     url.protocol = url.protocol.replace("http", "ws");
     url.search = new URLSearchParams({ panels: this.panels.join(","), ...(this.token ? { token: this.token } : {}) });
     const socket = (this.socket = new WebSocket(url));
@@ -117,8 +123,7 @@ function laidOut(element) {
 // Resolves to the HTML of a target. A busy kernel may answer only after its cell, so the server is asked too.
 function details(model, server, target) {
   return new Promise((resolve, reject) => {
-    const url = `${server.root}/${encodeURIComponent(server.cluster)}`;
-    const askServer = () => server.cluster && fetchDetails(url, target, server.headers).then(resolve, reject);
+    const askServer = () => server.cluster && fetchDetails(server.url, target, server.headers).then(resolve, reject);
     const timer = setTimeout(askServer, KERNEL_BUSY_MS);
     const onMessage = (message) => {
       if (message.target !== target) return;
@@ -164,7 +169,13 @@ async function draw(model, el) {
     server.leave();
     if (visible) showTables();
   };
-  const onCluster = () => (server.cluster &&= model.get("cluster"));
+  const onCluster = () => {
+    server.cluster &&= model.get("cluster");
+    panels.setCluster(model.get("cluster"));
+  };
+  onCluster();
+  const onSkipped = () => (lastUpdate = Date.now());
+  model.on("change:skipped", onSkipped);
   model.on("change:tables", update);
   model.on("change:cluster", onCluster);
   await showTables();
@@ -208,13 +219,20 @@ async function draw(model, el) {
   };
   const checks = setInterval(checkConnection, 1000);
 
+  // The server may not have RustRay's extension. So it is asked only if something is wrong.
+  const outageChecks = setInterval(async () => {
+    if (visible && server.cluster && panels.hasTrouble) panels.setOutage(await outageOf(server.url, server.headers));
+  }, OUTAGE_MS);
+
   return () => {
     newest++; // tables that are being decompressed have no panels any longer
     model.off("change:tables", update);
+    model.off("change:skipped", onSkipped);
     model.off("change:cluster", onCluster);
     stopWatching();
     clearInterval(reports);
     clearInterval(checks);
+    clearInterval(outageChecks);
     server.leave();
     panels.remove();
   };

@@ -24,14 +24,14 @@ from IPython.display import display
 
 from rustray._base.errors import RustRayError, UnsupportedError
 from rustray._base.text import clock
-from rustray._base.wire.messages.queries import GetResources
 from rustray._cluster.deploy import registry
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._runtime.client.session import Session, current, is_connected
 from rustray._ui.dashboard.columns import PanelTable
 from rustray._ui.dashboard.diagnosis_tables import details_html
-from rustray._ui.dashboard.feed import DEFAULT, Feed
+from rustray._ui.dashboard.feed import OVERVIEW, PANELS, Feed
 from rustray._ui.dashboard.plots import bokehjs, items
+from rustray._ui.dashboard.scripts import script_with
 
 log = logging.getLogger(__name__)
 
@@ -41,11 +41,14 @@ VISIBLE_S = 25.0
 UNCONFIRMED_ROUNDS = 4
 """During a long cell, a kernel may receive no messages from its page. The page may then be open or closed, so it gets
 only one of this many updates. Jupyter Server keeps all messages for a closed page in its memory."""
-SCRIPTS = "".join(Path(__file__).with_name(name).read_text() for name in ("feed.js", "widget.js"))
+UNCONFIRMED_BYTES_PER_S = 3000
+"""Such a page gets even fewer updates if its tables are large. This rate is 11 MB in an hour."""
 
 
-def _compress(tables: dict[str, PanelTable], _widget: object) -> bytes:
-    return gzip.compress(msgspec.json.encode(tables), compresslevel=6, mtime=0)
+def _compress(tables: dict[str, PanelTable], widget: PanelsWidget) -> bytes:
+    data = gzip.compress(msgspec.json.encode(tables), compresslevel=6, mtime=0)
+    widget.unpaid_bytes = len(data)
+    return data
 
 
 def _decompress(data: bytes, _widget: object) -> object:
@@ -63,6 +66,8 @@ class PanelsWidget(anywidget.AnyWidget):
         Why there is no update at the moment, or "".
     ended
         Why the updates have ended, or "".
+    skipped
+        Counts the updates that were left out to save memory. So an open page knows that the kernel is running.
     key
         Identifies the picture of this widget, see `Dashboard`.
     cluster
@@ -70,7 +75,10 @@ class PanelsWidget(anywidget.AnyWidget):
         with this name from the Jupyter server.
     """
 
-    _esm = SCRIPTS
+    _esm = script_with(Path(__file__).with_name("widget.js"))
+    unpaid_bytes = 0.0
+    """The part of the latest tables that UNCONFIRMED_BYTES_PER_S has not covered yet."""
+    skipped = traitlets.Int().tag(sync=True)
     bokeh_version = traitlets.Unicode(bokeh.__version__).tag(sync=True)
     bokehjs_gz = traitlets.Bytes().tag(sync=True)
     items: traitlets.List[object] = traitlets.List().tag(sync=True)
@@ -105,16 +113,27 @@ class Dashboard:
     """
 
     def __init__(
-        self, panels: list[str], tables: dict[str, PanelTable], updater: _Updater, cluster: str
+        self,
+        panels: list[str],
+        tables: dict[str, PanelTable],
+        updater: _Updater,
+        cluster: str,
+        *,
+        is_overview: bool,
     ) -> None:
         self.panels = panels
+        self._subject = "the cluster" if is_overview else ", ".join(panels)
         self.seen = time.monotonic()
         self.confirmed = self.seen
         """Like `seen`, but the end of a cell does not renew it."""
         self.in_marimo = False
         self._key = uuid.uuid4().hex
         self.widget = PanelsWidget(
-            bokehjs_gz=_bokehjs(), items=items(panels), tables=tables, cluster=cluster, key=self._key
+            bokehjs_gz=_bokehjs(),
+            items=items(panels, is_overview=is_overview),
+            tables=tables,
+            cluster=cluster,
+            key=self._key,
         )
 
         def on_message(_widget: object, message: dict[str, str], _buffers: object) -> None:
@@ -130,12 +149,24 @@ class Dashboard:
 
         self.widget.on_msg(on_message)
 
+    def takes_update(self, round_number: int) -> bool:
+        """Return whether the page gets new tables in this round. Call this once for each round."""
+        if time.monotonic() - self.confirmed < VISIBLE_S:
+            return True
+        self.widget.unpaid_bytes -= UNCONFIRMED_BYTES_PER_S * UPDATE_S
+        if round_number % UNCONFIRMED_ROUNDS:
+            return False
+        if self.widget.unpaid_bytes > 0:
+            self.widget.skipped += 1
+            return False
+        return True
+
     def __repr__(self) -> str:
         values = self.widget.tables[self.panels[0]]["values"]
         texts = ", ".join(
             f"{label} {text}" for label, text in zip(values["label"], values["text"], strict=True)
         )
-        return f"<live dashboard of {', '.join(self.panels)}: {texts}>"
+        return f"<live dashboard of {self._subject}: {texts}>"
 
     def _ipython_display_(self) -> None:
         data, metadata = self.widget._repr_mimebundle_()  # type: ignore[misc]
@@ -186,10 +217,10 @@ class _Updater:
         run = contextvars.copy_context().run
         threading.Thread(target=run, args=(self._run,), name="rustray-dashboard", daemon=True).start()
 
-    def add(self, panels: list[str]) -> Dashboard:
+    def add(self, panels: list[str], *, is_overview: bool = False) -> Dashboard:
         """Create a dashboard with current data."""
         tables = self._feed.fetch(self.session.requests.query, panels)
-        dashboard = Dashboard(panels, tables, self, self._cluster)
+        dashboard = Dashboard(panels, tables, self, self._cluster, is_overview=is_overview)
         self._dashboards.add(dashboard)
         self._wake.set()
         return dashboard
@@ -250,12 +281,9 @@ class _Updater:
         if not visible:
             return False
         self._round += 1
-        if self._round % UNCONFIRMED_ROUNDS:
-            visible = [
-                dashboard for dashboard in visible if time.monotonic() - dashboard.confirmed < VISIBLE_S
-            ]
-            if not visible:
-                return True
+        visible = [dashboard for dashboard in visible if dashboard.takes_update(self._round)]
+        if not visible:
+            return True
         tables, self._problems = self._fetch({panel for dashboard in visible for panel in dashboard.panels})
         for dashboard in visible:
             self._show(dashboard, tables)
@@ -303,9 +331,10 @@ def _updater_of(session: Session) -> _Updater:
 def show(panels: list[str]) -> Dashboard:
     """Create a dashboard for the current session. Raises SessionError if there is no session."""
     session = current()
-    if not panels:
-        panels = [*DEFAULT, *(["gpus"] if session.requests.query(GetResources()).total.get("GPU") else [])]
-    return _updater_of(session).add(panels)
+    is_overview = panels in ([], [OVERVIEW])
+    if is_overview:
+        panels = [name for name, panel in PANELS.items() if session.backend.is_native or panel.is_on_engines]
+    return _updater_of(session).add(panels, is_overview=is_overview)
 
 
 @cache

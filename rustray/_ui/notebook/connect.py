@@ -7,6 +7,7 @@ import os
 import re
 import time
 from collections.abc import Sequence
+from html import escape
 from pathlib import PurePath
 from typing import Any
 
@@ -19,12 +20,13 @@ from rustray._base.wire.builds import changed_files
 from rustray._cluster.deploy import discovery, registry
 from rustray._cluster.deploy.cluster import Cluster, stop_on_server
 from rustray._cluster.deploy.registry import MAX_NAME
-from rustray._pickling.integrations.ipykernel import is_restarting
+from rustray._pickling.integrations.ipykernel import is_restarting, kernel_shell
+from rustray._pickling.integrations.jupyter_sessions import dashboard_path
 from rustray._runtime.api import core, engine_addresses
 from rustray._runtime.api.connect import init as connect_process
 from rustray._runtime.api.connect import init_again, is_initialized
 from rustray._runtime.api.connect import shutdown as disconnect_process
-from rustray._runtime.client.notebook_identity import notebook_id, this_notebook
+from rustray._runtime.client.notebook_identity import kernel_connection_file, notebook_id, this_notebook
 from rustray._runtime.client.session import Session, auto_init, current, current_or_none, forbid_auto_init
 from rustray._ui.notebook import ssh
 
@@ -43,6 +45,7 @@ def init(
     has_options = new or num_cpus is not None
     if is_initialized():  # users run the first cell of a notebook many times
         print(already_connected(engine_addresses.address_text(_resolved(address)) or name, has_options))
+        _link_dashboard()
         return
     config.reload()
     notebook = notebook_id()
@@ -90,6 +93,18 @@ def init(
             "This is the cluster of the previous kernel. %rustray attach shows its cells and their results, and "
             "%rustray store -r restores stored variables."
         )
+    _link_dashboard()
+
+
+def _link_dashboard() -> None:
+    """Show a link to the overview, if the Jupyter server of this kernel has RustRay's extension."""
+    from IPython.display import display
+
+    if kernel_shell() is None or (cluster := connected_cluster()) is None:
+        return
+    if path := dashboard_path(kernel_connection_file(), cluster.name):
+        link = f'<a href="{escape(path)}" target="_blank">Open the dashboard</a>'
+        display({"text/html": link, "text/plain": f"Dashboard: {path}"}, raw=True)
 
 
 def running_cluster(

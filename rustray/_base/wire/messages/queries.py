@@ -18,6 +18,7 @@ from typing import (
 
 from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.task_events import EventPage
+from rustray._base.metrics.usage_history import Buckets
 from rustray._base.model.descriptions import DemandFacts, Description
 from rustray._base.model.durable import VersionInfo
 from rustray._base.model.ids import ClientNumber, JobNumber, NodeNumber
@@ -654,6 +655,10 @@ class ClusterSamples(HeadQuery[list[ClusterSample]]):
     """The samples of the cluster that are newer than `since`, in seconds since the Unix epoch."""
 
     since: Number = 0.0
+
+
+class GetUsageHistory(HeadQuery[Buckets]):
+    """The means and peaks of the cluster's usage in the last hour and the last day."""
 
 
 class NodeSamples(HeadQuery[dict[str, list[NodeSample]]]):

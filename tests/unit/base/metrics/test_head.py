@@ -45,8 +45,8 @@ def test_oldest_node_sets_the_rate_of_cluster_samples() -> None:
     metrics.add("a", sample(1.5, cpu=100.0, cpus=1, busy=2, tasks_per_s=5), lambda: SCHEDULED)
     first, second = metrics.since(0.0)
     assert (first["tasks_per_s"], second["tasks_per_s"]) == (5, 12)
-    assert second["cpu"] == 25.0 and second["busy"] == 2, "one of the leases is idle"
-    assert second["levels"] == [1, 2, 0, 0] and second["waiting"] == 3 and "idle" not in second
+    assert second["cpu"] == 25.0 and second["busy"] == 3
+    assert second["levels"] == [1, 2, 0, 0] and second["waiting"] == 3
     assert metrics.since(1.0) == [second]
     metrics.forget("a")
     metrics.add("b", sample(2.0), lambda: SCHEDULED)

@@ -1,0 +1,45 @@
+"""The user's names for nodes and workers: hosts, actors and workspaces."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from rustray._base.model.ids import WORKSPACE_PREFIX
+from rustray._base.model.rows import ActorRow, GoneNodeRow, NodeRow
+
+
+class Names:
+    """Translates the ids in the answers of a cluster."""
+
+    def __init__(self, nodes: Sequence[NodeRow | GoneNodeRow] = (), actors: Iterable[ActorRow] = ()) -> None:
+        hosts = Counter(_host(node) for node in nodes)
+        self._nodes: dict[str, str] = {}
+        for node in nodes:
+            name = _host(node)
+            if hosts[name] > 1 or not node["hostname"]:
+                name += f" #{node['number']}"
+            self._nodes[node["name"]] = name
+        self._actors = {(actor["node"], actor["pid"]): actor for actor in actors}
+
+    def node(self, node_id: str) -> str:
+        """Return the host. If it has several nodes, add the node's number from `rustray status`."""
+        return self._nodes.get(node_id, node_id)
+
+    def actor(self, node_id: str, pid: int) -> str:
+        """Return the name of the actor or workspace in this process, or "" for another worker."""
+        actor = self._actors.get((node_id, pid))
+        if actor is None:
+            return ""
+        if not actor["name"].startswith(WORKSPACE_PREFIX):
+            return actor["name"] or actor["class_name"]
+        workspace, _, rank = actor["name"].removeprefix(WORKSPACE_PREFIX).rpartition("/")
+        return workspace if rank == "0" else f"{workspace}, rank {rank}"
+
+
+def _host(node: NodeRow | GoneNodeRow) -> str:
+    """Return the host without its domain. A new leader does not know the hosts of lost nodes."""
+    host = node["hostname"] or "node"
+    first_part = host.partition(".")[0]
+    is_ip_address = first_part.isdigit()
+    return host if is_ip_address else first_part

@@ -1,0 +1,185 @@
+"""The table of the panel "resources": six charts, for two minutes, an hour and a day."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from rustray._base.metrics.usage_history import SPANS, Bucket, Span, Usage, usage_of
+from rustray._base.model.rows import Sample
+from rustray._base.text import byte_size, counted, rate_text
+from rustray._base.text.colours import BLUE, FAILED, GREEN, GREY, OLIVE, ORANGE, PURPLE, SKY, TRACK, Colours
+from rustray._ui.dashboard.columns import (
+    BYTES,
+    COUNTS,
+    UNKNOWN,
+    PanelTable,
+    Properties,
+    Value,
+    axis,
+    byte_rate,
+    cluster_columns,
+    latest_sample,
+    legend,
+    node_columns,
+    note,
+    rate,
+    three_digits,
+    values,
+)
+from rustray._ui.dashboard.readers import Answers
+
+Numbers = dict[str, list[float]]
+BYTE_FORMAT = "0[.]0 b"
+SLOW_RATES = (0.02, 0.1, 0.2, 1.0)
+"""Further ends of the axis of tasks, for tasks that take minutes."""
+
+
+def _task_rate(per_second: float) -> str:
+    return rate_text(per_second) if 0.001 < per_second < 1 else rate(per_second)
+
+
+class Chart(NamedTuple):
+    """One chart. `column` is a field of `Usage`, `unit` is Bokeh's format of it, and `ends` are for `columns.axis`."""
+
+    key: str
+    label: str
+    column: str
+    color: str
+    text: Callable[[float], str]
+    unit: str = BYTE_FORMAT
+    ends: tuple[float, ...] = BYTES
+
+
+CHARTS = (
+    Chart("cpu", "CPU", "cpu", BLUE, "{:.0f} %".format, unit="0", ends=(100.0,)),
+    Chart("memory", "Memory", "memory", GREEN, byte_size, ends=()),
+    Chart("tasks", "Tasks", "tasks_per_s", ORANGE, _task_rate, unit="0.[00]a", ends=(*SLOW_RATES, *COUNTS)),
+    Chart("store", "Object store", "store", PURPLE, byte_size),
+    Chart("network", "Network", "network", SKY, byte_rate),
+    Chart("disk", "Disk", "disk", OLIVE, byte_rate),
+)
+ON_ENGINES = ("cpu", "memory", "tasks")
+"""The charts for which both Ray and Dask have numbers."""
+
+
+def resources_table(answers: Answers, now: float) -> PanelTable:
+    """Return the table of the panel from "metrics", "node_metrics" and "history"."""
+    samples = answers["metrics"]
+    latest = latest_sample(samples)
+    charts = [chart for chart in CHARTS if answers["heads"] or chart.key in ON_ENGINES]
+    memory_total = latest["memory_total"] if latest else 0.0
+    nodes = {answers["names"].node(node): rows for node, rows in answers["node_metrics"].items()}
+    lines = node_columns(nodes, now, answers["node_colours"])
+    recent = _sample_columns(samples, now)
+    history = {
+        name: [bucket for bucket in buckets if bucket.start > now - SPANS[name].seconds]
+        for name, buckets in dict(answers["history"]).items()
+    }
+    return {
+        "samples": recent,
+        "nodes": lines,
+        "buckets": _bucket_columns([], now, bucket_s=0),
+        "values": values(*(_present_value(chart, latest) for chart in charts)),
+        "legend": legend(_node_legend(lines["name"], lines["color"], len(nodes)) + _failure_legend(recent)),
+        "note": note("" if samples else "No samples yet"),
+        "set": _axes({chart.key: recent[chart.column] for chart in CHARTS}, memory_total),
+        "spans": {
+            name: _span_table(charts, buckets, SPANS[name], memory_total, now)
+            for name, buckets in history.items()
+        },
+        "default_span": {"name": [_span_of_latest_work(samples, history)]},
+    }
+
+
+def _span_of_latest_work(samples: Sequence[Sample], history: Mapping[str, Sequence[Bucket]]) -> str:
+    """Return the shortest span in which tasks have run. "" stands for the last two minutes."""
+    if any(sample["busy"] or sample["tasks_per_s"] for sample in samples):
+        return ""
+    for name, buckets in history.items():
+        if any(bucket.mean.tasks_per_s or bucket.mean.failed_per_s for bucket in buckets):
+            return name
+    return ""
+
+
+def _span_table(
+    charts: Sequence[Chart], buckets: Sequence[Bucket], span: Span, memory_total: float, now: float
+) -> PanelTable:
+    """Return the entries of the table that differ for an hour or a day."""
+    source = _bucket_columns(buckets, now, span.bucket_s)
+    peaks = {chart.key: source[f"{chart.column}_peak"] for chart in CHARTS}
+    measured_s = sum(bucket.measured_s for bucket in buckets) or 1.0
+    captions: list[Value] = []
+    for chart in charts:
+        peak = max(peaks[chart.key], default=0.0)
+        mean = sum(getattr(bucket.mean, chart.column) * bucket.measured_s for bucket in buckets) / measured_s
+        captions.append((chart.key, chart.label, chart.text(peak), f"peak · mean {chart.text(mean)}", peak))
+    return {
+        "samples": _sample_columns([], now),
+        "nodes": node_columns({}, now, Colours()),
+        "buckets": source,
+        "values": values(*captions),
+        "legend": legend([("mean", GREY), ("peak", TRACK), *_failure_legend(source)]),
+        "note": note("" if buckets else "No samples yet"),
+        "set": _axes(peaks, memory_total),
+    }
+
+
+def _sample_columns(samples: Sequence[Sample], now: float) -> Numbers:
+    return cluster_columns(samples, now, ()) | _usage_columns([usage_of(sample) for sample in samples])
+
+
+def _bucket_columns(buckets: Sequence[Bucket], now: float, bucket_s: int) -> Numbers:
+    # A smoothed peak of tasks may be lower than the mean of a bucket that has just begun.
+    peaks = _usage_columns([Usage(*map(max, bucket.mean, bucket.peak)) for bucket in buckets])
+    return {
+        "left": [round(bucket.start - now) for bucket in buckets],
+        "right": [round(bucket.start - now) + bucket_s for bucket in buckets],
+        **_usage_columns([bucket.mean for bucket in buckets]),
+        **{f"{name}_peak": column for name, column in peaks.items()},
+    }
+
+
+def _usage_columns(usages: Sequence[Usage]) -> Numbers:
+    return {
+        name: [three_digits(usage[index]) for usage in usages] for index, name in enumerate(Usage._fields)
+    }
+
+
+def _axes(shown: Numbers, memory_total: float) -> Properties:
+    shown = shown | {"memory": [*shown["memory"], memory_total]}
+    if not any(shown["tasks"]):
+        shown["tasks"] = [1.0]
+    properties: Properties = {}
+    for chart in CHARTS:
+        properties |= axis(chart.key, shown[chart.key], chart.ends)
+    return properties
+
+
+def _node_legend(names: list[object], colors: list[object], nodes: int) -> list[tuple[str, str]]:
+    if GREY not in colors:
+        return [*zip(map(str, names), map(str, colors), strict=True)]
+    return [("nodes" if nodes == len(names) else f"the {len(names)} busiest nodes", GREY)]
+
+
+def _failure_legend(source: Numbers) -> list[tuple[str, str]]:
+    return [("failed", FAILED)] if any(source["failed_per_s"]) else []
+
+
+def _present_value(chart: Chart, sample: Sample | None) -> Value:
+    if sample is None:
+        return chart.key, chart.label, UNKNOWN, "", None
+    details = {
+        "cpu": f"of {counted(round(sample['cpus']), 'core')}",
+        "memory": f"of {byte_size(sample['memory_total'])}",
+        "tasks": f"{_task_rate(sample['failed_per_s'])} failed" if sample["failed_per_s"] else "",
+        "store": f"of {byte_size(sample['store_capacity'])}",
+        "network": f"{byte_rate(sample['net_out_per_s'])} sent",
+        "disk": f"{byte_rate(sample['disk_write_per_s'])} written",
+    }
+    if sample["machine_cpu"]:
+        details["cpu"] += f", machine {sample['machine_cpu']:.0f} %"
+    if sample["spilled"]:
+        details["store"] += f", {byte_size(sample['spilled'])} spilled"
+    amount = getattr(usage_of(sample), chart.column)
+    return chart.key, chart.label, chart.text(amount), details[chart.key], amount
