@@ -1,4 +1,4 @@
-"""How `feed.js` shortens names that do not fit."""
+"""How `elements.js` shortens names that do not fit."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from playwright.sync_api import Page
 
 from rustray._ui import dashboard
 
-SCRIPT = Path(dashboard.__file__).with_name("feed.js")
+SCRIPT = Path(dashboard.__file__).with_name("elements.js")
 NAME = "a_long_function_name_17"
 
 

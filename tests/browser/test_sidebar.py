@@ -332,7 +332,7 @@ def test_connecting_keeps_the_users_code(lab: Lab, page: Page, cluster: Cluster)
     own = cells.nth(0)
     expect(own).to_contain_text("%rustray init --name shown")
     expect(own).to_have_class(re.compile(r"\bjp-mod-active\b"))
-    expect(output_of(own)).to_contain_text("shown")
+    expect(output_of(own).first).to_contain_text("shown")
     connect.click()
     expect(page.get_by_role("alert").filter(has_text="already connected")).to_be_visible()
 
@@ -345,8 +345,8 @@ def test_connecting_keeps_the_users_code(lab: Lab, page: Page, cluster: Cluster)
     expect(output_of(cells.nth(2))).to_contain_text("shown")
     connect.click()
     expect(own.locator(".jp-InputPrompt")).to_contain_text("[4]")
-    expect(output_of(own)).to_have_count(1)
-    expect(output_of(own)).not_to_contain_text("already loaded")
+    expect(output_of(own)).to_have_count(2)  # the message, and the link to the dashboard
+    expect(output_of(own).first).not_to_contain_text("already loaded")
 
     page.keyboard.press("ControlOrMeta+s")
     saved = lab.notebooks / "kept.ipynb"

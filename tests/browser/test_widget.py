@@ -58,8 +58,7 @@ def test_widget_updates_while_the_kernel_is_busy_and_after_a_restart(
     run_cell(cell_with(page, "until_told"))
     first = seen(page, lambda: bars(page))
     seen(page, lambda: set(bars(page)) - set(first))
-    before_rate = finished(panels)
-    seen(page, lambda: finished(panels) != before_rate)
+    seen(page, lambda: running(panels))
     expect(busy).to_contain_text("[*]")
     (lab.notebooks / "go").touch()
     expect(busy).to_contain_text("[2]")
@@ -68,8 +67,8 @@ def test_widget_updates_while_the_kernel_is_busy_and_after_a_restart(
     page.get_by_role("button", name="Confirm Kernel Restart").click()
     expect(panels.get_by_role("status")).to_contain_text("Jupyter server")
     expect(panels).to_have_attribute("data-rustray-state", "live")
-    before = columns(page.main_frame)
-    seen(page, lambda: columns(page.main_frame) != before)
+    before = columns(page.main_frame), panels.inner_text()
+    seen(page, lambda: (columns(page.main_frame), panels.inner_text()) != before)
     assert complaints == []
 
 
@@ -79,8 +78,8 @@ def bars(page: Page) -> list[tuple[str, float]]:
     return [bar for bar in zip(drawn["function"], drawn["took"], strict=True) if "short" in bar[0]]
 
 
-def finished(panels: Locator) -> float:
-    """Return the tasks per second above the panel."""
+def running(panels: Locator) -> float:
+    """Return the number of running tasks above the panel."""
     return float(panels.locator("[data-rustray-value]").first.get_attribute("data-rustray-number") or 0)
 
 

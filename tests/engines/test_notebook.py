@@ -74,6 +74,19 @@ def test_the_dashboard_shows_nodes_resources_and_tasks(notebook: Notebook) -> No
     assert "workers busy" in (workers or "")
 
 
+def test_the_overview_shows_a_run_that_nobody_has_watched(notebook: Notebook) -> None:
+    notebook.run(
+        "def unwatched(seconds): time.sleep(seconds)\nbegan = time.time()\nrustray.map(unwatched, [5])"
+    )
+    assert not notebook.run("ended = time.time()\ntables = rustray.dashboard().widget.tables").error
+    for check in (
+        "'unwatched' in tables['runs']['rows']['name']",
+        "any(began < at / 1000 < ended for at in tables['resources']['samples']['time'])",
+        "bool(tables['resources']['spans']['day']['buckets']['left'])",
+    ):
+        assert notebook.run(check).value == "True", check
+
+
 def test_a_background_cell(notebook: Notebook) -> None:
     shown = notebook.run("%%remote -b --name back\ntime.sleep(2)\nprint('done')\n42")
     assert "pending" in (shown.value or "")

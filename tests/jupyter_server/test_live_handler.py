@@ -66,7 +66,7 @@ async def test_all_panels_have_tables(jp_ws_fetch: Connect, session: None) -> No
                 break
     for panel, table in tables.items():
         for source, columns in table.items():
-            if source != "set":
+            if source not in ("set", "spans"):
                 assert len({len(column) for column in columns.values()}) == 1, (panel, source)
     socket.close()
 

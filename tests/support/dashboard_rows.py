@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from rustray._base.model.runs import Run
+
 from rustray._base.metrics.errors import ErrorGroup
+from rustray._base.metrics.usage_history import Bucket, Usage
 from rustray._base.model.rows import NODE_LEFT
 
 GIB = 2**30
@@ -73,6 +76,13 @@ def load(pid: int, mib: int, **changes: Any) -> dict[str, Any]:
     return {"pid": pid, "memory": mib << 20, **made, **changes}
 
 
+def node(name: str, **changes: Any) -> dict[str, Any]:
+    """Return a row of the answer to "nodes" or "gone_nodes". Its host has the name of the node."""
+    return {"name": name, "hostname": name, "number": 1, "alive": True, "resources": {"CPU": 8.0}, **changes}
+
+
+NIGHT = Bucket(-30_000, 600.0, mean=Usage(memory=GIB, tasks_per_s=0.5), peak=Usage(memory=7 * GIB))
+
 EVENTS = {
     "next": 17,
     "events": [
@@ -114,15 +124,28 @@ ANSWERS: dict[str, Any] = {
         {"level": at, "waiting": 4 - at, "running": at, "suspended": at // 3, "quantum_s": quantum}
         for at, quantum in enumerate((0.02, 0.2, 2.0, None))
     ],
-    "nodes": [
-        {"name": "node-1", "resources": {"CPU": 8.0}},
-        {"name": "node-2", "resources": {"CPU": 8.0}},
-        {"name": "gateway", "resources": {}},
-    ],
+    "nodes": [node("node-1"), node("node-2"), node("gateway", resources={})],
     "gone_nodes": [
-        {"name": "node-0", "removed": NOW - 5.0, "cause": "it was lost"},
-        {"name": "node-y", "removed": NOW - 15.0, "cause": NODE_LEFT},
-        {"name": "node-x", "removed": NOW - 5000.0, "cause": "it was lost"},
+        node("node-0", removed=NOW - 5.0, cause="it was lost"),
+        node("node-y", removed=NOW - 15.0, cause=NODE_LEFT),
+        node("node-x", removed=NOW - 5000.0, cause="it was lost"),
+    ],
+    "actors": [],
+    "history": {"hour": [], "day": [NIGHT]},
+    "runs": [
+        Run(
+            "ab",
+            "map",
+            "fit",
+            "a.ipynb",
+            "failed",
+            NOW - 900,
+            60,
+            total=360,
+            done=15,
+            failed=1,
+            error="KeyError: 1",
+        )
     ],
     "objects": [
         {

@@ -140,7 +140,9 @@ def _task_text(state: str, facts: Description) -> str:
     worker = (
         f"in worker process {facts['pid']}" if facts.get("pid") else "in a worker process that is starting"
     )
-    if "node" in facts:
+    if facts.get("hostname"):
+        worker += f" on {facts['hostname']}"
+    elif "node" in facts:
         worker += f" on node {facts['node']}"
     busy = f". The actor is running {facts['busy_with']}()" if "busy_with" in facts else ""
     match state:

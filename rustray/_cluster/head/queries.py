@@ -462,6 +462,8 @@ class RemoteQueries(Part):
             event := self._events.find(details.get("task", ""))
         ):
             details = _of_event(event) | details
+            if info := self._nodes.info.get(event.node):
+                details.setdefault("hostname", info["hostname"])
             if details["state"] == "ended" and event.outcome == OK:
                 details["state"] = "done"
         if "worker" in details:

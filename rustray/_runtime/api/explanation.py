@@ -165,7 +165,7 @@ class Explanation:
             ),
             ("output", self.output.rstrip()),
             ("task", self.task),
-            ("node", self.node),
+            ("host", facts["hostname"]) if facts.get("hostname") else ("node", self.node),
             ("process", str(self.pid or "")),
             ("needs", amounts(self.facts.get("resources", {}))),
             ("level", "" if self.level is None else str(self.level)),

@@ -12,7 +12,8 @@ panel uses all sources except these:
 "badge"    "text": one row that appears on the panel's tab
 "spans"    {"hour" or "day": the entries that replace those of the table}. "default_span" has the "name" to show first.
 
-A panel without a plot shows "rows" and "parts" as a list: see `ListRow`. A click on a row with a "target" shows its details.
+A panel without a plot shows "rows" and "parts" as a list: see `ListRow`.
+A click on a row with a "target" shows its details.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from rustray._base.metrics.usage_history import SPANS
 from rustray._base.model.rows import NODE_LEFT, HeadRow
 from rustray._base.model.runs import Run, RunState
-from rustray._base.text import counted, short_duration, time_left
+from rustray._base.text import counted, short_duration
 from rustray._base.text.colours import DONE, FAILED, GREEN, ORANGE, RUNNING
 from rustray._ui.dashboard.cluster_tables import (
     BUSY,
@@ -188,7 +188,8 @@ def _run_row(run: Run, now: float) -> ListRow:
     times = []
     if run.seconds is not None:
         times.append(short_duration(run.seconds))
-        times.append(time_left(run.remaining_s) if run.is_active else _ago(now - _end_of(run)))
+        if not run.is_active:
+            times.append(_ago(now - _end_of(run)))
     parts = ((run.done, DONE), (run.failed, FAILED), (run.running, RUNNING))
     total = run.total or sum(count for count, _color in parts)
     return ListRow(
@@ -224,4 +225,4 @@ def _function_row(row: ProgressRow, now: float) -> ListRow:
 
 
 def _ago(seconds: float) -> str:
-    return "just now" if seconds < 10 else f"{short_duration(seconds)} ago"
+    return "just ended" if seconds < 10 else f"ended {short_duration(seconds)} ago"

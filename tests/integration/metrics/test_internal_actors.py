@@ -41,6 +41,24 @@ def test_calls_of_the_cell_server_are_not_counted(name):
     counted = sum(sample.get(rate, 0.0) for sample in measured for rate in rates)
     counts = current().tasks
     if name == CELL_SERVER_CLASS:
-        assert (counts.finished, counts.failed, counted, measured[-1]["busy"]) == (0, 0, 0, 0)
+        assert (counts.finished, counts.failed, counted, measured[-1]["workers"]) == (0, 0, 0, 0)
     else:
-        assert (counts.finished, counts.failed, measured[-1]["busy"]) == (10, 10, 1) and counted
+        assert (counts.finished, counts.failed, measured[-1]["workers"]) == (10, 10, 1) and counted
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.slow
+def test_an_actor_is_busy_only_during_a_call(tmp_path):
+    class Waiter:
+        def wait(self):
+            while not (tmp_path / "end").exists():
+                time.sleep(0.05)
+
+    actor = rustray.remote(Waiter).remote()
+    rustray.get(actor.__ray_ready__.remote())
+    eventually(lambda: rustray.status().workers and rustray.status().busy == 0)
+    call = actor.wait.remote()
+    eventually(lambda: rustray.status().busy == 1)
+    (tmp_path / "end").touch()
+    rustray.get(call)
+    eventually(lambda: rustray.status().busy == 0)

@@ -42,6 +42,7 @@ def test_samples_and_counters_continue_at_the_next_leader() -> None:
         second.apply(first.changes())
     assert second.samples.of_nodes(0.0) == first.samples.of_nodes(0.0)
     second.become_leader(2)
+    assert second.samples.history.buckets() == first.samples.history.buckets()
     assert times(second) == [1.0, 2.0, 3.0, 4.0]
     (row,) = second.functions.rows()
     assert (row["finished"], row["failed"], row["waiting"]) == (20, 4, 0), (
@@ -61,6 +62,16 @@ def test_head_that_joins_later_receives_the_samples_of_the_cluster() -> None:
         if at > ALL_SAMPLES_EVERY // 2:
             late.apply(changes)
     assert times(late) == times(first)
+
+
+def test_a_restarted_head_receives_the_night() -> None:
+    first, restarted = leader(), History()
+    feed(first, 0.0)
+    feed(first, 1.0, memory=900.0)
+    for at in range(MAX_SAMPLES):
+        feed(first, 30_000.0 + at)
+    restarted.apply(first.changes())
+    assert restarted.samples.history.buckets()["day"][0].peak.memory == 900.0
 
 
 def test_messages_of_a_former_leader_are_ignored() -> None:

@@ -10,9 +10,11 @@ from rustray._base.wire.messages import queries
 from rustray._runtime.api.status import cluster_status
 from rustray._runtime.engines.activity import Activity
 from rustray._ui.dashboard.feed import Feed
+from rustray.errors import UnsupportedError
 from rustray.util.state import FUNCTIONS
+from tests.support.dashboard_rows import node
 
-NODE = {"name": "node", "resources": {"CPU": 4.0}, "available": {"CPU": 1.0}, "labels": {}}
+NODE = node("node", resources={"CPU": 4.0}, available={"CPU": 1.0}, labels={})
 
 
 def activity() -> Activity:
@@ -27,11 +29,16 @@ def activity() -> Activity:
 
 def test_the_panels_show_tasks_nodes_and_resources() -> None:
     answer = activity().answer
-    feed = Feed(lambda: 1000.0)
-    tables = feed.fetch(
-        lambda query: [NODE] if isinstance(query, queries.ListNodes) else answer(query),
-        ("resources", "tasks", "progress", "nodes"),
-    )
+
+    def query(asked: Any) -> Any:
+        result = [NODE] if isinstance(asked, queries.ListNodes) else answer(asked)
+        if result is None:
+            raise UnsupportedError(asked.title)
+        return result
+
+    tables = Feed(lambda: 1000.0).fetch(query, ("health", "resources", "tasks", "progress", "nodes"))
+    assert tables["health"]["values"]["text"] == ["1 of 1", "3 busy", "4"]
+    assert tables["resources"]["values"]["key"] == ["cpu", "memory", "tasks"]
     assert tables["nodes"]["tiles"]["workers"] == ["3 of 4 workers busy"]
     assert tables["resources"]["values"]["text"][0] == "75 %"
     assert tables["tasks"]["bars"]["function"].count("load") == 3  # finished, failed and running

@@ -87,8 +87,10 @@ def test_task_stream_is_bounded_in_time_and_number() -> None:
     stream = TaskTimeline()
     stream.add(answer(*(event(float(at), 0.5, f"f{at}") for at in range(1000))), 1000.0)
     assert len(list(stream.bars())) <= min(STREAM_S + 1, BARS_PER_WORKER)
-    stream.add(answer(), 1000.0 + STREAM_S + 1.0)
-    assert stream.workers == {}
+    stream.add(answer(), 30_000.0)
+    assert len(list(stream.bars())) > STREAM_S / 2, "the end of the last run stays"
+    stream.add(answer(event(30_000.0, 0.5)), 30_001.0)
+    assert len(list(stream.bars())) == 1
 
 
 def test_internal_tasks_are_not_shown() -> None:

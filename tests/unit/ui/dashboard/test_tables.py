@@ -24,7 +24,7 @@ from rustray._ui.dashboard.columns import BYTES, COUNTS, NODE_LINES, axis, numbe
 from rustray._ui.dashboard.feed import PANELS, Feed, empty_table
 from rustray._ui.dashboard.task_tables import FUNCTIONS_SHOWN, RUNNING_ALPHA
 from rustray.errors import OptionError
-from tests.support.dashboard_rows import ANSWERS, GIB, NOW, function, node_sample, sample
+from tests.support.dashboard_rows import ANSWERS, GIB, NOW, function, node, node_sample, sample
 from tests.support.queries import name_of
 
 
@@ -49,26 +49,26 @@ def test_columns_have_one_length_and_constant_names(panel: str) -> None:
     empty = empty_table(panel)
     assert TABLES[panel].keys() == empty.keys()
     for source, columns in TABLES[panel].items():
-        if source != "set":
+        if source not in ("set", "spans"):
             assert columns.keys() == empty[source].keys()
             assert len({len(column) for column in columns.values()}) == 1, source
     json.dumps(TABLES[panel], allow_nan=False)
 
 
-@pytest.mark.parametrize("panel", PANELS)
+@pytest.mark.parametrize("panel", [name for name in PANELS if name != "health"])
 def test_only_empty_panels_have_a_note(panel: str) -> None:
     assert len(empty_table(panel)["note"]["text"]) == 1
     assert TABLES[panel]["note"]["text"] == []
 
 
-@pytest.mark.parametrize("panel", PANELS)
+@pytest.mark.parametrize("panel", [name for name in PANELS if name not in ("health", "runs", "errors")])
 @pytest.mark.slow
 def test_plots_have_all_models_that_the_table_sets(panel: str) -> None:
     embed = pytest.importorskip("bokeh.embed")
-    from rustray._ui.dashboard.plots import PLOTS, sources
+    from rustray._ui.dashboard.plots import figures, sources
 
     for table in (empty_table(panel), TABLES[panel]):
-        text = json.dumps(embed.json_item(PLOTS[panel](sources(table))))
+        text = json.dumps([embed.json_item(layout) for layout in figures(panel, table).values()])
         for name in (*sources(table), *table.get("set", ())):
             assert f'"name": "{name}"' in text
         assert "CustomJS" not in text, "pages allow only their own scripts"
@@ -79,10 +79,67 @@ def test_resources() -> None:
     assert table["samples"]["time"] == [999_500, 1_000_500]
     assert table["samples"]["ago"] == [-1.0, 0.0]
     assert table["nodes"]["name"] == ["node-1", "node-2"]
-    assert value(table, "cpu") == ("62 %", "of 16 cores, whole machine 90 %", 62.5)
+    assert value(table, "cpu") == ("62 %", "of 16 cores, machine 90 %", 62.5)
     assert value(table, "memory")[:2] == ("2.0 GiB", "of 8.0 GiB")
     assert value(table, "tasks")[:2] == ("12.3k/s", "")
     assert value(empty_table("resources"), "cpu") == ("–", "", None)
+
+
+def test_a_view_that_opens_in_the_morning_shows_the_night() -> None:
+    assert TABLES["resources"]["default_span"]["name"] == [""]
+    table = tables("resources", metrics=[sample(busy=0, tasks_per_s=0.0)])["resources"]
+    assert table["default_span"]["name"] == ["day"]
+    assert value(table["spans"]["day"], "memory")[:2] == ("7.0 GiB", "peak · mean 1.0 GiB")
+    assert table["spans"]["day"]["buckets"]["left"] == [-31_000]
+
+
+def test_health_names_what_is_down_and_the_way_back() -> None:
+    alerts = TABLES["health"]["alerts"]
+    assert alerts["title"] == [
+        "1 of 3 heads is down: h:3.",
+        "Lost: node node-0.",
+        "Memory nearly full: node node-2.",
+    ]
+    assert "stops if another head fails" in alerts["text"][0] and "rustray start" in alerts["text"][0]
+    assert value(TABLES["health"], "nodes")[:2] == ("2 of 3", "2 lost, 5.0 s ago")
+    healthy = tables("health", heads=ANSWERS["heads"][:1], nodes=[node("node-1")], gone_nodes=[])["health"]
+    assert healthy["alerts"]["title"] == []
+
+
+def test_all_panels_have_one_count_of_workers() -> None:
+    counts = {value(table, "workers") for table in TABLES.values() if "workers" in table["values"]["key"]}
+    assert counts == {("2 busy", "of 3", 2)}
+
+
+def test_two_nodes_on_one_machine_do_not_double_its_cores() -> None:
+    assert value(tables("health", metrics=[sample(cpus=8)])["health"], "cores")[:2] == (
+        "8",
+        "offered as 16 CPUs",
+    )
+
+
+def test_panels_show_hosts_actors_and_workspaces_instead_of_ids() -> None:
+    hosts = {1: "lab.example.org", 2: "lab.example.org", 3: "10.0.0.7"}
+    shown = tables(
+        *PANELS,
+        nodes=[node(f"node-{number}", number=number, hostname=host) for number, host in hosts.items()],
+        gone_nodes=[],
+        actors=[
+            {"node": "node-1", "pid": 11, "name": "rustray-workspace-train/1", "class_name": "WorkspaceRank"},
+            {"node": "node-2", "pid": 12, "name": "", "class_name": "Counter"},
+        ],
+    )
+    assert shown["nodes"]["tiles"]["name"] == ["10.0.0.7", "lab #1", "lab #2"]
+    assert shown["tasks"]["set"]["lanes"]["factors"] == ["train, rank 1", "Counter", "10.0.0.7 · 13"]
+    assert "train, rank 1: slow for 9.0 s" in shown["workers"]["rows"]["name"]
+    assert "node-" not in json.dumps(shown)
+
+
+def test_runs_and_plain_tasks_share_a_list_with_active_work_first() -> None:
+    rows = TABLES["runs"]["rows"]
+    assert rows["name"] == ["slow", "quick", "fit"]
+    assert rows["state"] == ["running", "done", "failed"]
+    assert (rows["text"][2], rows["target"][2]) == ("KeyError: 1", "run:ab")
 
 
 def test_single_node_has_no_line_of_its_own() -> None:
@@ -93,7 +150,7 @@ def test_single_node_has_no_line_of_its_own() -> None:
 def test_tasks_are_bars_by_worker_and_failures_are_marked() -> None:
     table = TABLES["tasks"]
     bars = table["bars"]
-    assert table["set"]["lanes"]["factors"] == ["3 13", "2 12", "1 11"]
+    assert table["set"]["lanes"]["factors"] == ["node-3 · 13", "node-2 · 12", "node-1 · 11"]
     assert list(zip(bars["function"], bars["took"], bars["outcome"], strict=True)) == [
         ("long", "1 min 40 s so far", "running"),
         ("slow", "4 s", "ok"),
@@ -104,8 +161,7 @@ def test_tasks_are_bars_by_worker_and_failures_are_marked() -> None:
     assert (bars["left"][1], bars["right"][1]) == (-9.0, -5.0)
     assert (bars["right"][0], bars["right"][4]) == (0.0, 0.0)
     assert bars["alpha"] == [RUNNING_ALPHA, 1.0, 1.0, 1.0, RUNNING_ALPHA]
-    assert table["failures"] == {"lane": ["1 11"], "ago": [-3.9]}
-    assert value(table, "failed")[2] == 1
+    assert table["failures"] == {"lane": ["node-1 · 11"], "ago": [-3.9]}
     assert value(table, "waiting")[2] == value(TABLES["progress"], "waiting")[2] == 3
 
 
@@ -141,10 +197,7 @@ def test_nodes_have_a_tile_each() -> None:
 
 def test_a_node_with_a_slow_clock_is_not_silent() -> None:
     """The head measures the silence with its own clock. Samples have the time of the node's clock."""
-    rows = [
-        {"name": "slow-clock", "resources": {"CPU": 8.0}, "silent_s": 0.4},
-        {"name": "hangs", "resources": {"CPU": 8.0}, "silent_s": 8.0},
-    ]
+    rows = [node("slow-clock", silent_s=0.4), node("hangs", silent_s=8.0)]
     samples = {"slow-clock": [node_sample(time=NOW - 60.0)], "hangs": [node_sample()]}
     tiles = tables("nodes", nodes=rows, node_metrics=samples, gone_nodes=[])["nodes"]["tiles"]
     assert dict(zip(tiles["name"], tiles["state"], strict=True)) == {"slow-clock": BUSY, "hangs": SILENT}
@@ -187,7 +240,7 @@ def test_cluster_shows_heads_and_how_much_of_the_log_they_have() -> None:
     parts = table["head_parts"]
     assert (parts["color"][0], parts["right"][0]) == (GREEN, 1.0)
     assert parts["right"][1] == pytest.approx(1203 / 1204)
-    assert FAILED not in parts["color"], "a head that does not respond has an empty bar"
+    assert (parts["color"][-1], parts["left"][-1], parts["right"][-1]) == (FAILED, 0.0, 1.0)
     assert value(table, "leader")[0] == "h:1"
     assert value(table, "heads")[2] == 3
 
@@ -205,7 +258,6 @@ def test_numbers_and_names_are_shortened() -> None:
     assert [*map(number, numbers)] == ["0", "3", "3", "3.1", "10", "950", "12.3k", "1.2M"]
     assert short_function("package.subpackage.module.Actor.method") == "module.Actor.method"
     assert short_function("a" * 30 + "z") == "…" + "a" * 26 + "z"
-    assert short_node("worker-17.rack.example", 12) == "worker-17"
     assert short_node("some-long-name-17", 10) == "…g-name-17"
 
 
@@ -273,8 +325,8 @@ def test_unknown_panels_raise_an_error_with_the_nearest_name() -> None:
 
 def test_errors_are_grouped_and_can_be_clicked() -> None:
     rows = TABLES["errors"]["rows"]
-    assert rows["name"] == ["load: KeyError: 'x', at a.py:3 in read()"]
-    assert rows["details"] == ["3 × · 5.0 s ago"]
+    shown = [rows[column][0] for column in ("name", "origin", "details", "time", "text")]
+    assert shown == ["load", "a.py:3 in read()", "3 ×", "5.0 s ago", "KeyError: 'x'"]
     assert rows["target"] == [ANSWERS["errors"][0].key]
 
 
@@ -307,5 +359,13 @@ def test_top_shows_the_same_tables() -> None:
     console = Console(width=120, record=True, file=io.StringIO())
     console.print(render(tables(*SHOWN)))
     text = console.export_text()
-    for expected in ("CPU 62 %", "80 % busy", "6/14", "slow for 9.0 s", "KeyError: 'x'", "━" * 20):
+    for expected in (
+        "heads is down",
+        "CPU 62 %",
+        "80 % busy",
+        "6/14",
+        "slow for 9.0 s",
+        "KeyError: 'x'",
+        "━" * 20,
+    ):
         assert expected in text

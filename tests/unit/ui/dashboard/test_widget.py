@@ -181,6 +181,7 @@ def test_a_silent_page_gets_fewer_and_compressed_updates(
     session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(widget._Updater, "_run", lambda _self: None)
+    monkeypatch.setattr(widget, "UPDATE_S", 0.5)
     updater = new_updater(session)
     dashboard = updater.add(["queues"])
     sent: list[bytes] = []
@@ -193,3 +194,8 @@ def test_a_silent_page_gets_fewer_and_compressed_updates(
     updater.on_visible(dashboard)
     assert all(updater._update() for _ in range(8)) and len(sent) == 10
     assert list(json.loads(gzip.decompress(sent[0]))) == ["queues"]
+
+    dashboard.confirmed = -widget.VISIBLE_S
+    dashboard.widget.unpaid_bytes = 12 * widget.UPDATE_S * widget.UNCONFIRMED_BYTES_PER_S  # large tables
+    assert all(updater._update() for _ in range(12))
+    assert (len(sent), dashboard.widget.skipped) == (11, 2)
