@@ -114,6 +114,11 @@ class ClusterManager:
         query = queries.ClusterSamples(since) if what == "metrics" else QUERIES[what]
         return json_value(await self.contacts.query(name, query))
 
+    async def ask(self, name: str, read: Callable[[queries.Querier], T]) -> T:
+        """Return `read(query)` for the cluster with this name."""
+        await self._find(name)
+        return await self.contacts.call(name, lambda contact: read(contact.query))
+
     async def logs(self, name: str, process: str | None, lines: int) -> str:
         """Return the last log lines of all processes, or of one process, given by name or pid."""
         cluster = await self._find(name)

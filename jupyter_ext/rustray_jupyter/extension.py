@@ -30,8 +30,10 @@ from rustray_jupyter.handlers import (
     ScriptHandler,
 )
 from rustray_jupyter.live import Fetch, Live, LiveHandler
+from rustray_jupyter.runs import CardHandler, RunHandler, RunsHandler
 
 NAME = r"(?P<name>[^/]+)"
+RUN = r"(?P<id>[0-9a-f]{32})"
 
 
 class RustRayExtension(ExtensionApp):
@@ -75,6 +77,9 @@ class RustRayExtension(ExtensionApp):
                 (rf"{api}/{NAME}/repair", RepairHandler, clusters),
                 (rf"{api}/{NAME}/logs", LogsHandler, clusters),
                 (rf"{api}/{NAME}/details", DetailsHandler, clusters),
+                (rf"{api}/{NAME}/runs", RunsHandler, clusters),
+                (rf"{api}/{NAME}/runs/{RUN}", RunHandler, clusters),
+                (rf"/rustray/api/cards/{RUN}", CardHandler, clusters),
                 (rf"{api}/{NAME}/live", LiveHandler, {**clusters, "live": self.live}),
                 (rf"{api}/{NAME}/(?P<what>{'|'.join(QUERIES)})", QueryHandler, clusters),
                 (r"/rustray/metrics", MetricsHandler, clusters),

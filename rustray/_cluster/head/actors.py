@@ -215,11 +215,12 @@ class ActorRegistry(Part):
         self.fail(actor, cause, restart=kind != "job", incarnation=incarnation)
 
     def on_kill_actor(self, message: client_node.KillActor, _node: str) -> None:
-        actor = message.actor
+        self.kill(message.actor, "it was killed by rustray.kill()", message.no_restart)
+
+    def kill(self, actor: bytes, cause: str, no_restart: bool) -> None:
         record = self._state.actors.get(actor)
         if record is None:
             return
-        cause = "it was killed by rustray.kill()"
         if record.state == records.DEAD:
             # The actor may have exited by itself, and its last calls may still be running. Its node is no longer known.
             self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
@@ -231,7 +232,7 @@ class ActorRegistry(Part):
                     self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
                 self.after_failure(actor, kill=True)
 
-        self._starts.submit_end(actor, commands.kill_actor(actor, cause, message.no_restart), killed)
+        self._starts.submit_end(actor, commands.kill_actor(actor, cause, no_restart), killed)
 
     def on_actor_unreferenced(self, message: client_node.ActorUnreferenced, _node: str) -> None:
         """No process has a handle to the actor. It ends after its current calls, unless it is detached."""

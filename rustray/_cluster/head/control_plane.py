@@ -29,6 +29,7 @@ from rustray._cluster.head.nodes import NodeMembership
 from rustray._cluster.head.placement_groups import PlacementGroups
 from rustray._cluster.head.queries import Queries, RemoteQueries
 from rustray._cluster.head.records import Result
+from rustray._cluster.head.runs import Runs
 from rustray._cluster.head.version_queries import NamedObjectPlacement, VersionQueries
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.core import Scheduler
@@ -106,7 +107,8 @@ class Head:
         durable = self._durable = DurableStores(shared)
         self._versions = VersionQueries(shared, named, durable)
         self.queries = Queries(shared, log, classes, actors, metrics, run_times)
-        for part in (groups, remote, self._versions, named, durable):
+        runs = Runs(shared, metrics.runs, actors, remote.errors)
+        for part in (groups, remote, self._versions, named, durable, runs):
             part.add_queries(self.queries.handlers)
 
         self.idle_stop = IdleStop(shared, idle_s)

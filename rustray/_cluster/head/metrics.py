@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, cast
 
 from rustray._base.metrics.functions import Functions, PackedMetrics
+from rustray._base.metrics.runs import LoggedRun, RunLog
 from rustray._base.metrics.task_events import Event, RunningTask, TaskEvents
 from rustray._base.model.rows import ClusterSample, GpuRow, NodeSample
 from rustray._base.wire.codec import decoder_of, encode
@@ -177,6 +178,7 @@ class NodeMetrics(Part):
         self.samples = history.samples
         self.functions = history.functions
         self.events = history.events
+        self.runs = history.runs
         self._received: dict[str, float] = {}
         """When the latest sample of each node was received, by the clock of this machine."""
         self.running: dict[str, list[RunningTask]] = {}
@@ -229,6 +231,7 @@ class HistoryChanges(Message):
     nodes: list[LatestSample]
     functions: dict[str, PackedMetrics]
     events: list[Event]
+    runs: list[LoggedRun]
 
 
 class History:
@@ -241,6 +244,7 @@ class History:
         self.samples = Samples()
         self.functions = Functions()
         self.events = TaskEvents()
+        self.runs = RunLog()
         self._epoch = 0
         self._sent_until = 0.0
         self._messages = 0
@@ -260,7 +264,13 @@ class History:
         if cluster:
             self._sent_until = cluster[-1]["time"]
         functions = self.functions.changes(everything)
-        packed = encode([HistoryChanges(self._epoch, cluster, nodes, functions, self.events.changes())])
+        packed = encode(
+            [
+                HistoryChanges(
+                    self._epoch, cluster, nodes, functions, self.events.changes(), self.runs.changes()
+                )
+            ]
+        )
         return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
 
     def apply(self, packed: bytes) -> None:
@@ -271,3 +281,4 @@ class History:
             self.samples.apply(changes.cluster, changes.nodes)
             self.functions.apply(changes.functions)
             self.events.add(changes.events)
+            self.runs.add(changes.runs)

@@ -10,7 +10,7 @@ from typing import cast
 from msgspec.structs import astuple
 
 from rustray._base.errors import ActorNotFoundError, OptionError, SessionError
-from rustray._base.metrics.errors import ErrorLog
+from rustray._base.metrics.errors import ErrorGroup, ErrorLog
 from rustray._base.metrics.task_events import OK, Event, EventPage, TaskEvents
 from rustray._base.model import ids
 from rustray._base.model.descriptions import DemandFacts, Description, Holder
@@ -321,7 +321,7 @@ class RemoteQueries(Part):
             lambda _, answer: self._begin(GatherLoads(next(self._tokens)), is_complete=False, answer=answer),
         )
         handlers.on(queries.ReportErrors, lambda query, _: self._errors.add(query.groups, self._now()))
-        handlers.on(queries.ListErrors, lambda _, answer: answer(self._errors.groups(self._now())))
+        handlers.on(queries.ListErrors, lambda _, answer: answer(self.errors()))
         handlers.on(
             queries.CompleteDescription, lambda query, answer: answer(self.complete(query.description))
         )
@@ -329,6 +329,9 @@ class RemoteQueries(Part):
             queries.ExplainClass, lambda query, answer: answer(self._of_lease(query.key, query.client))
         )
         handlers.on(queries.ExplainTask, self._explain_task)
+
+    def errors(self) -> list[ErrorGroup]:
+        return self._errors.groups(self._now())
 
     def tick(self, now: float) -> None:
         """Answer the queries whose nodes or owner did not respond in time."""

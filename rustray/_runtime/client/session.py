@@ -30,6 +30,7 @@ from rustray._runtime.client.process_context import ProcessContext
 from rustray._runtime.client.reactor import Reactor
 from rustray._runtime.client.records import OutputReceiver, Target, WorkerHooks
 from rustray._runtime.client.repeated_parts import RepeatedParts
+from rustray._runtime.client.runs import RunReporter
 from rustray._runtime.client.snapshots import Snapshots
 from rustray._runtime.client.tasks import Tasks
 from rustray._runtime.client.values import Reader, Writer
@@ -122,6 +123,8 @@ class Session:
             link, requests, objects, tasks, self.targets, backend.without_worker, self.output
         )
         self.on_leave.append(self.describer.report_failures)
+        self.runs = RunReporter(link, requests, objects.lock)
+        self.on_leave.append(self.runs.send)
         self.reader = Reader(objects, sharing, self.store, waits, self.describer.why_not_started)
         objects.read_parts = self.reader.parts_of
         backend.attach(self)
@@ -180,6 +183,7 @@ class Session:
         self.backend.tick(now)
         self.tasks.tick()
         self.describer.report_failures()
+        self.runs.tick(now)
         self._call_all(self.on_tick)
 
     def _call_all(self, calls: list[Callable[[], None]]) -> None:

@@ -290,14 +290,10 @@ def running_cell() -> str | None:
     return None if shell is None else shell.get_parent().get("header", {}).get("msg_id")
 
 
-def card_metadata(card: str) -> dict[str, object]:
-    """Return the metadata for the display of a card in the running cell, and for all its updates.
-
-    After a reload of the page, JupyterLab finds the card by this metadata (`cards.ts`).
-    """
+def notebook_cell_id() -> str | None:
+    """Return the id that the running cell has in its notebook's file, if the front end has sent it."""
     shell = kernel_shell()
-    cell = None if shell is None else shell.get_parent().get("metadata", {}).get("cellId")
-    return {"rustray": {"card": card, "cell": cell}} if cell else {}
+    return None if shell is None else shell.get_parent().get("metadata", {}).get("cellId")
 
 
 def is_redirected(kind: str) -> bool:

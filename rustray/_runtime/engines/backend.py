@@ -20,6 +20,7 @@ from rustray._base.errors import (
     SessionError,
     error_packing,
 )
+from rustray._base.metrics.runs import LoggedRun, RunLog
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages import client_node, queries
@@ -56,6 +57,8 @@ class EngineBackend:
         self._activity = Activity(
             lambda: {node["name"]: node["usage"] for node in engine.nodes() if node["alive"]}, self.functions
         )
+        self._runs = RunLog()
+        """Without a head, only the runs of this process are known. The lock guards them."""
         self._freed: deque[bytes] = deque()
         """Objects without references in this process, until the next tick releases their tasks."""
         self._uncreated: dict[bytes, ActorSpec] = {}
@@ -290,6 +293,17 @@ class EngineBackend:
                         total.update(node["resources"])
                         available.update(node["available"])
                 return queries.ClusterResources(dict(total), dict(available))
+            case queries.ReportRuns():
+                with self._session.objects.lock:
+                    return self._runs.add(LoggedRun(report, self._session.client) for report in query.reports)
+            case queries.ListRuns():
+                with self._session.objects.lock:
+                    return self._runs.runs()
+            case queries.DescribeRuns():
+                with self._session.objects.lock:
+                    return self._runs.details(query.ids)
+            case queries.StopRun():
+                return self._session.runs.stop(query.id)
             case queries.IsMissing():
                 return False
             case queries.ListLaunches():

@@ -13,7 +13,7 @@ from typing import Any
 
 from rustray._base.errors import ActorError, WorkerCrashedError
 from rustray._base.errors.error_packing import pack_system_error, unpack_error
-from rustray._base.model.ids import MAP_HOST_CALL, number_of
+from rustray._base.model.ids import MAP_HOST_CALL, MAP_HOST_NAMESPACE, number_of
 from rustray._base.model.options import ActorOptions
 from rustray._pickling.serialization import serialize_code
 from rustray._runtime.api.actors import ActorClass, ActorHandle, create_actor
@@ -66,7 +66,9 @@ class AsyncTasks(BatchTasks):
         concurrency = request.options.max_concurrency
         assert concurrency is not None
         # The core limits the elements. The further places are for the host's other methods.
-        options = ActorOptions(**request.options.placement(), max_concurrency=concurrency + 2)
+        options = ActorOptions(
+            **request.options.placement(), max_concurrency=concurrency + 2, namespace=MAP_HOST_NAMESPACE
+        )
         handle = create_actor(
             self._session,
             cls=ActorClass(AsyncHost, options).facts()._replace(name=request.layout.name),

@@ -10,26 +10,23 @@ from collections.abc import Mapping
 from html import escape
 from typing import Any
 
-from rustray._base.errors.error_packing import error_text
 from rustray._base.model.launches import Launch
 from rustray._base.system.modules import imported
 from rustray._base.text import clock, colours, launch_lines
-from rustray._base.text.file_names import with_cell_names
 from rustray._base.wire.messages.queries import ListLaunches
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._runtime.api.progress import EVERY_S, Screen
 from rustray._runtime.client.session import Session, current_or_none
-from rustray._runtime.console import cells, output
+from rustray._runtime.console import cells, output, saved_cards
 from rustray._runtime.console.bars import Bar, colour_bar, laid_out
-from rustray._runtime.maps.failures import Row
+from rustray._runtime.maps.failures import Row, traceback_text
 from rustray._runtime.maps.records import Report, Status
 from rustray._runtime.maps.state import MapState
 
 log = logging.getLogger(__name__)
 
 MAX_WATCHED = 200
-TRACEBACK_CHARS = 4000
-"""A card has the end of a longer traceback."""
+MAX_INPUTS_WIDTH = 40
 
 
 class MapCard:
@@ -46,7 +43,8 @@ class MapCard:
         self._id = f"rustray-{id}"
         self._shown = 0.0
         self._is_attached = bool(label)
-        self._metadata: dict[str, object] = {}
+        self._cell_id: str | None = None
+        self._saved: dict[str, str] = {}
         self._parent: Mapping[str, object] | None = None
         self._last_line = ""
         self._launches: list[Launch] = []
@@ -89,24 +87,26 @@ class MapCard:
             f'<span style="color:{colour}">&#9679;</span> <b>{escape(self._label)}</b> {escape(self._line())}'
         )
 
-    def _description(self, row: Row) -> str:
-        """Return the text of a row. A click opens the output and the traceback of each failed input."""
+    def _row(self, row: Row, width: int) -> str:
+        """Return a row with `width` characters for its inputs. A click opens its output and tracebacks."""
         state = self.state
+        look = f"background:none;padding:0;display:inline-block;min-width:{width}ch;margin-right:1.5em"
+        line = f'<code style="{look}">{escape(row.inputs)}</code>{escape(row.text)}'
         # While the map runs, the next update of the card would close them again.
         if not (row.failed and state.has_ended):
-            return f"<span>{escape(row.text)}</span>"
+            return f'<div style="margin-left:1em">{line}</div>'
         reports = ""
         for index in row.failed:
             printed = state.outputs.get(index, "").rstrip()
-            traceback = with_cell_names(error_text(state.errors[index]))
-            if len(traceback) > TRACEBACK_CHARS:
-                traceback = "…" + traceback[-TRACEBACK_CHARS:]
+            traceback = traceback_text(state.errors[index])
             if len(row.failed) > 1:
                 reports += f"<b>{escape(state.name_of(index))}</b>"
             for text in filter(None, (printed, traceback)):
-                reports += f'<pre style="margin:0 0 .5em 1em;white-space:pre-wrap">{escape(text)}</pre>'
-        summary = f'<summary style="cursor:pointer;display:list-item">{escape(row.text)}</summary>'
-        return f"<details>{summary}{reports}</details>"
+                reports += f'<pre style="margin:0 0 .5em;white-space:pre-wrap">{escape(text)}</pre>'
+        summary = (
+            f'<summary style="cursor:pointer;display:list-item;list-style-position:outside">{line}</summary>'
+        )
+        return f'<details style="margin-left:1em">{summary}{reports}</details>'
 
     def _watched_files(self) -> str:
         """Return a list that a click opens."""
@@ -122,26 +122,33 @@ class MapCard:
 
     def _repr_html_(self) -> str:
         state = self.state
-        rows = "".join(
-            f'<code style="background:none;padding:0">{escape(row.inputs)}</code>{self._description(row)}'
-            for row in state.rows()
-        )
-        look = "display:grid;grid-template-columns:fit-content(40%) 1fr;gap:0 1.5em;align-items:baseline"
+        rows = state.rows()
+        width = min(MAX_INPUTS_WIDTH, max((len(row.inputs) for row in rows), default=0))
         return laid_out(
             self._title(),
             colour_bar(state.total, state.done, len(state.errors), state.stopped, state.report.batches),
-            rows and f'<div style="{look}">{rows}</div>',
+            *(self._row(row, width) for row in rows),
             *(f"<small>{escape(sentence)}</small>" for sentence in (*state.sentences(), *self._starting())),
             self._watched_files(),
         )
+
+    @property
+    def _is_final(self) -> bool:
+        return self.state.has_ended and self.state.report.status is not Status.LEFT
+
+    def _metadata(self) -> dict[str, object]:
+        """JupyterLab finds the card by this after a reload, and completes an unfinished one (`cards.ts`)."""
+        if not self._cell_id:
+            return {}
+        return {"rustray": {"card": self.id, "cell": self._cell_id, "unfinished": not self._is_final}}
 
     def display(self) -> None:
         from IPython.display import display
 
         self.state.card_cell = cells.running_cell()
-        self._metadata = cells.card_metadata(self._id)
+        self._cell_id = cells.notebook_cell_id()
         self._shown = time.monotonic()
-        display(self, display_id=self._id, metadata=self._metadata)
+        display(self, display_id=self._id, metadata=self._metadata())
         if (shell := kernel_shell()) is not None:
             if self._is_attached:
                 self._parent = shell.get_parent()
@@ -168,10 +175,13 @@ class MapCard:
             with self.state.changed:  # an older state must not arrive last
                 self._shown = time.monotonic()
                 data = {"text/plain": repr(self), "text/html": self._repr_html_()}
-                content = {"data": data, "metadata": self._metadata, "transient": {"display_id": self._id}}
+                content = {"data": data, "metadata": self._metadata(), "transient": {"display_id": self._id}}
                 cells.publish(
                     shell, self._parent or shell.get_parent(), "update_display_data", json.dumps(content)
                 )
+                if self._cell_id and self._is_final and data != self._saved:
+                    self._saved = data
+                    saved_cards.save(self.id, data)
 
     def _on_cell_end(self, *_result: object) -> None:
         if self.state.has_ended and (shell := kernel_shell()) is not None:

@@ -8,8 +8,9 @@ import reprlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from rustray._base.errors.error_packing import read_summary
+from rustray._base.errors.error_packing import error_text, read_summary
 from rustray._base.text.code import Kind, kind_of
+from rustray._base.text.file_names import with_cell_names
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.maps.records import Point
 
@@ -18,6 +19,7 @@ MAX_NAMED = 3
 """How many inputs of a group are named."""
 MAX_LABEL = 60
 MAX_MESSAGE = 200
+TRACEBACK_CHARS = 4000
 
 _short = reprlib.Repr()
 _short.maxother = _short.maxstring = MAX_LABEL
@@ -49,6 +51,12 @@ def describe(error: bytes) -> str:
         text = limit[0]
     text = text if len(text) <= MAX_MESSAGE else text[: MAX_MESSAGE - 1] + "…"
     return f"{text.rstrip('.')}, at {line}" if line else text
+
+
+def traceback_text(error: bytes) -> str:
+    """Return the traceback of an error, or the end of a long one."""
+    text = with_cell_names(error_text(error))
+    return text if len(text) <= TRACEBACK_CHARS else "…" + text[-TRACEBACK_CHARS:]
 
 
 class Row(NamedTuple):

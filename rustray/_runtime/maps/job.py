@@ -9,6 +9,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple, assert_never
 
 from rustray._runtime.client.cancellation import Stopped
@@ -22,6 +23,7 @@ from rustray._runtime.maps.plan import Plan
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Rows, Status
 from rustray._runtime.maps.reports import CacheWriter, ElementCounter, Outbox
 from rustray._runtime.maps.tasks import Activity, BatchTasks, PendingEvent
+from rustray._runtime.maps.tracker import Conclusion, RunTracker
 
 TICK_S = 0.1
 GROWING_S = 0.01
@@ -93,8 +95,9 @@ class MapJob:
         self._keeps = keeps
         self._core = _new_core(request)
         self._events: queue.SimpleQueue[PendingEvent] = queue.SimpleQueue()
+        self._tracker = RunTracker(session, request, stop=self._request_stop)
         task_class = AsyncTasks if request.rules.is_async else BatchTasks
-        self._tasks = task_class(session, request, output, self._events.put, keeps)
+        self._tasks = task_class(session, request, self._tracker.recording(output), self._events.put, keeps)
         self._outbox = Outbox(keeps)
         self._counter = ElementCounter(request.layout)
         self._cache: CacheWriter | None = None
@@ -105,6 +108,7 @@ class MapJob:
         self.labels: list[Sequence[object] | Rows] = []
         self.refs: list[ObjectRef] = []
         self.has_started = threading.Event()
+        self._tracker.begin()
         threading.Thread(
             target=self._run, args=(request.content, on_end), name="rustray-map", daemon=True
         ).start()
@@ -126,8 +130,15 @@ class MapJob:
 
     def stop(self) -> Stopped:
         """Stop the map within two seconds. The finished elements stay."""
-        self._post(events.StopRequested(Status.STOPPED))
+        self._request_stop()
         return self._outbox.wait_for_end().stopped or Stopped()
+
+    def _request_stop(self) -> None:
+        self._post(events.StopRequested(Status.STOPPED))
+
+    def conclude(self, conclusion: Conclusion) -> None:
+        """Complete the entry in the list of runs."""
+        self._tracker.conclude(conclusion)
 
     def time_out(self) -> None:
         """Stop a cell that has reached its time limit, without waiting."""
@@ -227,6 +238,8 @@ class MapJob:
                 number = self._outbox.add(self._tasks.stored(action))
                 if self._cache is not None:
                     self._cache.add(number, action)
+                for index, error in action.piece.errors.items():
+                    self._tracker.add_error(error, source=partial(self._input_text, action.chunk, index))
             case events.DeliverKnown():
                 self._counter.add_piece(action.piece)
                 self._outbox.add(action.piece)
@@ -239,6 +252,10 @@ class MapJob:
                 assert_never(action)
 
     # -- reports ---------------------------------------------------------------------------------------
+
+    def _input_text(self, chunk: Chunk, index: int) -> str:
+        position = chunk.indices.index(index)
+        return self._tasks.input_text(chunk, position, position + 1)
 
     def _progress(self, activity: Activity) -> Report:
         plan = self._core.plan
@@ -267,9 +284,13 @@ class MapJob:
 
     def _publish(self, report: Report, activity: Activity) -> None:
         has_ended = report.status is not Status.RUNNING
-        self._session.tasks.count_map(
-            self._id, self._counter.take_row(activity.batches, report.retries, has_ended)
-        )
+        row = self._counter.take_row(activity.batches, report.retries, has_ended)
+        self._session.tasks.count_map(self._id, row)
+        assert row.map is not None
+        self._tracker.progress = row.map
+        self._tracker.needs_inputs = self._core.plan.is_empty and not self._counter.has_all_inputs
         if self._cache is not None:
             self._cache.save(has_ended)
+        if has_ended:
+            self._tracker.end(report.status, list(self._outbox.notes))
         self._outbox.publish(report)

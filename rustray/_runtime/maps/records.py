@@ -260,6 +260,8 @@ class MapRequest:
         Where a cell server saves results while its kernel is disconnected, and the machine of this cache.
     cell_names
         See `text.file_names`. A cell server names the lines of errors, but does not unpickle their functions.
+    program
+        The notebook or script in the list of runs. It is "" for a map inside a task, which is not listed.
     """
 
     id: str
@@ -277,6 +279,7 @@ class MapRequest:
     ranks: Ranks | None = None  # only for a run in a workspace
     rules: CallRules = DEFAULT_RULES
     keeps_stored: bool = False  # see `MapState`
+    program: str = ""
 
 
 @dataclass

@@ -97,6 +97,7 @@ class ElementCounter:
     def __init__(self, layout: Layout) -> None:
         self._name = layout.name
         self._total = layout.expected or None
+        self.has_all_inputs = False
         self._inputs = 0
         self._reused = 0
         self._done = 0
@@ -112,6 +113,7 @@ class ElementCounter:
         # An iterable may claim a wrong length.
         if chunk.is_last:
             self._total = self._inputs
+            self.has_all_inputs = True
 
     def add_piece(self, piece: Piece) -> None:
         self._done += len(piece.indices) - len(piece.errors)

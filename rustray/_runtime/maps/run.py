@@ -37,6 +37,7 @@ from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.scheduling_classes import changed_process_context, class_environment
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.client.setup_steps import with_setup
+from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.batch import BatchRunner
 from rustray._runtime.maps.card import MapBar, MapCard
@@ -60,6 +61,7 @@ from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.reuse import Resume, Reuse
 from rustray._runtime.maps.shared import Build
 from rustray._runtime.maps.state import MapState
+from rustray._runtime.maps.tracker import Conclusion
 
 REPORT_S = 0.25
 FETCHED_TOGETHER = 256
@@ -87,6 +89,7 @@ class Owner(Protocol):
     def add(self, chunk: Chunk) -> None: ...
     def report(self, received: int, timeout: float) -> Report: ...
     def stop(self) -> Stopped: ...
+    def conclude(self, conclusion: Conclusion) -> None: ...
     def drop_results(self) -> None: ...
 
 
@@ -155,7 +158,7 @@ class MapReader:
                 self.state.notes[f"{type(error).__name__}: {error}"] = None
                 self._stop()
             finally:
-                self._end()
+                self._end(self.state.problem)
 
         threading.Thread(target=follow, name="rustray-map-results", daemon=True).start()
 
@@ -192,7 +195,8 @@ class MapReader:
             return f"{self.state.layout.name} could not be stopped: {error}"
         return self.state.layout.kind.stop_text(self.state.layout.name, stopped)
 
-    def _end(self) -> None:
+    def _end(self, problem: BaseException | None) -> None:
+        """`problem` is the driver's error that has ended the map."""
         state = self.state
         if state.report.status is Status.RUNNING:
             state.report = dataclasses.replace(state.report, status=Status.STOPPED, batches=0)
@@ -200,6 +204,10 @@ class MapReader:
             state.repeat = None
         elif kernel_shell() is not None and (session := current_or_none()):
             session.unraised = MapResults(state)._first_error()
+        if state.layout.kind.shows_elements and (problem or state.errors or state.notes):
+            # The name of an input runs code of its class. If that fails, the list keeps the owner's description.
+            with contextlib.suppress(Exception):
+                self._owner.conclude(Conclusion.of(state, problem))
         with state.changed:  # the last line appears before a waiting thread continues
             state.end()
             self._show()
@@ -307,6 +315,7 @@ class MapRun(MapReader):
             recipes=taken.recipes,
             rules=rules,
             keeps_stored=state.keeps_stored,
+            program="" if session.is_worker else program_name(),
         )
         if card is None and kernel_shell() is not None and not session.is_worker:
             card = MapCard(state, id)
@@ -335,13 +344,13 @@ class MapRun(MapReader):
                 else:
                     error.add_note(self._stop())
             finally:
-                self._end()
+                self._end(error)
                 if state.layout.kind.shows_elements:
                     if lines := [*state.error_details(), *filter(None, [state.resume_hint])]:
                         error.add_note("\n".join(lines))
                     error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
             raise
-        self._end()
+        self._end(None)
 
     def _show(self) -> None:
         state = self.state
@@ -477,7 +486,7 @@ class MapRun(MapReader):
                 with contextlib.suppress(RustRayError):  # the element has failed with this error
                     state.inputs[index] = decode(item)
 
-    def _end(self) -> None:
+    def _end(self, problem: BaseException | None) -> None:
         state = self.state
         try:
             if self._reuse is not None:
@@ -492,7 +501,7 @@ class MapRun(MapReader):
             self._inputs = self._added = self._reuse = None
             self._large = {}
             self._splitter.end(len(state.values))
-            super()._end()
+            super()._end(problem)
 
     def _add_resume_hint(self, can_resume: bool) -> None:
         state = self.state

@@ -132,7 +132,7 @@ class BatchTasks:
         task = task_of(refs[1])
         self._sent[batch] = _SentBatch(task, refs)
         if task is not None:
-            task.input = self._input_text(batch.chunk, batch.start, batch.stop)
+            task.input = self.input_text(batch.chunk, batch.start, batch.stop)
         when_ready(refs[1], partial(self._fetch, batch, refs[0]))
         return refs
 
@@ -164,7 +164,7 @@ class BatchTasks:
             return pickle.dumps(elements, 5)
         return elements
 
-    def _input_text(self, chunk: Chunk, start: int, stop: int) -> str:
+    def input_text(self, chunk: Chunk, start: int, stop: int) -> str:
         """Describe some inputs of a chunk, for `Task.input`."""
         if not self._request.layout.kind.shows_elements:
             return ""
@@ -320,7 +320,7 @@ class BatchTasks:
         """The task has succeeded, but the dashboard must show the errors of its elements."""
         for offset, error in outcome.errors.items():
             position = batch.first + offset
-            text = self._input_text(batch.chunk, position, position + 1)
+            text = self.input_text(batch.chunk, position, position + 1)
             self._session.tasks.failures.append((task, error, text))
 
 

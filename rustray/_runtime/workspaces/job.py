@@ -53,6 +53,7 @@ from rustray._runtime.maps.records import (
     Status,
     decode,
 )
+from rustray._runtime.maps.tracker import Conclusion, RunTracker
 from rustray._runtime.workspaces.rank import UNASSIGNED
 
 TICK_S = 0.1
@@ -144,7 +145,8 @@ class RanksJob:
         self._session = session
         self._request = request
         self._ranks = request.ranks
-        self._output = output
+        self._tracker = RunTracker(session, request, stop=self._request_stop)
+        self._output = self._tracker.recording(output)
         self._on_end = on_end
         self._repeats = Repeats()
         self._tasks: list[Task] = []  # only those of running ranks are certain to exist
@@ -186,6 +188,8 @@ class RanksJob:
             number = number_of(self._results[0][0].binary())
             ids = (make_object_id(session.client, number, at) for at in range(count, 2 * count - 1))
             self.refs = [session.objects.new_ref(Entry(id, owned=True, task=self._tasks[0])) for id in ids]
+            self._tracker.count(done=0, failed=0, running=1)
+            self._tracker.begin()
             threading.Thread(target=self._run, name="rustray-map-ranks", daemon=True).start()
 
     def report(self, received: int, timeout: float | None) -> Report:
@@ -194,16 +198,22 @@ class RanksJob:
 
     def stop(self) -> Stopped:
         """Interrupt the ranks, and wait a moment. If some are `left`, a second call kills them."""
-        with self._changed:
-            self._stops += 1
-            self._stop_as = Status.STOPPED
-            self._changed.notify_all()
+        self._request_stop()
         self._wait(lambda: not (self.refs and self.is_busy), None if self._must_kill else INTERRUPT_S)
         if self.refs and self.is_busy:
             return Stopped(
                 left=max(1, len(self._running())), functions=("a second stop kills the workspace",)
             )
         return self.state.stopped or Stopped()
+
+    def _request_stop(self) -> None:
+        with self._changed:
+            self._stops += 1
+            self._stop_as = Status.STOPPED
+            self._changed.notify_all()
+
+    def conclude(self, conclusion: Conclusion) -> None:
+        self._tracker.conclude(conclusion)
 
     def time_out(self) -> None:
         self._stop_as = Status.TIMED_OUT
@@ -271,10 +281,21 @@ class RanksJob:
         for position, entry in enumerate(entries_of(self.refs), 1):
             self._settle(entry, position, error)
         self._results = []
+        self._track_end(report.status, error)
         with self._changed:
             self.state = report
             self._changed.notify_all()
         self._on_end()
+
+    def _track_end(self, status: Status, error: bytes | None) -> None:
+        if status is not Status.DONE:
+            self._tracker.count(done=0, failed=0, running=0)
+        elif error is None:
+            self._tracker.count(done=1, failed=0, running=0)
+        else:
+            self._tracker.count(done=0, failed=1, running=0)
+            self._tracker.add_error(error, source=lambda: "")
+        self._tracker.end(status)
 
     def _first_error(self) -> bytes:
         """Return the error of the run. If there are several ranks, also print it at once, with the others' lines."""

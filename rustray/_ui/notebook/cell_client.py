@@ -108,6 +108,10 @@ class CellClient:
         states: list[CellState] = core.get(self.server.states.remote(), timeout=ANSWER_S)
         return states
 
+    def report_runs(self) -> None:
+        """Wait until the head has the present state of all cells."""
+        core.get(self.server.report_runs.remote(), timeout=ANSWER_S)
+
     def results(self, cell: str) -> list[ObjectRef]:
         """Return the refs of a cell, or [] if they are no longer available."""
         refs: list[ObjectRef] = core.get(self.server.results.remote(cell), timeout=ANSWER_S)

@@ -49,6 +49,7 @@ from rustray._runtime.maps.records import (
     decode,
     refs_in,
 )
+from rustray._runtime.maps.tracker import Conclusion
 from rustray._runtime.worker.channel import Channel, running
 from rustray._runtime.workspaces.job import RanksJob, item_or_ref
 from rustray._ui.notebook import saved_cells
@@ -205,6 +206,10 @@ class CellServer:
             )
         return report
 
+    async def conclude(self, cell: str, conclusion: Conclusion) -> None:
+        if (record := self._cells.get(cell)) and not isinstance(record.job, EndedMap):
+            record.job.conclude(conclusion)
+
     async def take_over(self, cell: str) -> tuple[Layout, list[Sequence[object] | Rows]]:
         """Return the layout and the labels of a map whose kernel has ended."""
         job = self._job(cell)
@@ -248,6 +253,10 @@ class CellServer:
         """Return the states of all cells, the oldest first."""
         await self.keep_alive()
         return [cell.state() for cell in self._cells.values()]
+
+    async def report_runs(self) -> None:
+        """Wait until the head has the present state of all cells."""
+        await self._loop.run_in_executor(self._threads, self._session.runs.flush)
 
     async def results(self, cell: str) -> list[ObjectRef]:
         """Return the refs of a cell without `--map`, or [] if they are no longer available."""

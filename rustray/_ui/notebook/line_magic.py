@@ -21,7 +21,7 @@ from rustray._runtime.api.connect import is_initialized
 from rustray._runtime.api.status import TIMELINE_FILE, status
 from rustray._runtime.cache import results
 from rustray._runtime.console.tracebacks import format_frames, name_cell, render_called, running_shell
-from rustray._ui.notebook import commands, connect, get_command
+from rustray._ui.notebook import commands, connect, get_command, runs_command
 from rustray._ui.notebook.adopt import adopt
 from rustray._ui.notebook.attach import attach
 from rustray._ui.notebook.commands import CLUSTERS, LEFT_BEHIND, LOGS, PANELS, TASKS, VALUES
@@ -86,6 +86,18 @@ adoption = RUSTRAY.add_command(
 adoption.add_argument("notebook", metavar="NOTEBOOK", help="the path that the other notebook has or had")
 
 RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python="rustray.status()")
+
+runs = RUSTRAY.add_command(
+    "runs",
+    runs_command.runs,
+    "List the cluster's recent cells and maps, and its workspaces and actors.",
+    "A click on a row opens its errors and output.",
+)
+runs.add_argument("name", nargs="?", metavar="NAME|ID", help="show the errors and output of this run")
+runs.add_argument(
+    "--stop", action="store_true", help="stop this cell or map, or close this workspace or actor"
+)
+runs.add_argument("--all", action="store_true", help="include older runs that have succeeded")
 
 get = RUSTRAY.add_command(
     "get",

@@ -13,6 +13,7 @@ from rustray._runtime.console.cells import CellOutput
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Status
 from rustray._runtime.maps.run import Owner
 from rustray._runtime.maps.state import MapState
+from rustray._runtime.maps.tracker import Conclusion
 from rustray._ui.notebook.cell_client import CellClient, cell_client, result_of
 
 OUTPUT_S = 2.0
@@ -58,6 +59,9 @@ class ServerOwner:
 
     def stop(self) -> Stopped:
         return self._client.stop(self._id)
+
+    def conclude(self, conclusion: Conclusion) -> None:
+        self._client.server.conclude.remote(self._id, conclusion)
 
     def drop_results(self) -> None:
         if self._client.is_open(self._client.session) and self._client.session.ended is None:

@@ -250,6 +250,12 @@ class CancelObject(ClientToNode, NodeToClient):
     recursive: bool
 
 
+class CancelRun(NodeToClient):
+    """The client must stop this cell or map, whose tasks it owns."""
+
+    id: str
+
+
 class DescribeTask(HeadToNode, NodeToClient):
     """The client must describe the state of its task. The answer is `TaskDescribed`."""
 

@@ -42,6 +42,7 @@ from rustray._base.model.rows import (
     WorkerLoad,
     WorkerRow,
 )
+from rustray._base.model.runs import Run, RunDetails, RunReport
 from rustray._base.model.structs import Count, Id, Int, Number, Text
 from rustray._base.text import short_duration
 from rustray._base.wire.messages import Message, union_of
@@ -601,6 +602,32 @@ class ReportErrors(HeadQuery[None]):
 
 class ListErrors(HeadQuery[list[ErrorGroup]]):
     """The recent errors of tasks, the newest group first. Each group has only its latest example."""
+
+
+class ReportRuns(HeadQuery[None]):
+    """The running cells and maps of the client, and those that have ended since its last report."""
+
+    reports: list[RunReport]
+
+
+class ListRuns(HeadQuery[list[Run]]):
+    """The active cells and maps, then the ended ones, the workspaces and the actors."""
+
+    call = "The list of runs"
+
+
+class DescribeRuns(HeadQuery[dict[str, RunDetails]]):
+    """The errors and the output of these runs. Unknown ids are left out."""
+
+    ids: list[str]
+
+
+class StopRun(HeadQuery[None]):
+    """Stop a cell or a map without waiting, close a workspace, or kill an actor. An ended run is not an error."""
+
+    call = "The stop of a run"
+    changes = True
+    id: str
 
 
 class ListCodeNames(HeadQuery[list[str]]):

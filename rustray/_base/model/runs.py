@@ -1,0 +1,100 @@
+"""What the sidebar, `%rustray runs` and the overview show about cells, maps, workspaces and actors.
+
+These records have only numbers and strings. So heads and the Jupyter server never unpickle the user's data.
+"""
+
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
+
+from rustray._base.model.structs import Count, Number
+
+RunKind = Literal["cell", "map", "workspace", "actor"]
+RunState = Literal["waiting", "running", "alive", "done", "failed", "stopped", "lost", "ended"]
+"""Only workspaces and actors are "alive" or "ended". A cell or a map is "lost" if its program has ended before it."""
+
+MAX_FAILURES = 10
+"""The most failures that the details of a run describe."""
+
+
+class Run(NamedTuple):
+    """A cell, a map, a workspace or an actor.
+
+    Attributes
+    ----------
+    id
+        Hexadecimal digits. A cell or a map has the id of its card.
+    notebook
+        The file name of the notebook or script.
+    started, seconds
+        The start in seconds since the epoch, and the duration so far. The duration of an ended actor is unknown.
+    total, done, failed, running
+        The elements of a map. A cell has one element, and an iterator has no total. For a workspace, `failed` counts
+        its recent cells. For an actor, it counts its restarts.
+    remaining_s
+        The estimated time until a map ends.
+    error
+        One line about the first error, or about the reason for the state.
+    workspace
+        The name of the workspace in which a cell runs.
+    """
+
+    id: str
+    kind: RunKind
+    name: str
+    notebook: str
+    state: RunState
+    started: Number
+    seconds: Number | None
+    total: Count | None = None
+    done: Count = 0
+    failed: Count = 0
+    running: Count = 0
+    remaining_s: float | None = None
+    error: str = ""
+    workspace: str = ""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the run can be stopped or closed."""
+        return self.state in ("waiting", "running", "alive")
+
+    @property
+    def has_elements(self) -> bool:
+        return self.kind in ("cell", "map")
+
+
+class Failure(NamedTuple):
+    """One error. `source` names the input, cell or method. `error` is one line, and `output` came before the error."""
+
+    source: str
+    error: str
+    traceback: str
+    output: str = ""
+
+
+class RunDetails(NamedTuple):
+    """Examples of a run's errors, the end of its output, and RustRay's notes for the user."""
+
+    failures: Sequence[Failure] = ()
+    output: str = ""
+    notes: Sequence[str] = ()
+
+
+class RunReport(NamedTuple):
+    """The state of a cell or a map, as the owner of its tasks reports it.
+
+    Attributes
+    ----------
+    details
+        None if they have not changed since the last report.
+    job, namespace
+        Of the program that has started the run.
+    needs_inputs
+        Whether the run continues only if this program sends more inputs.
+    """
+
+    run: Run
+    details: RunDetails | None
+    job: Count
+    namespace: str
+    needs_inputs: bool = False

@@ -1,0 +1,80 @@
+"""Reports the cells and maps that this process owns to the head, for the list of runs."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from typing import Protocol
+
+from rustray._base.metrics.runs import MAX_ENDED, MAX_QUICK
+from rustray._base.model.runs import RunReport
+from rustray._base.wire.messages.queries import ReportRuns
+from rustray._runtime.client.node_link import NodeLink, Requests
+
+REPORT_EVERY_S = 0.5
+
+
+class OwnedRun(Protocol):
+    """See `maps.tracker.RunTracker`."""
+
+    id: str
+
+    def take_report(self) -> RunReport: ...
+    def request_stop(self) -> None: ...
+
+
+class RunReporter:
+    """Any thread may call the methods. `lock` is the lock of the session's objects."""
+
+    def __init__(self, link: NodeLink, requests: Requests, lock: threading.RLock) -> None:
+        self._link = link
+        self._requests = requests
+        self._lock = lock
+        self._active: dict[str, OwnedRun] = {}
+        self._reported: set[str] = set()
+        # The head would not keep more than these.
+        self._ended: deque[OwnedRun] = deque(maxlen=MAX_ENDED)
+        self._quick: deque[OwnedRun] = deque(maxlen=MAX_QUICK)
+        self._due = 0.0
+
+    def begin(self, run: OwnedRun) -> None:
+        with self._lock:
+            self._active[run.id] = run
+
+    def end(self, run: OwnedRun, is_success: bool) -> None:
+        """Report the last state of a run. Quick successes wait for the next tick, so that they share a message."""
+        with self._lock:
+            self._active.pop(run.id, None)
+            if is_success and run.id not in self._reported:
+                self._quick.append(run)
+                return
+            # If this process ended before the next tick, the head would take the run for lost.
+            self._reported.discard(run.id)
+            self._ended.append(run)
+            self.send()
+
+    def stop(self, id: str) -> None:
+        if run := self._active.get(id):
+            run.request_stop()
+
+    def tick(self, now: float) -> None:
+        if now >= self._due and (self._active or self._ended or self._quick):
+            self._due = now + REPORT_EVERY_S
+            self.send()
+
+    def send(self) -> None:
+        # Without a head, the reports would pile up in the node.
+        if self._link.ended is not None or self._requests.head.lost_since is not None:
+            return
+        with self._lock:  # an older report must not arrive last
+            reports = [run.take_report() for run in (*self._quick, *self._ended, *self._active.values())]
+            self._quick.clear()
+            self._ended.clear()
+            self._reported.update(self._active)
+            if reports:
+                self._requests.notify_head(ReportRuns(reports))
+
+    def flush(self) -> None:
+        """Wait until the head has the present state."""
+        self.send()
+        self._requests.query(ReportRuns([]))

@@ -1,0 +1,184 @@
+"""Describes one cell or map for the list of runs. The owner of its tasks does this, so it works without a kernel."""
+
+from __future__ import annotations
+
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from rustray._base.model.rows import MapRow
+from rustray._base.model.runs import MAX_FAILURES, Failure, Run, RunDetails, RunReport, RunState
+from rustray._base.text import text_of
+from rustray._base.text.code import Kind, kind_of
+from rustray._base.text.file_names import with_cell_names
+from rustray._base.wire.messages.tasks import Notice, Printed
+from rustray._runtime.client.records import Sink, Task
+from rustray._runtime.client.session import Session
+from rustray._runtime.console.output import plain_text
+from rustray._runtime.maps.failures import MAX_MESSAGE, MAX_NAMED, TRACEBACK_CHARS, describe, traceback_text
+from rustray._runtime.maps.records import MapRequest, Status
+from rustray._runtime.maps.state import MAX_NOTES, MapState
+
+OUTPUT_CHARS = 8000
+TIMED_OUT = "The cell has reached its time limit."
+_NO_PROGRESS = MapRow(
+    done=0, failed=0, cancelled=0, running=0, waiting=0, total=None, rate=0.0, remaining_s=None
+)
+
+
+class Conclusion(NamedTuple):
+    """What only the driver knows about an ended map, because the owner unpickles nothing.
+
+    The driver has the names of the inputs, the error of an iterator, and the values that it could not unpickle.
+    """
+
+    done: int
+    failed: int
+    failures: list[Failure]
+    notes: list[str]
+
+    @classmethod
+    def of(cls, state: MapState, problem: BaseException | None) -> Conclusion:
+        """`problem` is an error of the map as a whole."""
+        failures = []
+        if isinstance(problem, Exception):  # an interrupt is not a failure
+            line = f"{type(problem).__name__}: {text_of(problem)}".partition("\n")[0]
+            text = with_cell_names("".join(traceback.format_exception(problem)))
+            failures.append(Failure("", line[:MAX_MESSAGE], text[-TRACEBACK_CHARS:]))
+        for row in state.failures.rows(state.name_of):
+            for index in row.failed:
+                text = traceback_text(state.errors[index])
+                failures.append(Failure(state.name_of(index), row.text, text, state.outputs.get(index, "")))
+        return cls(state.done, len(state.errors), failures[:MAX_FAILURES], state.sentences())
+
+
+class RunTracker:
+    """A job writes the state of its run here, and `client.runs.RunReporter` reads it in another thread.
+
+    Parameters
+    ----------
+    stop
+        Stops the job without waiting.
+
+    Attributes
+    ----------
+    progress, needs_inputs
+        The job sets them. See `RunReport`.
+    """
+
+    def __init__(self, session: Session, request: MapRequest, stop: Callable[[], None]) -> None:
+        self.id = request.id
+        self.progress = _NO_PROGRESS
+        self.needs_inputs = False
+        self._session = session
+        self._layout = request.layout
+        self._program = request.program
+        self._workspace = "" if request.ranks is None else request.ranks.workspace
+        self._stop: Callable[[], None] | None = stop
+        self._status = Status.RUNNING
+        self._started = time.time()
+        self._ended: float | None = None
+        self._failures: list[Failure] = []
+        self._kinds = Counter[Kind]()
+        self._output = ""
+        self._notes: Sequence[str] = ()
+        self._reported_details: RunDetails | None = None
+
+    def begin(self) -> None:
+        if self._program:
+            self._session.runs.begin(self)
+
+    def request_stop(self) -> None:
+        if stop := self._stop:
+            stop()
+
+    def recording(self, output: Sink) -> Sink:
+        """Return a sink that keeps the end of the text, and passes everything to `output`."""
+
+        def show(notice: Notice, name: str, task: Task | None) -> None:
+            if isinstance(notice, Printed):
+                self._output = (self._output + plain_text(notice.kind, notice.text))[-OUTPUT_CHARS:]
+            output(notice, name, task)
+
+        return show
+
+    def add_error(self, error: bytes, source: Callable[[], str]) -> None:
+        """Keep the first few errors of each kind. `source` returns the name of the input."""
+        if len(self._failures) >= MAX_FAILURES:
+            return
+        kind = kind_of(error)
+        self._kinds[kind] += 1
+        if self._kinds[kind] <= MAX_NAMED:
+            self._failures.append(Failure(source(), describe(error), traceback_text(error)))
+
+    def count(self, *, done: int, failed: int, running: int) -> None:
+        self.progress = self.progress | {"done": done, "failed": failed, "running": running}
+
+    def end(self, status: Status, notes: Sequence[str] = ()) -> None:
+        self._stop = None  # it keeps the job and its results
+        self._ended = time.time()
+        self._notes = notes
+        self._status = status
+        self._report_end()
+
+    def conclude(self, conclusion: Conclusion) -> None:
+        if self._status is Status.RUNNING:  # the driver could not stop the job, and knows less than the job
+            return
+        self.count(done=conclusion.done, failed=conclusion.failed, running=0)
+        self._failures = conclusion.failures
+        self._notes = conclusion.notes
+        self._report_end()
+
+    def _report_end(self) -> None:
+        if self._program:
+            self._session.runs.end(self, is_success=self._state() == "done")
+
+    def _state(self) -> RunState:
+        progress = self.progress
+        if self._status is Status.RUNNING:
+            has_begun = progress["running"] or progress["done"] or progress["failed"]
+            return "running" if has_begun else "waiting"
+        if self._status is Status.DONE and not self._failures:
+            return "done"
+        # A failure without an input has ended the whole map.
+        if self._status is Status.STOPPED and all(failure.source for failure in self._failures):
+            return "stopped"
+        return "failed"
+
+    def take_report(self) -> RunReport:
+        state = self._state()
+        is_active = state in ("waiting", "running")
+        progress = self.progress
+        details = RunDetails(
+            list(self._failures), self._output, [str(note) for note in self._notes[:MAX_NOTES]]
+        )
+        error = ""
+        if self._status is Status.TIMED_OUT:
+            error = TIMED_OUT
+        elif details.failures:
+            error = details.failures[0].error
+        run = Run(
+            id=self.id,
+            kind="map" if self._layout.kind.shows_elements else "cell",
+            name=self._layout.name,
+            notebook=self._program,
+            state=state,
+            started=self._started,
+            seconds=max(0.0, (self._ended or time.time()) - self._started),
+            total=progress["total"],
+            done=progress["done"],
+            failed=progress["failed"],
+            running=progress["running"],
+            remaining_s=progress["remaining_s"] if is_active else None,
+            error=error,
+            workspace=self._workspace,
+        )
+        # The last report is complete, because a new leader may have missed earlier details.
+        is_known = is_active and details == self._reported_details
+        self._reported_details = details
+        info = self._session.info
+        return RunReport(
+            run, None if is_known else details, info["job"], info["namespace"], self.needs_inputs
+        )

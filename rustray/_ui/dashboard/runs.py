@@ -1,0 +1,143 @@
+"""Shows runs as text and HTML, for the sidebar, `%rustray runs`, the overview and reopened cards."""
+
+from __future__ import annotations
+
+import re
+from html import escape
+
+from rustray._base.model.runs import Failure, Run, RunDetails, RunState
+from rustray._base.text import clock, colours, counted, short_duration, time_left
+from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier
+from rustray._runtime.console.bars import colour_bar, laid_out, task_counts
+
+STATE_COLOURS: dict[RunState, str] = {
+    "waiting": colours.WAITING,
+    "running": colours.RUNNING,
+    "alive": colours.RUNNING,
+    "done": colours.DONE,
+    "failed": colours.FAILED,
+    "lost": colours.FAILED,
+    "stopped": colours.CANCELLED,
+    "ended": colours.WAITING,
+}
+GONE = "The cluster no longer has this run."
+_ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+
+
+def summary(run: Run) -> str:
+    """Return the numbers of a run, such as "15 of 360 done, 2 failed", or "" if it has none."""
+    parts = []
+    if run.kind == "map":
+        parts = task_counts(run.total, run.done, run.failed, running=run.running)
+        if run.total is None:
+            parts[0] += " done"
+        parts.append(time_left(run.remaining_s))
+    elif run.kind == "workspace":
+        if run.running:
+            parts.append("runs a cell")
+        if run.failed:
+            parts.append(counted(run.failed, "failed cell"))
+    elif run.kind == "actor" and run.failed:
+        parts.append(counted(run.failed, "restart"))
+    elif run.workspace:
+        parts.append(f"in the workspace {run.workspace}")
+    return ", ".join(filter(None, parts))
+
+
+def state_text(run: Run) -> str:
+    """Return a string such as "running for 12 s" or "failed after 3 min 5 s"."""
+    if run.seconds is None:
+        return run.state
+    return f"{run.state} {'for' if run.is_active else 'after'} {short_duration(run.seconds)}"
+
+
+def dot(run: Run) -> str:
+    return f'<span style="color:{STATE_COLOURS[run.state]}">&#9679;</span>'
+
+
+class RunView:
+    """One run with its errors and its output."""
+
+    def __init__(self, run: Run, details: RunDetails) -> None:
+        self.run = run
+        self.details = details
+
+    def _line(self) -> str:
+        return ", ".join(filter(None, [summary(self.run), state_text(self.run)]))
+
+    def _sentences(self) -> list[str]:
+        run = self.run
+        failures = self.details.failures
+        origin = f" from {run.notebook}" if run.notebook else ""
+        sentences = [f"{run.kind.capitalize()}{origin}, started {clock(run.started)}."]
+        if run.error and all(run.error != failure.error for failure in failures):
+            sentences.append(run.error)
+        if run.kind == "map" and run.failed > len(failures):
+            sentences.append(f"{len(failures)} of its {run.failed:,} errors are shown.")
+        return [*sentences, *self.details.notes]
+
+    def __repr__(self) -> str:
+        blocks = ["\n".join([f"{self.run.name}: {self._line()}", *self._sentences()])]
+        for failure in self.details.failures:
+            blocks.append(
+                "\n".join(filter(None, [failure.source, _as_shown(failure.output), failure.traceback]))
+            )
+        if output := _as_shown(self.details.output):
+            blocks.append(f"Latest output:\n{output}")
+        return "\n\n".join(blocks)
+
+    def title_html(self) -> str:
+        run = self.run
+        title = f"{dot(run)} <b>{escape(run.name)}</b> {escape(self._line())}"
+        if run.kind != "map":
+            return title
+        return title + colour_bar(run.total, run.done, run.failed, running=run.running)
+
+    def body_html(self) -> str:
+        """Return the notes, the errors and the output. The first error is open."""
+        blocks = [f"<div><small>{escape(sentence)}</small></div>" for sentence in self._sentences()]
+        for position, failure in enumerate(self.details.failures):
+            blocks.append(_failure_html(failure, is_open=position == 0))
+        if output := _as_shown(self.details.output):
+            blocks.append(_section("Latest output", _pre(output), is_open=not self.details.failures))
+        return "".join(blocks)
+
+    def _repr_html_(self) -> str:
+        return laid_out(self.title_html(), self.body_html())
+
+
+def read_run(query: Querier, id: str) -> RunView | None:
+    """Return the run with this id, or None if the cluster does not have it."""
+    for run in query(ListRuns()):
+        if run.id == id:
+            return RunView(run, query(DescribeRuns([id])).get(id, RunDetails()))
+    return None
+
+
+def details_html(query: Querier, id: str) -> str:
+    """Return the state, the errors and the output of a run."""
+    view = read_run(query, id)
+    return GONE if view is None else view._repr_html_()
+
+
+def _failure_html(failure: Failure, is_open: bool) -> str:
+    title = escape(failure.error)
+    if failure.source:
+        title = f"<b>{escape(failure.source)}</b> {title}"
+    texts = filter(None, [_as_shown(failure.output), failure.traceback])
+    return _section(title, "".join(map(_pre, texts)), is_open)
+
+
+def _section(title: str, body: str, is_open: bool) -> str:
+    heading = f'<summary style="cursor:pointer;display:list-item">{title}</summary>'
+    return f'<details{" open" if is_open else ""} style="margin-top:.4em">{heading}{body}</details>'
+
+
+def _pre(text: str) -> str:
+    return f'<pre style="margin:.3em 0 .5em 1em;white-space:pre-wrap;overflow-wrap:anywhere">{escape(text)}</pre>'
+
+
+def _as_shown(output: str) -> str:
+    """Return output without colours, and with only the last step of each progress bar."""
+    lines = _ESCAPE_CODE.sub("", output).split("\n")
+    return "\n".join(line.rstrip("\r").rpartition("\r")[2] for line in lines).rstrip()
