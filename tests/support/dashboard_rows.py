@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from rustray._base.model.runs import Run
-
 from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.usage_history import Bucket, Usage
 from rustray._base.model.rows import NODE_LEFT
+from rustray._base.model.runs import Run
 
 GIB = 2**30
 NOW = 1_000.5

@@ -20,6 +20,7 @@ from rustray._base.errors import (
     SessionError,
     error_packing,
 )
+from rustray._base.metrics.runs import LoggedRun, RunLog
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages import client_node, queries
@@ -55,6 +56,8 @@ class EngineBackend:
         self._functions: WeakValueDictionary[bytes, EngineFunction] = WeakValueDictionary()
         self._activity = Activity(lambda: usages_of(engine.nodes()), self.functions)
         self.capacity.on_nodes.append(lambda nodes: self._activity.add_sample(usages_of(nodes)))
+        self._runs = RunLog()
+        """Without a head, only the runs of this process are known. The lock guards them."""
         self._freed: deque[bytes] = deque()
         """Objects without references in this process, until the next tick releases their tasks."""
         self._uncreated: dict[bytes, ActorSpec] = {}
@@ -289,6 +292,17 @@ class EngineBackend:
                         total.update(node["resources"])
                         available.update(node["available"])
                 return queries.ClusterResources(dict(total), dict(available))
+            case queries.ReportRuns():
+                with self._session.objects.lock:
+                    return self._runs.add(LoggedRun(report, self._session.client) for report in query.reports)
+            case queries.ListRuns():
+                with self._session.objects.lock:
+                    return self._runs.runs()
+            case queries.DescribeRuns():
+                with self._session.objects.lock:
+                    return self._runs.details(query.ids)
+            case queries.StopRun():
+                return self._session.runs.stop(query.id)
             case queries.IsMissing():
                 return False
             case queries.ListLaunches():
