@@ -93,7 +93,7 @@ class InProcessEngine:
         return error
 
     def nodes(self) -> list[dict[str, Any]]:
-        return [{"name": "node", "alive": True, "resources": {"CPU": 1}}]
+        return [{"name": "node", "alive": True, "resources": {"CPU": 1}, "usage": {}}]
 
     def is_connected(self) -> bool:
         return True
