@@ -82,7 +82,7 @@ def test_start_connect_run_watch_scale_and_stop(lab: Lab, page: Page) -> None:
     expect(mine.get_by_role("button", name="Add a node")).to_be_focused()
     expect(mine.locator("[aria-disabled=true]")).to_have_count(0)
 
-    mine.get_by_role("button", name="Stop").click()
+    mine.get_by_role("button", name="Stop").first.click()
     page.get_by_role("dialog").get_by_role("button", name="Stop").click()
     sidebar.locator(".rr-Empty").wait_for()
     expect(sidebar.get_by_role("button", name="Start a cluster").first).to_be_focused()

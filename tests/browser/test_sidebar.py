@@ -224,10 +224,10 @@ def test_sidebar_can_be_used_with_the_keyboard(lab: Lab, page: Page, cluster: Cl
         outline, element = page.evaluate(FOCUS)
         assert outline.endswith("solid 2px"), f"after {len(reached)} times Tab, the focus is on {element}"
     # The only node cannot be removed, so its button is disabled and cannot have the focus.
-    assert [text for text in reached if text] == ["+", "…", "Connect notebook", "Stop", "Resources"]
+    assert [text for text in reached if text] == ["+", "…", "Connect notebook", "Stop", "Overview"]
 
     page.keyboard.press("Enter")
-    expect(page.get_by_role("tab", name="Resources · shown")).to_be_visible()
+    expect(page.get_by_role("tab", name="Overview · shown")).to_be_visible()
     shown.get_by_role("button", name="Stop").focus()
     page.keyboard.press("Enter")
     expect(page.get_by_role("dialog")).to_contain_text("Stop cluster shown?")

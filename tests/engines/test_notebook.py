@@ -130,3 +130,10 @@ def test_the_stop_button_stops_the_tasks_of_the_cell(
     else:
         assert re.search(r"\d still running \((hold|cell_\d+)\)", text)
     assert notebook.run("%%remote\n'free again'").value == "'free again'"
+
+
+def test_the_runs_of_this_kernel_are_listed(notebook: Notebook) -> None:
+    notebook.run("%%remote --name listed --map 'n in range(3)'\nprint('before', n)\n1 / n")
+    assert re.search(r"listed +map +notebook +failed .* 1 failed", notebook.run("%rustray runs").value or "")
+    shown = notebook.run("%rustray runs listed").value or ""
+    assert "n=0" in shown and "ZeroDivisionError" in shown and "before 0" in shown

@@ -14,11 +14,12 @@ from tornado.websocket import WebSocketHandler, websocket_connect
 
 from rustray import clusters
 from rustray.clusters import Cluster
+from rustray_jupyter.runs import RunHandler
 
 from .conftest import NAME, Fetch
 
 pytestmark = pytest.mark.usefixtures("cluster")
-FOR_GROUP = {"name": NAME, "what": "nodes", "path": "resources"}
+FOR_GROUP = {"name": NAME, "what": "nodes", "path": "resources", "id": "0" * 32}
 """Example values for the groups in the patterns of the routes."""
 
 
@@ -102,6 +103,9 @@ async def test_get_and_head_change_nothing(
                 try:
                     await jp_fetch(path, method=method, params={"target": "for the details"})
                 except HTTPClientError as error:
+                    if handler is RunHandler and method == "GET":
+                        assert error.code == 404  # no run has the id of the example
+                        continue
                     assert error.code == 405, (method, path, error)
                     assert getattr(handler, method.lower()) is RequestHandler._unimplemented_method
     assert state(cluster) == before

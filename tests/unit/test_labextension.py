@@ -36,7 +36,10 @@ def test_dependencies_have_exact_versions() -> None:
 
 def test_sidebar_has_all_panels() -> None:
     text = (SOURCES / "src" / "panels.ts").read_text()
-    assert tuple(re.findall(r"^  \['(\w+)', ", text, re.MULTILINE)) == tuple(rustray.dashboard.PANELS)
+    first, *others = re.findall(r"^  \['(\w+)', ", text, re.MULTILINE)
+    assert first == "overview"
+    # The sidebar itself shows the health and the runs.
+    assert set(others) == set(rustray.dashboard.PANELS) - {"health", "runs"}
 
 
 def test_the_function_that_the_sidebar_calls_in_the_kernel_exists() -> None:

@@ -3,12 +3,13 @@
 import * as React from 'react';
 import { Feed, ISummary } from './feed';
 import { PANELS } from './panels';
+import { IRunActions, Runs } from './runs';
 import { ICluster, isOverSsh, RustRayServer } from './server';
 import { Sparkline } from './sparkline';
 
 const GIB = 2 ** 30;
 
-export interface IActions {
+export interface IActions extends IRunActions {
   connect(name: string): void;
   open(panel: string, name: string): void;
   scale(name: string, nodes: number): void;
@@ -111,6 +112,7 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
               </button>
             ))}
           </div>
+          <Runs cluster={name} isWanted={isVisible && state === 'running'} server={server} actions={actions} />
         </>
       )}
     </section>
@@ -149,10 +151,12 @@ function useSummary(server: RustRayServer, name: string, isWanted: boolean): ISu
 function size(cluster: ICluster, summary: ISummary | null): JSX.Element {
   const { heads, nodes } = cluster;
   const cpus = summary?.cluster.cpus[0];
+  const cores = summary?.cluster.cores?.[0] ?? 0;
+  const onCores = cpus !== undefined && cores > 0 && cpus > cores ? ` on ${counted(cores, 'core')}` : '';
   const parts = [
     heads > 1 ? `${heads} heads` : '',
     isOverSsh(cluster) ? 'over SSH' : counted(nodes, 'node'),
-    cpus === undefined ? '' : counted(cpus, 'CPU')
+    cpus === undefined ? '' : counted(cpus, 'CPU') + onCores
   ];
   return <span>{parts.filter(Boolean).join(' · ')}</span>;
 }

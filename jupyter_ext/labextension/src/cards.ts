@@ -1,20 +1,23 @@
 // Lets the progress cards of cells and maps continue after a reload of the page.
 //
 // JupyterLab only updates the outputs of cells that this page has started. So each update of a card names the card and
-// its cell in the metadata (`card_metadata` in `rustray/_runtime/console/cells.py`).
+// its cell in the metadata (`MapCard` in `rustray/_runtime/maps/card.py`).
 
 import { CodeCell } from '@jupyterlab/cells';
 import { NotebookPanel } from '@jupyterlab/notebook';
 import { KernelMessage } from '@jupyterlab/services';
 
-const KEY = 'rustray';
+export const KEY = 'rustray';
 
-interface ICardPlace {
+export interface ICardPlace {
   card: string;
   cell: string;
+  unfinished: boolean;
+  /** Whether the card already has a note that its state is unknown. */
+  outdated?: boolean;
 }
 
-function placeOf(metadata: { readonly [key: string]: unknown }): ICardPlace | undefined {
+export function placeOf(metadata: { readonly [key: string]: unknown }): ICardPlace | undefined {
   return metadata[KEY] as ICardPlace | undefined;
 }
 

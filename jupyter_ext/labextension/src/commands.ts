@@ -153,7 +153,8 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
       let tab = tabs.find(open => open.id === tabId(page));
       if (!tab) {
         tab = new DashboardTab(server, page, theme());
-        shell.add(tab, 'main', place(tabs.currentWidget, notebooks.currentWidget));
+        // The overview needs the whole width.
+        shell.add(tab, 'main', panel === 'overview' ? {} : place(tabs.currentWidget, notebooks.currentWidget));
         await tabs.add(tab);
       }
       shell.activateById(tab.id);

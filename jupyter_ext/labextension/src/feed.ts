@@ -18,7 +18,7 @@ export interface ISummary {
     tasks: number[];
   };
   /** One row. */
-  cluster: { cpus: number[]; gpus: number[] };
+  cluster: { cpus: number[]; cores?: number[]; gpus: number[] };
   /** The running programs. The namespace of a notebook is its path. */
   jobs: { namespace: string[] };
 }

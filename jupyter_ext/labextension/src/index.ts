@@ -6,8 +6,10 @@ import { INotebookTracker } from '@jupyterlab/notebook';
 import { continueCards } from './cards';
 import { addCommands, CommandIDs } from './commands';
 import { DashboardTab } from './dashboard';
+import { runActions } from './run_tab';
 import { RustRayServer, Theme } from './server';
 import { Sidebar } from './sidebar';
+import { completeSilentCards } from './silent_cards';
 
 const plugin: JupyterFrontEndPlugin<void> = {
   id: '@rustray/jupyterlab-rustray:plugin',
@@ -27,6 +29,7 @@ const plugin: JupyterFrontEndPlugin<void> = {
     const server = new RustRayServer(app.serviceManager.serverSettings);
     const notebook = () => notebooks.currentWidget?.context.localPath ?? '';
     const sidebar = new Sidebar(server, notebook, {
+      ...runActions(app.shell, server, shell !== null),
       start: () => void commands.execute(CommandIDs.start),
       ssh: () => void commands.execute(CommandIDs.ssh),
       stop: name => void commands.execute(CommandIDs.stop, { name }),
@@ -43,7 +46,10 @@ const plugin: JupyterFrontEndPlugin<void> = {
     const theme = (): Theme => (themes?.theme && !themes.isLight(themes.theme) ? 'dark' : 'light');
     const tabs = new WidgetTracker<DashboardTab>({ namespace: 'rustray-dashboard' });
     themes?.themeChanged.connect(() => tabs.forEach(tab => tab.content.setTheme(theme())));
-    notebooks.widgetAdded.connect((_, panel) => continueCards(panel));
+    notebooks.widgetAdded.connect((_, panel) => {
+      continueCards(panel);
+      void completeSilentCards(panel, server);
+    });
     addCommands({ app, server, sidebar, notebooks, theme, tabs: shell && tabs });
     void restorer?.restore(tabs, {
       command: CommandIDs.dashboard,

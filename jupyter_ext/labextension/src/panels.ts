@@ -1,6 +1,7 @@
-// Names and titles of the dashboard's panels, as in `rustray.dashboard.PANELS`.
+// Names and titles of the overview, and of the dashboard's panels, as in `rustray.dashboard.PANELS`.
 
 export const PANELS: readonly (readonly [string, string])[] = [
+  ['overview', 'Overview'],
   ['resources', 'Resources'],
   ['tasks', 'Tasks'],
   ['progress', 'Progress'],

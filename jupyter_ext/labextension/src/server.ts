@@ -41,6 +41,34 @@ export interface IStartOptions {
   nodes: number;
 }
 
+/** A cell, a map, a workspace or an actor: see `Run` in `rustray/_base/model/runs.py`. */
+export interface IRun {
+  id: string;
+  kind: 'cell' | 'map' | 'workspace' | 'actor';
+  name: string;
+  notebook: string;
+  state: string;
+  started: number;
+  error: string;
+  workspace: string;
+  is_active: boolean;
+  /** For example "failed after 12 s". */
+  state_text: string;
+  /** For example "15 of 360 done, 2 failed". */
+  summary: string;
+  colour: string;
+}
+
+export function hasElements(run: IRun): boolean {
+  return run.kind === 'cell' || run.kind === 'map';
+}
+
+export interface ICardState {
+  /** The output of the card by MIME type, or null if its run is unknown. */
+  data: Record<string, string> | null;
+  has_ended: boolean;
+}
+
 export type Theme = 'light' | 'dark';
 
 const API = 'rustray/api/clusters';
@@ -70,6 +98,22 @@ export class RustRayServer {
   /** Change the number of nodes on the machine of the Jupyter server, or with `on`, on other machines. */
   async scale(name: string, options: { nodes: number } | ILaunchOptions): Promise<ICluster> {
     return this.request('POST', URLExt.join(API, encodeURIComponent(name), 'scale'), options);
+  }
+
+  async runs(name: string): Promise<IRun[]> {
+    return this.request('GET', URLExt.join(API, encodeURIComponent(name), 'runs'));
+  }
+
+  async run(name: string, id: string): Promise<IRun & { title_html: string; body_html: string }> {
+    return this.request('GET', URLExt.join(API, encodeURIComponent(name), 'runs', encodeURIComponent(id)));
+  }
+
+  async stopRun(name: string, id: string): Promise<void> {
+    await this.request('DELETE', URLExt.join(API, encodeURIComponent(name), 'runs', encodeURIComponent(id)));
+  }
+
+  async card(id: string): Promise<ICardState> {
+    return this.request('GET', `rustray/api/cards/${encodeURIComponent(id)}`);
   }
 
   /** Open a WebSocket that receives {panel: {source: columns}} about twice a second. */

@@ -295,7 +295,8 @@ class EngineBackend:
                 return queries.ClusterResources(dict(total), dict(available))
             case queries.ReportRuns():
                 with self._session.objects.lock:
-                    return self._runs.add(LoggedRun(report, self._session.client) for report in query.reports)
+                    self._runs.add(LoggedRun(report, self._session.client) for report in query.reports)
+                return None
             case queries.ListRuns():
                 with self._session.objects.lock:
                     return self._runs.runs()
@@ -303,7 +304,8 @@ class EngineBackend:
                 with self._session.objects.lock:
                     return self._runs.details(query.ids)
             case queries.StopRun():
-                return self._session.runs.stop(query.id)
+                self._session.runs.stop(query.id)
+                return None
             case queries.IsMissing():
                 return False
             case queries.ListLaunches():

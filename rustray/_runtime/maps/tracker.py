@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from rustray._base.model.rows import MapRow
 from rustray._base.model.runs import MAX_FAILURES, Failure, Run, RunDetails, RunReport, RunState
-from rustray._base.text import text_of
 from rustray._base.text.code import Kind, kind_of
 from rustray._base.text.file_names import with_cell_names
 from rustray._base.wire.messages.tasks import Notice, Printed
@@ -44,7 +43,7 @@ class Conclusion(NamedTuple):
         """`problem` is an error of the map as a whole."""
         failures = []
         if isinstance(problem, Exception):  # an interrupt is not a failure
-            line = f"{type(problem).__name__}: {text_of(problem)}".partition("\n")[0]
+            line = f"{type(problem).__name__}: {problem}".partition("\n")[0]
             text = with_cell_names("".join(traceback.format_exception(problem)))
             failures.append(Failure("", line[:MAX_MESSAGE], text[-TRACEBACK_CHARS:]))
         for row in state.failures.rows(state.name_of):

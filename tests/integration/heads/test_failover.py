@@ -14,6 +14,7 @@ from rustray.errors import GetTimeoutError, OutcomeUnknownError, SessionError
 from rustray.testing import Cluster
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.patient_head import PatientCluster
+from tests.support.runs import details_of, run_named, stop_run
 
 
 @pytest.fixture
@@ -188,3 +189,16 @@ def test_requests_that_need_a_head_fail_while_no_head_runs(monkeypatch, capsys):
         monkeypatch.setattr(connect, "CONNECT_TIMEOUT_S", 1.0)
         with pytest.raises(SessionError, match="head"):
             rustray.init(cluster.address)
+
+
+@pytest.mark.slow
+def test_a_new_leader_has_the_runs(cluster, tmp_path):
+    gate = Gate(tmp_path / "gate")
+    rustray.map(lambda n: 1 / n, [1, 0], name="divide", errors="keep")
+    rustray.map(lambda _n: gate.wait(), [1], name="held", block=False)
+    # The leader sends its history to the other heads once a second.
+    eventually(lambda: run_named("held", "running").seconds > 5)
+    cluster.kill_head(cluster.leader)
+    assert "ZeroDivisionError" in details_of(run_named("divide", "failed")).failures[0].traceback
+    stop_run(run_named("held", "running"))
+    run_named("held", "stopped")

@@ -1,0 +1,121 @@
+// The runs of one cluster in the sidebar: its recent cells and maps, and its workspaces and actors.
+
+import { Poll } from '@lumino/polling';
+import * as React from 'react';
+import { hasElements, IRun, RustRayServer } from './server';
+
+const INTERVAL_MS = 1500;
+const MAX_INTERVAL_MS = 10000;
+/** A short list has this many rows, and as many further failed runs. It always has the running cells and maps. */
+const SHORT_ROWS = 5;
+
+export interface IRunActions {
+  openRun(cluster: string, run: IRun): void;
+  stopRun(cluster: string, run: IRun): void;
+}
+
+interface IRunsProps {
+  cluster: string;
+  /** Whether to ask the server for the runs. */
+  isWanted: boolean;
+  server: RustRayServer;
+  actions: IRunActions;
+}
+
+export function Runs({ cluster, isWanted, server, actions }: IRunsProps): JSX.Element {
+  const [runs, setRuns] = React.useState<IRun[]>([]);
+  const [isCurrent, setIsCurrent] = React.useState(true);
+  React.useEffect(() => {
+    if (!isWanted) {
+      return;
+    }
+    const poll = new Poll({
+      factory: async () => {
+        try {
+          setRuns(await server.runs(cluster));
+          setIsCurrent(true);
+        } catch (error) {
+          setIsCurrent(false);
+          throw error; // the poll slows down
+        }
+      },
+      frequency: { interval: INTERVAL_MS, backoff: true, max: MAX_INTERVAL_MS }
+    });
+    return () => poll.dispose();
+  }, [server, cluster, isWanted]);
+  const shared = { cluster, actions, isCurrent: isCurrent && isWanted };
+  return (
+    <>
+      <RunList title="Runs" runs={runs.filter(hasElements)} {...shared} />
+      <RunList title="Workspaces and actors" runs={runs.filter(run => !hasElements(run))} {...shared} />
+    </>
+  );
+}
+
+interface IListProps {
+  title: string;
+  runs: IRun[];
+  /** False if the cluster does not answer. */
+  isCurrent: boolean;
+  cluster: string;
+  actions: IRunActions;
+}
+
+function RunList({ title, runs, isCurrent, cluster, actions }: IListProps): JSX.Element | null {
+  const [showsAll, setShowsAll] = React.useState(false);
+  if (runs.length === 0) {
+    return null;
+  }
+  const short = shortList(runs);
+  return (
+    <div className="rr-Runs" data-current={isCurrent}>
+      <h4>{isCurrent ? title : `${title} (out of date)`}</h4>
+      <ul aria-label={`${title} of ${cluster}`}>
+        {(showsAll ? runs : short).map(run => (
+          <Row key={run.id} run={run} cluster={cluster} actions={actions} />
+        ))}
+      </ul>
+      {short.length < runs.length && (
+        <button className="rr-Link" onClick={() => setShowsAll(!showsAll)}>
+          {showsAll ? 'Show fewer' : `Show ${runs.length - short.length} more`}
+        </button>
+      )}
+    </div>
+  );
+}
+
+function shortList(runs: IRun[]): IRun[] {
+  const failed = runs.filter(run => run.state === 'failed' || run.state === 'lost').slice(0, SHORT_ROWS);
+  return runs.filter((run, index) => index < SHORT_ROWS || failed.includes(run) || (run.is_active && hasElements(run)));
+}
+
+function Row({ run, cluster, actions }: { run: IRun; cluster: string; actions: IRunActions }): JSX.Element {
+  const action = hasElements(run) ? 'Stop' : 'Close';
+  const started = new Date(run.started * 1000).toLocaleString();
+  return (
+    <li className="rr-Run" data-state={run.state}>
+      <button
+        className="rr-Run-open"
+        title={`Started ${started}. Click for its errors and output`}
+        onClick={() => actions.openRun(cluster, run)}
+      >
+        <span className="rr-Run-name">
+          <span className="rr-Run-dot" style={{ background: run.colour }} aria-hidden="true" />
+          {run.name}
+        </span>
+        <span>{[run.kind, run.notebook].filter(Boolean).join(' · ')}</span>
+        <span>{[run.state_text, run.summary].filter(Boolean).join(' · ')}</span>
+        {run.error && <span className="rr-Run-error">{run.error}</span>}
+      </button>
+      {run.is_active && (
+        <button
+          className="rr-Button rr-mod-stop"
+          aria-label={`${action} the ${run.kind} ${run.name}`}
+          onClick={() => actions.stopRun(cluster, run)}
+        >
+          {action}
+        </button>
+      )}
+    </li>
+  );
+}

@@ -1,0 +1,100 @@
+// Completes the cards that get no more updates: the run has ended while the page was closed, or its kernel has ended.
+
+import { ICodeCellModel } from '@jupyterlab/cells';
+import { NotebookPanel } from '@jupyterlab/notebook';
+import { KernelMessage } from '@jupyterlab/services';
+import { Poll } from '@lumino/polling';
+import { ICardPlace, KEY, placeOf } from './cards';
+import { ICardState, RustRayServer } from './server';
+
+const INTERVAL_MS = 2000;
+/** A kernel updates an unfinished card much more often than this. */
+const SILENT_MS = 6000;
+const OUTDATED = 'This card is out of date. Its kernel no longer updates it, and no running cluster knows this run.';
+
+interface ICardOutput {
+  outputs: ICodeCellModel['outputs'];
+  index: number;
+  place: ICardPlace;
+}
+
+export async function completeSilentCards(panel: NotebookPanel, server: RustRayServer): Promise<void> {
+  await panel.context.ready;
+  if (panel.isDisposed) {
+    return;
+  }
+  const opened = Date.now();
+  const updated = new Map<string, number>();
+  // The server is not asked about these cards again, until their kernel has updated them.
+  const unknown = new Set<string>();
+  panel.sessionContext.iopubMessage.connect((_, message) => {
+    if (KernelMessage.isDisplayDataMsg(message) || KernelMessage.isUpdateDisplayDataMsg(message)) {
+      const place = placeOf(message.content.metadata ?? {});
+      if (place?.unfinished) {
+        updated.set(place.card, Date.now());
+        unknown.delete(place.card);
+      } else if (place) {
+        updated.delete(place.card);
+      }
+    }
+  }, panel);
+  const isSilent = (card: string) => Date.now() - (updated.get(card) ?? opened) > SILENT_MS;
+
+  const complete = async (card: string): Promise<void> => {
+    const isLive = updated.has(card) && !isSilent(card);
+    if (isLive || unknown.has(card)) {
+      return;
+    }
+    const state = await server.card(card);
+    // In a notebook that has just opened, the kernel may still continue the card.
+    if (!state.has_ended && !isSilent(card)) {
+      return;
+    }
+    if (state.data === null) {
+      unknown.add(card);
+    }
+    // The outputs may have changed during the request.
+    for (const output of unfinishedCards(panel).filter(({ place }) => place.card === card)) {
+      show(output, state);
+    }
+  };
+
+  const poll = new Poll({
+    factory: () => Promise.all(unfinishedCards(panel).map(({ place }) => complete(place.card))),
+    frequency: { interval: INTERVAL_MS, backoff: true }
+  });
+  panel.disposed.connect(() => poll.dispose());
+}
+
+function unfinishedCards(panel: NotebookPanel): ICardOutput[] {
+  const cards: ICardOutput[] = [];
+  for (const cell of panel.model?.cells ?? []) {
+    if (cell.type !== 'code') {
+      continue;
+    }
+    const { outputs } = cell as ICodeCellModel;
+    for (let index = 0; index < outputs.length; index++) {
+      const place = placeOf(outputs.get(index).metadata);
+      if (place?.unfinished) {
+        cards.push({ outputs, index, place });
+      }
+    }
+  }
+  return cards;
+}
+
+function show({ outputs, index, place }: ICardOutput, state: ICardState): void {
+  let { data } = state;
+  if (data === null) {
+    if (place.outdated) {
+      return;
+    }
+    const old = outputs.get(index).data;
+    data = {
+      'text/plain': `${OUTDATED}\n${old['text/plain']}`,
+      'text/html': `<div><b>${OUTDATED}</b></div><div style="opacity:0.5">${old['text/html']}</div>`
+    };
+  }
+  const metadata = { [KEY]: { ...place, unfinished: !state.has_ended, outdated: state.data === null } };
+  outputs.set(index, { output_type: 'display_data', data, metadata });
+}

@@ -1,0 +1,93 @@
+"""The maps, workspaces and actors of a script in the list of runs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+import rustray
+from rustray.errors import ActorDiedError, MapError
+from tests.support import Gate, eventually
+from tests.support.runs import all_runs, details_of, run_named, stop_run
+
+pytestmark = pytest.mark.usefixtures("cluster")
+
+
+def test_a_failed_map_has_its_inputs_errors_and_output():
+    def read(path):
+        print("reading", path)
+        assert path.stem != "b", "no header"
+
+    with pytest.raises(MapError):
+        rustray.map(read, [Path("a.csv"), Path("b.csv")], name="listed read")
+    run = run_named("listed read", "failed")
+    assert (run.kind, run.total, run.done, run.failed) == ("map", 2, 1, 1)
+    (failure,) = details_of(run).failures
+    assert failure.source == "b.csv" and "no header" in failure.traceback
+    assert "reading a.csv" in details_of(run).output
+
+
+def test_an_error_of_the_iterator_is_a_failure():
+    def inputs():
+        yield 1
+        raise OSError("the disk has gone")
+
+    with pytest.raises(OSError, match="has gone"):
+        rustray.map(abs, inputs(), name="listed iterator")
+    assert run_named("listed iterator", "failed").error == "OSError: the disk has gone"
+
+
+@pytest.mark.slow
+def test_a_running_map_shows_its_errors_and_can_be_stopped(tmp_path):
+    gate = Gate(tmp_path / "gate")
+    results = rustray.map(lambda n: (1 / n, gate.wait()), [0, 1], name="listed stop", block=False)
+    eventually(lambda: run_named("listed stop", "running").failed)
+    run = run_named("listed stop", "running")
+    assert details_of(run).failures[0].source == "0"
+    stop_run(run)
+    with pytest.raises(MapError):
+        results.wait()
+    assert run_named("listed stop", "stopped").failed == 1
+
+
+@pytest.mark.slow
+def test_inner_maps_and_the_hosts_of_async_maps_are_not_listed():
+    async def double(n):
+        return 2 * n
+
+    rustray.map(lambda n: rustray.map(lambda m: 1 / m, [n], name="unlisted"), [0], errors="keep")
+    rustray.map(double, [1], name="listed async")
+    run_named("listed async", "done")
+    assert [run.kind for run in all_runs() if run.name in ("unlisted", "listed async")] == ["map"]
+
+
+@pytest.mark.slow
+def test_a_workspace_has_the_errors_of_its_runs_and_can_be_closed():
+    with rustray.Workspace("listed") as workspace:
+        with pytest.raises(KeyError):
+            workspace.run(lambda space: space["model"])
+        run = run_named("listed", "alive")
+        assert run.failed == 1 and "KeyError" in details_of(run).failures[0].error
+        assert not [other for other in all_runs() if "rustray-" in other.name]
+        stop_run(run)
+        assert run.id not in [other.id for other in all_runs()]
+        eventually(lambda: not rustray.kv.keys("rustray-workspace-listed/"))
+
+
+@pytest.mark.slow
+def test_an_actor_has_the_errors_of_its_class_and_can_be_closed():
+    @rustray.remote(max_restarts=1)
+    class Listed:
+        def divide(self, n):
+            return 1 / n
+
+    actor = Listed.remote()
+    with pytest.raises(ZeroDivisionError):
+        rustray.get(actor.divide.remote(0))
+    run = run_named("Listed", "alive")
+    assert eventually(lambda: details_of(run).failures)[0].source == "Listed.divide"
+    stop_run(run)
+    assert "closed in the list of runs" in run_named("Listed", "ended").error
+    with pytest.raises(ActorDiedError):
+        eventually(lambda: rustray.get(actor.divide.remote(1)) is None)

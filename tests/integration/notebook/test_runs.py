@@ -1,0 +1,80 @@
+"""`%rustray runs` in a real kernel, and the runs of kernels and programs that have died."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import rustray
+from rustray.testing import Cluster
+from tests.support import start_program
+from tests.support.notebook import Notebook
+from tests.support.runs import details_of, run_named, stop_run
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def address() -> Iterator[str]:
+    with Cluster(heads=1, nodes=1, num_cpus=3) as cluster, rustray.init(cluster.address):
+        yield cluster.address
+
+
+@pytest.fixture
+def kernel(address: str) -> Iterator[Notebook]:
+    opened = Notebook()
+    try:
+        assert not opened.run(f"%load_ext rustray\n%rustray init {address}\nimport rustray, time").error
+        yield opened
+    finally:
+        opened.close()
+
+
+def test_the_magic_lists_shows_and_stops_runs(kernel: Notebook, tmp_path: Path) -> None:
+    gate = kernel.make_gate(tmp_path / "gate")
+    kernel.run("%%remote --name quick\n1")
+    assert re.search(r"quick +cell +notebook +done", kernel.run("%rustray runs").value or "")
+    kernel.run("%%remote --name broken\nprint('so far')\n1 / 0")
+    shown = kernel.run("%rustray runs broken").value or ""
+    assert "failed after" in shown and "Latest output:\nso far" in shown
+    assert re.search(r"Cell In\[\d+\].?, line 3", shown)
+    kernel.run("%%remote -b --name held\ngate.wait()")
+    gate.wait_for_waiters()
+    assert "Stopping the cell held" in kernel.run("%rustray runs held --stop").text["stdout"]
+    run_named("held", "stopped")
+    kernel.run("%%remote --name late --timeout 0.2\ngate.wait()")
+    assert "time limit" in run_named("late", "failed").error
+
+    for name, options in ("plain", ""), ("mapped", "--map 'n in [1]'"), ("ranked", "-w space"):
+        cell = kernel.start(f"%%remote --name {name} {options}\ngate.wait()")
+        stop_run(run_named(name, "running"))
+        assert kernel.finish(cell).error
+        run_named(name, "stopped")
+    assert "Closed the workspace" in kernel.run("%rustray runs space --stop").text["stdout"]
+
+
+def test_runs_end_after_the_death_of_their_kernel(kernel: Notebook, tmp_path: Path) -> None:
+    gate = kernel.make_gate(tmp_path / "gate")
+    kernel.run("rustray.map(lambda n: gate.wait() or 1 / n, [1, 0], name='survivor', block=False)")
+    kernel.run(
+        "import itertools\nrustray.map(time.sleep, itertools.repeat(0.001), name='endless', block=False)"
+    )
+    run_named("endless", "running")
+    kernel.restart(crash=True)
+    run_named("endless", "lost")
+    run_named("survivor", "running")
+    gate.open()
+    assert "ZeroDivisionError" in details_of(run_named("survivor", "failed")).failures[0].traceback
+
+
+def test_the_map_of_a_killed_script_is_lost(address: str, tmp_path: Path) -> None:
+    code = f"import rustray, time\nrustray.init({address!r})\nrustray.map(time.sleep, [600], name='killed')"
+    with start_program(code, folder=tmp_path) as program:
+        try:
+            run_named("killed", "running")
+        finally:
+            program.kill()
+    assert run_named("killed", "lost").running == 0
