@@ -56,13 +56,14 @@ nav:
       - docs/api/placement.md
       - docs/api/libraries.md
       - docs/api/errors.md
-  - Development:
+  - Internals:
       - CONTRIBUTING.md
       - ARCHITECTURE.md
-      - docs/object-references.md
-      - docs/internal-messages.md
-      - docs/patches.md
-      - The sidebar of JupyterLab: jupyter_ext/labextension/README.md
+      - docs/internals/object-references.md
+      - docs/internals/consensus.md
+      - docs/internals/messages.md
+      - docs/internals/patches.md
+      - Build the sidebar: jupyter_ext/labextension/README.md
 
 strict: true
 validation:

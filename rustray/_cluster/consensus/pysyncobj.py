@@ -1,7 +1,8 @@
 """PySyncObj's raft. No other file imports PySyncObj or uses its private names.
 
 RustRay uses PySyncObj's elections, replication and commits. RustRay replaces PySyncObj's queue, callbacks, pickled
-methods, processes, files and sockets, because they lose or repeat commands in rare cases: see docs/heads.md.
+methods, processes, files and sockets, because they lose or repeat commands in rare cases.
+See docs/internals/consensus.md.
 
 Importing PySyncObj replaces `socket.inet_ntop` and two entries of `pickle._Unpickler`. This module restores them.
 """

@@ -8,7 +8,7 @@ own hold ends:
 - A value keeps alive the objects that it refers to. A process that reads the value makes its own holds.
 - A new object is held first and declared or published afterwards, because the node drops objects without holds.
 
-docs/object-references.md lists all rules.
+docs/internals/object-references.md lists all rules.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The objects that a client process owns or refers to: `ObjectRef` and reference counts.
 
-Only `ObjectTable` changes the state and the counts of an `Entry`. docs/object-references.md contains the rules for
+Only `ObjectTable` changes the state and the counts of an `Entry`. docs/internals/object-references.md contains the rules for
 references.
 
 A reference may be garbage-collected at any moment and in any thread. So `ObjectRef.__del__` only appends to `dropped`,

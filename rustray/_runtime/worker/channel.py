@@ -114,7 +114,7 @@ class Channel:
         self.page.pid = os.getpid()
 
     def hold(self, entries: Sequence[Entry]) -> None:
-        # "Sender holds for receiver", see docs/object-references.md
+        # "Sender holds for receiver", see docs/internals/object-references.md
         self.to_node(HoldFor(self.client, [entry.id for entry in entries]))
 
     def begin(self, number: int) -> bool:

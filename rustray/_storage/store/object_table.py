@@ -222,7 +222,7 @@ class StoreNodes:
 
 
 class Holders:
-    """References across nodes: see docs/object-references.md.
+    """References across nodes: see docs/internals/object-references.md.
 
     Messages between two nodes arrive in order, but messages from different nodes do not. So a reference is protected
     while it is sent:

@@ -2,7 +2,7 @@
 
 Each message is a class with typed fields. Its base classes name the directions in which it may be sent. A receiver
 accepts one direction (`wire.codec`), and passes each message to the handler of its class (`Dispatcher`).
-`docs/internal-messages.md` is generated from these classes.
+`docs/internals/messages.md` is generated from these classes.
 """
 
 from collections.abc import Callable

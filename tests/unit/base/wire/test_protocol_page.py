@@ -1,4 +1,4 @@
-"""docs/internal-messages.md is current. To write it again, run `python -m tests.unit.base.wire.test_protocol_page`."""
+"""docs/internals/messages.md is current. To write it again, run `python -m tests.unit.base.wire.test_protocol_page`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rustray._base.wire import messages
 from rustray._base.wire.codec import decoder_of
 from rustray._base.wire.messages import Invalid, Message, messages_of
 
-PAGE = Path(__file__).resolve().parents[4] / "docs" / "internal-messages.md"
+PAGE = Path(__file__).resolve().parents[4] / "docs" / "internals" / "messages.md"
 
 INTRODUCTION = """# Messages between processes
 
@@ -30,7 +30,7 @@ This page lists all messages between the processes of a cluster. It is generated
 
 The receiver checks each field against its type. A message with a wrong field is refused, and a client that has sent it
 receives a typed error. `model/structs.py` and `wire/messages/specs.py` define most of the types. Programs in other
-languages use the [gRPC service](grpc.md) instead."""
+languages use the [gRPC service](../grpc.md) instead."""
 
 MODULES = [
     importlib.import_module(f"{messages.__name__}.{module.name}")
