@@ -1,7 +1,7 @@
 """The objects that a client process owns or refers to: `ObjectRef` and reference counts.
 
-Only `ObjectTable` changes the state and the counts of an `Entry`. docs/internals/object-references.md contains the rules for
-references.
+Only `ObjectTable` changes the state and the counts of an `Entry`. docs/internals/object-references.md
+contains the rules for references.
 
 A reference may be garbage-collected at any moment and in any thread. So `ObjectRef.__del__` only appends to `dropped`,
 and `ObjectTable.settle_drops` updates the counts later.
