@@ -11,6 +11,7 @@ import re
 import secrets
 import shlex
 from collections.abc import Collection, Sequence
+from functools import lru_cache
 from html import escape
 from http import HTTPStatus
 from pathlib import Path
@@ -231,7 +232,7 @@ class PageHandler(JupyterHandler):
             raise web.HTTPError(404, reason=f"Unknown panel. Panels: {', '.join(PANELS)}")
         theme = self.get_argument("theme", "")
         cluster = self.get_argument("cluster", "")
-        plots = await asyncio.to_thread(items, panels, is_overview=is_overview)
+        plots = await asyncio.to_thread(items, tuple(panels), is_overview=is_overview)
         nonce = secrets.token_urlsafe(16)
         self.set_header("Cache-Control", "no-store")
         self.finish(self._page(panels, cluster, theme if theme in THEMES else "light dark", plots, nonce))
@@ -307,7 +308,8 @@ def parse_panels(text: str, known: Collection[str]) -> list[str]:
     return names if set(names) <= set(known) else []
 
 
-def items(panels: Collection[str], *, is_overview: bool = False) -> Sequence[object]:
+@lru_cache(maxsize=16)
+def items(panels: tuple[str, ...], *, is_overview: bool = False) -> Sequence[object]:
     """Return the empty plots that `feed.js` draws. The first call takes long, because it imports Bokeh."""
     from rustray._ui.dashboard import plots
 

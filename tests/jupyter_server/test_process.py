@@ -18,7 +18,7 @@ from rustray_jupyter import _jupyter_server_extension_points
 (point,) = _jupyter_server_extension_points()
 at_start = set(sys.modules)
 from rustray_jupyter import handlers as dashboards
-dashboards.items(["resources"])
+dashboards.items(("resources",))
 print(*sorted({"grpc", "google.protobuf", "bokeh", "numpy", "IPython"} & at_start))
 print(*sorted({"grpc", "google.protobuf", "IPython"} & set(sys.modules)))
 """

@@ -23,6 +23,11 @@ class ErrorGroup(NamedTuple):
     age_s: float = 0.0
 
     @property
+    def message(self) -> str:
+        """The type and the message of the latest error."""
+        return ": ".join(filter(None, (self.type, self.examples[-1].get("error"))))
+
+    @property
     def key(self) -> str:
         return f"{self.function} {self.type} {self.line}"
 

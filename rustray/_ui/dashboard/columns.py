@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from rustray._base.model.rows import Sample, numbers
 from rustray._base.text import byte_size
-from rustray._base.text.colours import FUNCTIONS, GREY, TRACK, Colours
+from rustray._base.text.colours import TRACK
 
 Columns = Mapping[str, Sequence[object]]
 Properties = dict[str, dict[str, object]]
@@ -56,6 +56,8 @@ def workers_value(sample: Sample | None) -> Value:
     """Return the count of workers. Every panel takes it from the cluster's latest sample, so all panels agree."""
     if sample is None:
         return "workers", "Workers", UNKNOWN, "", None
+    if not sample["workers"]:
+        return "workers", "Workers", "0", "", 0
     return "workers", "Workers", f"{sample['busy']:.0f} busy", f"of {sample['workers']:.0f}", sample["busy"]
 
 
@@ -231,22 +233,18 @@ def cluster_columns(samples: Sequence[Sample], now: float, names: Collection[str
     }
 
 
-def node_columns(
-    nodes: Mapping[str, Sequence[Sample]], now: float, colours: Colours
-) -> dict[str, list[object]]:
-    """Return one row per node: "name", "color", and lists of points in "ago", "cpu", "memory" and "store".
+def node_columns(nodes: Mapping[str, Sequence[Sample]], now: float) -> dict[str, list[object]]:
+    """Return one row per node: "name", and lists of points in "ago", "cpu", "memory" and "store".
 
-    A single node has no row, because its line would equal the cluster's. If there are more nodes than colours, all are
-    grey.
+    A single node has no row, because its line would equal the cluster's.
     """
-    lines: dict[str, list[object]] = {name: [] for name in ("name", "color", "ago", *NODE_COLUMNS)}
+    lines: dict[str, list[object]] = {name: [] for name in ("name", "ago", *NODE_COLUMNS)}
     if len(nodes) < 2:
         return lines
     busiest = sorted(nodes, key=lambda name: -nodes[name][-1]["cpu"] if nodes[name] else 0.0)[:NODE_LINES]
     for name in sorted(busiest):
         samples = nodes[name][:: max(1, len(nodes[name]) // NODE_POINTS)]
         lines["name"].append(short_node(name, 18))
-        lines["color"].append(colours[name] if len(busiest) <= len(FUNCTIONS) else GREY)
         lines["ago"].append([round(sample["time"] - now, 1) for sample in samples])
         for column in NODE_COLUMNS:
             lines[column].append([three_digits(numbers(sample)[column]) for sample in samples])

@@ -62,7 +62,7 @@ def _error_row(group: ErrorGroup) -> ListRow:
         bar=[],
         details=f"{group.tasks:,} ×",
         time=f"{short_duration(group.age_s)} ago",
-        text=": ".join(filter(None, (group.type, group.examples[0].get("error")))),
+        text=group.message,
         target=group.key,
     )
 

@@ -55,15 +55,17 @@ function swatch({ color, title = "" }) {
 
 // A number with its label: one row of the source "values".
 class Value {
-  constructor({ key, label }) {
+  constructor({ key }) {
+    this.label = make("span");
     this.dots = make("span", { class: "rustray-dots" });
     this.text = make("b", { "data-rustray-value": key });
     this.details = make("small");
-    const caption = make("span", { class: "rustray-label" }, label, this.dots);
+    const caption = make("span", { class: "rustray-label" }, this.label, this.dots);
     this.element = make("span", { class: "rustray-value" }, caption, " ", this.text, " ", this.details);
   }
 
-  update({ text, details, number }, dots) {
+  update({ label, text, details, number }, dots) {
+    setText(this.label, label);
     setText(this.text, text);
     setText(this.details, details);
     this.details.title = details;
@@ -99,6 +101,7 @@ class ListRow {
   update(row, parts) {
     for (const [column, element] of Object.entries(this.texts)) setText(element, row[column]);
     this.element.title = `${row.name} · ${row.origin}\n${row.details}`;
+    this.element.dataset.state = row.state;
     this.element.style.setProperty("--color", row.color);
     const stops = parts.map((part) => `${part.color} ${100 * part.left}% ${100 * part.right}%`);
     this.bar.style.background = stops.length ? `linear-gradient(90deg, ${stops}, var(--line) 0)` : "";

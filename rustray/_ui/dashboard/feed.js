@@ -85,7 +85,7 @@ class Panels {
   }
 
   get hasTrouble() {
-    return this.element.dataset.rustrayState === "reconnecting" || Boolean(this.alerts.querySelector("[data-level=error]"));
+    return this.element.dataset.rustrayState === "reconnecting" || this.alerts.hasChildNodes();
   }
 
   updateAlerts() {

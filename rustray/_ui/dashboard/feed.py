@@ -109,7 +109,6 @@ class Feed:
         self._readers = new_readers()
         self._queried: dict[str, float] = {}
         self._colours = Colours()
-        self._node_colours = Colours()
 
     def fetch(self, query: Querier, panels: Iterable[str]) -> dict[str, PanelTable]:
         """Query the cluster and return the current tables: {panel: {source: columns}}. Errors of `query` propagate."""
@@ -118,7 +117,6 @@ class Feed:
             names = dict.fromkeys(name for panel in selected.values() for name in panel.queries)
             answers = cast(Answers, {name: self._current(query, name) for name in names})
             answers["colours"] = self._colours
-            answers["node_colours"] = self._node_colours
             nodes = [*answers.get("nodes", ()), *answers.get("gone_nodes", ())]
             answers["names"] = Names(nodes, answers.get("actors", ()))
             now = self._clock()
@@ -143,7 +141,7 @@ def empty_table(panel: str) -> PanelTable:
     """Return the table of a panel before the first query."""
     readers = new_readers()
     empty = {name: readers[name].current(0.0) if name in readers else [] for name in PANELS[panel].queries}
-    answers = cast(Answers, empty | {"colours": Colours(), "node_colours": Colours(), "names": Names()})
+    answers = cast(Answers, empty | {"colours": Colours(), "names": Names()})
     return PANELS[panel].table(answers, 0.0)
 
 
@@ -171,7 +169,7 @@ PANELS = {
     panel.name: panel
     for panel in (
         Panel("health", "Health", ("heads", "metrics", "node_metrics", *NODES), health_table),
-        Panel("runs", "Runs", ("runs", "function_metrics"), runs_table, tabs=(OVERVIEW,)),
+        Panel("runs", "Runs", ("runs", "function_metrics", "errors"), runs_table, tabs=(OVERVIEW,)),
         Panel(
             "resources",
             "Resources",

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.usage_history import SPANS
 from rustray._base.model.rows import NODE_LEFT, HeadRow
 from rustray._base.model.runs import Run, RunState
-from rustray._base.text import counted, short_duration
+from rustray._base.text import counted, short_duration, time_left
 from rustray._base.text.colours import DONE, FAILED, GREEN, ORANGE, RUNNING
+from rustray._runtime.console.bars import task_counts
 from rustray._ui.dashboard.cluster_tables import (
     BUSY,
     HEALTHY,
@@ -35,7 +37,7 @@ from rustray._ui.dashboard.columns import (
 )
 from rustray._ui.dashboard.readers import Answers, ProgressRow
 from rustray._ui.dashboard.runs import STATE_COLOURS, summary
-from rustray._ui.dashboard.task_tables import progress_details, task_bar
+from rustray._ui.dashboard.task_tables import task_bar
 
 NAMES_SHOWN = 3
 DOTS_SHOWN = 16
@@ -87,7 +89,7 @@ def _is_down(head: HeadRow) -> bool:
 def _heads_value(heads: Sequence[HeadRow]) -> Value:
     running = sum(not _is_down(head) for head in heads)
     spare = _spare_heads(heads)
-    details = f"{spare} may fail" if spare > 0 else ""
+    details = f"survives {counted(spare, 'failure')}" if spare > 0 else ""
     return "heads", "Heads", f"{running} of {len(heads)}", details, running
 
 
@@ -138,7 +140,12 @@ def _head_alerts(heads: Sequence[HeadRow]) -> list[Alert]:
 
 def _node_alerts(tiles: Sequence[Tile]) -> list[Alert]:
     kinds = (
-        (LOST, "error", "Lost", "To bring it back, repeat its “rustray start” command."),
+        (
+            LOST,
+            "warning",
+            "Lost",
+            "“rustray status” shows the cause. To replace it, repeat its start command.",
+        ),
         (SILENT, "error", "Not responding", "Check the machine and its network."),
         (NEARLY_FULL, "warning", "Memory nearly full", "Tasks may wait, and objects may move to disk."),
     )
@@ -159,14 +166,17 @@ def _listed(names: Sequence[str]) -> str:
 def runs_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "runs", and from "function_metrics" for tasks outside cells and maps."""
     runs = answers["runs"]
+    errors = answers["errors"]
     names = {run.name for run in runs if run.has_elements}
     functions = [row for row in answers["function_metrics"] if row.total and not row.is_map]
     functions = [row for row in functions if row.active or row.name not in names]
     # Work in progress comes first, then ended work with the newest first, then workspaces and actors.
     active = [_run_row(run, now) for run in runs if run.has_elements and run.is_active]
-    active += [_function_row(row, now) for row in sorted(functions, key=lambda row: row.name) if row.active]
+    active += [
+        _function_row(row, errors, now) for row in sorted(functions, key=lambda row: row.name) if row.active
+    ]
     ended = [(_end_of(run), _run_row(run, now)) for run in runs if run.has_elements and not run.is_active]
-    ended += [(row.last_active, _function_row(row, now)) for row in functions if not row.active]
+    ended += [(row.last_active, _function_row(row, errors, now)) for row in functions if not row.active]
     ended.sort(key=lambda pair: -pair[0])
     rows = active + [row for _end, row in ended]
     processes = [_run_row(run, now) for run in runs if not run.has_elements]
@@ -205,7 +215,7 @@ def _run_row(run: Run, now: float) -> ListRow:
     )
 
 
-def _function_row(row: ProgressRow, now: float) -> ListRow:
+def _function_row(row: ProgressRow, errors: Sequence[ErrorGroup], now: float) -> ListRow:
     state: RunState = "done"
     if row.active:
         state = "running" if row.running or row.rate else "waiting"
@@ -213,13 +223,17 @@ def _function_row(row: ProgressRow, now: float) -> ListRow:
         state = "failed"
     elif row.cancelled:
         state = "stopped"
+    counts = task_counts(row.total, row.done, row.failed, running=row.running)
+    error = next((group for group in errors if row.failed and group.function == row.name), None)
     return ListRow(
         state=state,
         color=STATE_COLOURS[state],
         name=row.name,
         origin="tasks",
         bar=task_bar(row),
-        details=progress_details(row),
+        details=", ".join(filter(None, [*counts, time_left(row.remaining_s)])),
+        text=error.message.partition("\n")[0] if error else "",
+        target=error.key if error else "",
         time="" if row.active else _ago(now - row.last_active),
     )
 

@@ -2,9 +2,12 @@
 
 const SPANS = {
   "": { label: "2 min", seconds: 120 },
-  hour: { label: "1 hour", seconds: 3600, tickSeconds: 1200 },
-  day: { label: "1 day", seconds: 86400, tickSeconds: 28800 },
+  hour: { label: "1 hour", seconds: 3600 },
+  day: { label: "1 day", seconds: 86400 },
 };
+const TICK_MINUTES = [2, 5, 10, 20, 30, 60, 120, 180, 240, 360, 480];
+const SHORTEST_HISTORY_S = 300;
+const RECENT_LABELS = new Map([[-120, "−2 min"], [-60, "−1 min"], [0, "now"]]);
 const LANE_LABEL_PX = 12;
 
 // Returns the browser's time of day. `ago` is in seconds, and negative.
@@ -12,9 +15,9 @@ function timeOfDay(ago) {
   return new Date(Date.now() + 1000 * ago).toTimeString().slice(0, 5);
 }
 
-// Returns the labels of a time axis by their positions. The long spans have round times of day.
-function timeLabels({ seconds, tickSeconds }) {
-  if (!tickSeconds) return new Map([[-120, "−2 min"], [-60, "−1 min"], [0, "now"]]);
+// Returns up to three round times of day in the last `seconds`, by their positions.
+function timeLabels(seconds) {
+  const tickSeconds = 60 * TICK_MINUTES.find((minutes) => 3 * 60 * minutes >= seconds);
   const localSeconds = Math.floor(Date.now() / 1000) - 60 * new Date().getTimezoneOffset();
   const labels = new Map();
   for (let ago = -(localSeconds % tickSeconds); ago > -seconds; ago -= tickSeconds) labels.set(ago, timeOfDay(ago));
@@ -135,7 +138,9 @@ class Panel {
 
   update(table) {
     this.table = table;
-    this.render();
+    // A slow browser leaves out tables instead of falling behind.
+    cancelAnimationFrame(this.frame);
+    this.frame = requestAnimationFrame(() => this.render());
   }
 
   render() {
@@ -158,15 +163,18 @@ class Panel {
   showSpan() {
     const name = this.chosenSpan ?? this.table.default_span.name[0];
     for (const [other, element] of this.spanButtons) element.setAttribute("aria-pressed", other === name);
-    const labels = timeLabels(SPANS[name]);
+    const table = { ...this.table, ...this.table.spans[name] };
+    // The history of a young cluster fills the charts too.
+    const recorded = Math.max(SHORTEST_HISTORY_S, -(table.buckets.left[0] ?? 0));
+    const seconds = Math.min(SPANS[name].seconds, recorded);
+    const labels = name ? timeLabels(seconds) : RECENT_LABELS;
     for (const { views } of this.plots) {
       const plot = views.roots[0].model;
       const [axis] = plot.below;
-      plot.x_range.start = -SPANS[name].seconds;
+      plot.x_range.start = -seconds;
       axis.ticker.ticks = [...labels.keys()];
       axis.major_label_overrides = labels;
     }
-    const table = { ...this.table, ...this.table.spans[name] };
     return { ...table, buckets: { ...table.buckets, clock: table.buckets.left.map(timeOfDay) } };
   }
 
@@ -226,6 +234,7 @@ class Panel {
   }
 
   remove() {
+    cancelAnimationFrame(this.frame);
     this.resizeObserver?.disconnect();
     for (const { views } of this.plots) views.clear();
   }

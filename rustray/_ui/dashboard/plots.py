@@ -35,7 +35,7 @@ from bokeh.plotting import figure, row
 from bokeh.resources import Resources
 from bokeh.transform import dodge
 
-from rustray._base.text.colours import BLUE, FAILED, GREY, LEVELS, ORANGE, SUSPENDED
+from rustray._base.text.colours import BLUE, FAILED, GREY, LEVELS, ORANGE, SUSPENDED, TRACK
 from rustray._ui.dashboard.columns import NODE_COLUMNS, SPAN_S, PanelTable
 from rustray._ui.dashboard.feed import PANELS, empty_table
 from rustray._ui.dashboard.readers import STREAM_S
@@ -302,16 +302,16 @@ def resource_chart(chart: Chart, sources: Sources) -> LayoutDOM:
     samples = sources["samples"]
     buckets = sources["buckets"]
     plot = over_time("", chart.key, chart.unit)
-    plot.update(sizing_mode="stretch_both", height=None, min_border_left=44, min_border_top=8)
+    plot.update(sizing_mode="stretch_both", height=None, min_border_left=48, min_border_top=8)
     plot.axis.major_label_text_font_size = "10px"
+    plot.xaxis.axis_line_color = TRACK
     amount = f"@{chart.column}{{{chart.unit}}}"
     add_tooltip(
         plot, add_area(plot, samples, chart.column, chart.color), [(chart.label, amount)], mode="vline"
     )
     if chart.column in NODE_COLUMNS:
-        plot.multi_line(
-            "ago", chart.column, source=sources["nodes"], color="color", line_width=1, line_alpha=0.6
-        )
+        nodes = plot.multi_line("ago", chart.column, source=sources["nodes"], color=GREY, line_alpha=0.55)
+        add_tooltip(plot, nodes, [("node", "@name")])
     bars = partial(plot.quad, left="left", right="right", bottom=0, source=buckets, line_color=None)
     peaks = bars(top=f"{chart.column}_peak", fill_color=chart.color, fill_alpha=0.35)
     bars(top=chart.column, fill_color=chart.color)

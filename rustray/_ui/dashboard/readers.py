@@ -40,10 +40,9 @@ A_contra = TypeVar("A_contra", contravariant=True)
 
 
 class Answers(TypedDict, total=False):
-    """The current data of the queries in `feed.QUERIES`, and the colour of each function and node for all panels."""
+    """The current data of the queries in `feed.QUERIES`, and the colours of functions and the names for all panels."""
 
     colours: Colours
-    node_colours: Colours
     names: Names
     history: Buckets
     actors: list[ActorRow]

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from rustray._base.metrics.usage_history import SPANS, Bucket, Span, Usage, usage_of
 from rustray._base.model.rows import Sample
 from rustray._base.text import byte_size, counted, rate_text
-from rustray._base.text.colours import BLUE, FAILED, GREEN, GREY, OLIVE, ORANGE, PURPLE, SKY, TRACK, Colours
+from rustray._base.text.colours import BLUE, FAILED, GREEN, GREY, OLIVE, ORANGE, PURPLE, SKY, TRACK
 from rustray._ui.dashboard.columns import (
     BYTES,
     COUNTS,
@@ -55,7 +55,7 @@ CHARTS = (
     Chart("cpu", "CPU", "cpu", BLUE, "{:.0f} %".format, unit="0", ends=(100.0,)),
     Chart("memory", "Memory", "memory", GREEN, byte_size, ends=()),
     Chart("tasks", "Tasks", "tasks_per_s", ORANGE, _task_rate, unit="0.[00]a", ends=(*SLOW_RATES, *COUNTS)),
-    Chart("store", "Object store", "store", PURPLE, byte_size),
+    Chart("store", "Objects", "store", PURPLE, byte_size),
     Chart("network", "Network", "network", SKY, byte_rate),
     Chart("disk", "Disk", "disk", OLIVE, byte_rate),
 )
@@ -70,7 +70,7 @@ def resources_table(answers: Answers, now: float) -> PanelTable:
     charts = [chart for chart in CHARTS if answers["heads"] or chart.key in ON_ENGINES]
     memory_total = latest["memory_total"] if latest else 0.0
     nodes = {answers["names"].node(node): rows for node, rows in answers["node_metrics"].items()}
-    lines = node_columns(nodes, now, answers["node_colours"])
+    lines = node_columns(nodes, now)
     recent = _sample_columns(samples, now)
     history = {
         name: [bucket for bucket in buckets if bucket.start > now - SPANS[name].seconds]
@@ -81,7 +81,7 @@ def resources_table(answers: Answers, now: float) -> PanelTable:
         "nodes": lines,
         "buckets": _bucket_columns([], now, bucket_s=0),
         "values": values(*(_present_value(chart, latest) for chart in charts)),
-        "legend": legend(_node_legend(lines["name"], lines["color"], len(nodes)) + _failure_legend(recent)),
+        "legend": legend(_node_legend(len(lines["name"]), len(nodes)) + _failure_legend(recent)),
         "note": note("" if samples else "No samples yet"),
         "set": _axes({chart.key: recent[chart.column] for chart in CHARTS}, memory_total),
         "spans": {
@@ -113,10 +113,12 @@ def _span_table(
     for chart in charts:
         peak = max(peaks[chart.key], default=0.0)
         mean = sum(getattr(bucket.mean, chart.column) * bucket.measured_s for bucket in buckets) / measured_s
-        captions.append((chart.key, chart.label, chart.text(peak), f"peak · mean {chart.text(mean)}", peak))
+        captions.append(
+            (chart.key, f"{chart.label} peak", chart.text(peak), f"mean {chart.text(mean)}", peak)
+        )
     return {
         "samples": _sample_columns([], now),
-        "nodes": node_columns({}, now, Colours()),
+        "nodes": node_columns({}, now),
         "buckets": source,
         "values": values(*captions),
         "legend": legend([("mean", GREY), ("peak", TRACK), *_failure_legend(source)]),
@@ -156,14 +158,14 @@ def _axes(shown: Numbers, memory_total: float) -> Properties:
     return properties
 
 
-def _node_legend(names: list[object], colors: list[object], nodes: int) -> list[tuple[str, str]]:
-    if GREY not in colors:
-        return [*zip(map(str, names), map(str, colors), strict=True)]
-    return [("nodes" if nodes == len(names) else f"the {len(names)} busiest nodes", GREY)]
+def _node_legend(lines: int, nodes: int) -> list[tuple[str, str]]:
+    if not lines:
+        return []
+    return [("single nodes" if lines == nodes else f"the {lines} busiest nodes", GREY)]
 
 
 def _failure_legend(source: Numbers) -> list[tuple[str, str]]:
-    return [("failed", FAILED)] if any(source["failed_per_s"]) else []
+    return [("failed tasks", FAILED)] if any(source["failed_per_s"]) else []
 
 
 def _present_value(chart: Chart, sample: Sample | None) -> Value:
@@ -172,7 +174,7 @@ def _present_value(chart: Chart, sample: Sample | None) -> Value:
     details = {
         "cpu": f"of {counted(round(sample['cpus']), 'core')}",
         "memory": f"of {byte_size(sample['memory_total'])}",
-        "tasks": f"{_task_rate(sample['failed_per_s'])} failed" if sample["failed_per_s"] else "",
+        "tasks": f"{_task_rate(sample['failed_per_s'])} failed" if sample["failed_per_s"] else "finished",
         "store": f"of {byte_size(sample['store_capacity'])}",
         "network": f"{byte_rate(sample['net_out_per_s'])} sent",
         "disk": f"{byte_rate(sample['disk_write_per_s'])} written",

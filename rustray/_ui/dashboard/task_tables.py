@@ -69,7 +69,7 @@ def tasks_table(answers: Answers, now: float) -> PanelTable:
             "lane": [lane for lane, _bar in bars],
             "left": [round(bar.start - end, 2) for _lane, bar in bars],
             "right": [round(bar.end - end, 2) for _lane, bar in bars],
-            "color": [answers["colours"][bar.function] for _lane, bar in bars],
+            "color": [_fill(bar, answers) for _lane, bar in bars],
             "alpha": [RUNNING_ALPHA if bar.is_running else 1.0 for _lane, bar in bars],
             "line": [_outline(bar, answers) for _lane, bar in bars],
             "function": [bar.function for _lane, bar in bars],
@@ -124,10 +124,14 @@ def _outcome_legend(stream: TaskTimeline) -> list[tuple[str, str]]:
     outcomes = stream.count("outcome")
     rows = (
         ("running", "pale: running", GREY),
-        ("failed", "outline and cross: failed", FAILED),
+        ("failed", "cross: failed", FAILED),
         ("cancelled", "outline: cancelled", CANCELLED),
     )
     return [(label, color) for outcome, label, color in rows if outcomes[outcome]]
+
+
+def _fill(bar: TaskBar, answers: Answers) -> str:
+    return FAILED if bar.outcome == "failed" else answers["colours"][bar.function]
 
 
 def _outline(bar: TaskBar, answers: Answers) -> str | None:
@@ -172,7 +176,7 @@ def progress_table(answers: Answers, now: float) -> PanelTable:
     shown = rows[:FUNCTIONS_SHOWN]
     return {
         "parts": bar_parts(map(task_bar, shown), "state", "count", "function"),
-        "rows": bar_labels((row.name, progress_details(row)) for row in shown),
+        "rows": bar_labels((row.name, _progress_details(row)) for row in shown),
         "values": values(
             count_value("functions", "Functions", len(rows), shown_of(len(shown), len(rows))),
             *_state_values(rows, TASK_STATES),
@@ -191,7 +195,7 @@ def task_bar(row: ProgressRow) -> Bar:
     )
 
 
-def progress_details(row: ProgressRow) -> str:
+def _progress_details(row: ProgressRow) -> str:
     """Return, for example, "120/300 · 52/s · 4 s left"."""
     details = [f"{row.done:,} done" if row.total is None else f"{row.done:,}/{row.total:,}"]
     if row.failed:

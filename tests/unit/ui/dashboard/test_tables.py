@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from rustray import dashboard
-from rustray._base.text.colours import FAILED, FUNCTIONS, GREEN
+from rustray._base.text.colours import FAILED, GREEN
 from rustray._ui.cli.top import SHOWN, render
 from rustray._ui.dashboard.cluster_tables import (
     BUSY,
@@ -89,7 +89,7 @@ def test_a_view_that_opens_in_the_morning_shows_the_night() -> None:
     assert TABLES["resources"]["default_span"]["name"] == [""]
     table = tables("resources", metrics=[sample(busy=0, tasks_per_s=0.0)])["resources"]
     assert table["default_span"]["name"] == ["day"]
-    assert value(table["spans"]["day"], "memory")[:2] == ("7.0 GiB", "peak · mean 1.0 GiB")
+    assert value(table["spans"]["day"], "memory")[:2] == ("7.0 GiB", "mean 1.0 GiB")
     assert table["spans"]["day"]["buckets"]["left"] == [-31_000]
 
 
@@ -140,6 +140,8 @@ def test_runs_and_plain_tasks_share_a_list_with_active_work_first() -> None:
     assert rows["name"] == ["slow", "quick", "fit"]
     assert rows["state"] == ["running", "done", "failed"]
     assert (rows["text"][2], rows["target"][2]) == ("KeyError: 1", "run:ab")
+    rows = tables("runs", runs=[], function_metrics=[function("load", failed=3)])["runs"]["rows"]
+    assert (rows["text"], rows["target"]) == (["KeyError: 'x'"], [ANSWERS["errors"][0].key])
 
 
 def test_single_node_has_no_line_of_its_own() -> None:
@@ -283,14 +285,12 @@ def test_axes_end_at_round_numbers_above_all_values(values: list[float], ends: A
     assert top < entries["a_y"]["end"] < 1.1 * top
 
 
-@pytest.mark.parametrize("count", [len(FUNCTIONS), len(FUNCTIONS) + 1, 40])
-def test_nodes_share_one_colour_if_there_are_too_many(count: int) -> None:
+@pytest.mark.parametrize("count", [3, 40])
+def test_only_the_busiest_of_many_nodes_have_a_line(count: int) -> None:
     nodes = {f"node-{index}": [node_sample()] for index in range(count)}
     table = tables("resources", node_metrics=nodes)["resources"]
-    has_own_colours = count <= len(FUNCTIONS)
     assert len(table["nodes"]["name"]) == min(count, NODE_LINES)
-    assert len(set(table["nodes"]["color"])) == (count if has_own_colours else 1)
-    assert ("node-0" in table["legend"]["label"]) == has_own_colours
+    assert ("busiest" in table["legend"]["label"][0]) == (count > NODE_LINES)
 
 
 def test_legend_of_tasks_has_each_colour_once() -> None:
