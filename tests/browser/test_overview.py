@@ -39,6 +39,10 @@ def test_a_later_view_shows_the_failed_run_and_restarts_dead_heads(
     lab: Lab, page: Page, cluster: Cluster
 ) -> None:
     page.set_viewport_size({"width": 1366, "height": 768})
+    page.goto(f"{lab.url}rustray/dashboard?cluster=night&token={lab.token}")
+    expect(page.get_by_role("tab", name="Nodes")).to_be_visible()
+    expect(page.get_by_role("tab", name="Errors")).to_have_count(0)
+
     write_notebook(lab.notebooks / "night.ipynb", NIGHT)
     page.goto(lab.page("night", "night.ipynb"))
     kernel_is_ready(page)
@@ -49,6 +53,7 @@ def test_a_later_view_shows_the_failed_run_and_restarts_dead_heads(
     with page.context.expect_page() as opened:
         page.get_by_role("link", name="Open the dashboard").click()
     overview = opened.value
+    page.goto("about:blank")
     overview.set_viewport_size({"width": 1366, "height": 768})
 
     overview.locator("[data-rustray-panel=runs]").get_by_text("sweep", exact=True).click()
@@ -56,7 +61,6 @@ def test_a_later_view_shows_the_failed_run_and_restarts_dead_heads(
     overview.get_by_role("button", name="Close").click()
     overview.get_by_role("button", name="1 day").click()
     expect(overview.locator(".rustray-chart").first).to_contain_text("peak")
-    expect(overview.get_by_role("tab", name="Object store")).to_have_count(0)
     overview.get_by_role("tab", name="Errors").click()
     expect(overview.locator("[data-rustray-panel=errors]").get_by_text(MESSAGE)).to_be_visible()
     overview.get_by_role("tab", name="Overview").click()

@@ -22,8 +22,8 @@ from rustray._base.wire.messages import queries
 from rustray._runtime.client import clock
 
 if TYPE_CHECKING:
-    from rustray._runtime.engines import EngineNode
     from rustray._runtime.engines.calls import EngineFunction
+    from rustray._runtime.engines.records import EngineNode
 
 TASKS_S = 5.0
 """The number of tasks per second is an average over this time."""

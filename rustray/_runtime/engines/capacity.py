@@ -9,7 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from rustray._base.text import amounts
-from rustray._runtime.engines import Engine, EngineNode
+from rustray._runtime.engines import Engine
+from rustray._runtime.engines.records import EngineNode
 
 log = logging.getLogger(__name__)
 

@@ -354,7 +354,7 @@ def store_table(answers: Answers, now: float) -> PanelTable:
             count_value("nodes", "Nodes", len(nodes), shown_of(len(fullest), len(nodes))),
         ),
         "legend": legend((IN_MEMORY, SPILLED, FREE, ("spilled, restored", DASHED))),
-        "note": note("" if count or any(history["store"]) else "No objects in shared memory"),
+        "note": note("" if used or spilled or any(history["store"]) else "No objects in shared memory"),
         "set": {
             **axis("used", (*history["store"], *history["spilled"]), BYTES),
             **axis("moved", (*history["spilled_per_s"], *history["restored_per_s"]), BYTES),

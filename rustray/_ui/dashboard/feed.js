@@ -117,6 +117,7 @@ class Panels {
 
   // Returns the visible panels as HTML, with images in place of the plots.
   picture() {
+    for (const panel of this.all.values()) panel.render(); // the latest tables may still wait for their frame
     const copy = this.element.cloneNode(true);
     const originals = [...this.element.querySelectorAll(".rustray-figure")];
     const figures = copy.querySelectorAll(".rustray-figure");

@@ -223,7 +223,7 @@ def _function_row(row: ProgressRow, errors: Sequence[ErrorGroup], now: float) ->
         state = "failed"
     elif row.cancelled:
         state = "stopped"
-    counts = task_counts(row.total, row.done, row.failed, running=row.running)
+    counts = task_counts(row.total, row.done, row.failed, stopped=row.cancelled, running=row.running)
     error = next((group for group in errors if row.failed and group.function == row.name), None)
     return ListRow(
         state=state,

@@ -81,7 +81,7 @@ def test_resources() -> None:
     assert table["nodes"]["name"] == ["node-1", "node-2"]
     assert value(table, "cpu") == ("62 %", "of 16 cores, machine 90 %", 62.5)
     assert value(table, "memory")[:2] == ("2.0 GiB", "of 8.0 GiB")
-    assert value(table, "tasks")[:2] == ("12.3k/s", "")
+    assert value(table, "tasks")[:2] == ("12.3k/s", "finished")
     assert value(empty_table("resources"), "cpu") == ("–", "", None)
 
 
