@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import statistics
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -19,7 +18,7 @@ import joblib
 
 import rustray
 
-COUNT = 10_000
+COUNT = 5000
 WORKERS = 2
 
 
@@ -55,25 +54,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--pairs", type=int, default=5)
     pairs = parser.parse_args().pairs
-    ours: list[list[float]] = []
-    theirs: list[list[float]] = []
     with tempfile.TemporaryDirectory() as folder:
         os.environ["RUSTRAY_DATA_DIR"] = folder
         rustray.init("local", num_cpus=WORKERS)
         rustray.map(square, range(100))
         for pair in range(pairs):
-            inputs = range(
-                pair * COUNT, (pair + 1) * COUNT
-            )  # new inputs, so that the first run finds nothing
-            ours.append(with_rustray(inputs))
-            theirs.append(list(map(min, with_joblib(inputs, jobs=1), with_joblib(inputs, jobs=WORKERS))))
+            inputs = range(pair * COUNT, (pair + 1) * COUNT)
+            ours = with_rustray(inputs)
+            theirs = list(map(min, with_joblib(inputs, jobs=1), with_joblib(inputs, jobs=WORKERS)))
+            for side, (first, second) in {"rustray": ours, "loky": theirs}.items():
+                print("cached_first", side, first)
+                print("cached_second", side, second, flush=True)
         rustray.shutdown()
-    for run, name in enumerate(("first", "second")):
-        ratio = statistics.median(rival[run] / own[run] for own, rival in zip(ours, theirs, strict=True))
-        times = " | ".join(
-            f"{statistics.median(pair[run] for pair in side):.2f} s" for side in (ours, theirs)
-        )
-        print(f"| {name} run | {times} | {ratio:.1f}x | {pairs} |")
 
 
 if __name__ == "__main__":

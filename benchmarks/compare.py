@@ -1,12 +1,13 @@
-"""Compares RustRay with other systems, and prints the ratios and the targets.
+"""Compares RustRay with other systems.
 
     python benchmarks/compare.py
+    python benchmarks/compare.py --minutes 14              # all rows, and as many rounds as fit
     python benchmarks/compare.py --only chain,stencil --rounds 5
     python benchmarks/compare.py --size 0.01 --rounds 1    # only checks that the programs work
-    python benchmarks/compare.py --rounds 0                # only writes the pages, after an edit of the notes
+    python benchmarks/compare.py --rounds 0                # only writes the pages, after an edit of rows.py
 
-The measured rows replace their entries in results.json. RESULTS.md and the table in README.md are then written from
-this file. `pip install -e ".[bench]"` installs the other systems. The benchmarks need Linux.
+After each group of rows, results.json, RESULTS.md and the table in README.md are written, so you can stop at any time.
+`pip install -e ".[bench]"` installs the other systems. The benchmarks need Linux.
 """
 
 from __future__ import annotations
@@ -18,22 +19,35 @@ import json
 import math
 import os
 import platform
-import statistics
-import subprocess
+import re
 import sys
 import tempfile
 import time
 from collections import defaultdict
-from importlib import metadata
+from importlib import metadata, util
+from typing import NamedTuple
 
 import psutil
 import report
 from report import HERE, Results
-from rows import ROWS, Row
+from rows import PROGRAMS, ROWS, Row
 
-ONCE = {"rest", "store"}
-"""These groups take long, and vary little or have no target. So they have one round."""
-TIMEOUT_S = 120.0
+TIMEOUT_S = 180.0
+RESULTS = HERE / "results.json"
+
+
+class Sample(NamedTuple):
+    key: str
+    side: str
+    value: float
+
+
+class Step(NamedTuple):
+    """One round of a group. `commands` has the arguments of Python for each process."""
+
+    rows: list[Row]
+    commands: list[list[str]]
+    is_repeat: bool
 
 
 def machine() -> str:
@@ -45,96 +59,140 @@ def machine() -> str:
     return ", ".join(texts)
 
 
-def measure(side: str, rows: list[Row], size: float) -> dict[str, float]:
-    """Run one side of these rows in a new process. After a failure, print its output and return the finished rows."""
+def measure(arguments: list[str]) -> tuple[list[Sample], bool]:
+    """Run one process. Return its samples, and whether it has succeeded. After a failure, print its output."""
     variables = dict(os.environ, PYTHONPATH=str(HERE.parent), OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
     # By default, Ray gives its workers a low priority.
     variables |= {"RAY_USAGE_STATS_ENABLED": "0", "RAY_worker_niceness": "0"}
     variables.pop("PYTHONDONTWRITEBYTECODE", None)
-    command = [sys.executable, str(HERE / "workloads.py"), side, ",".join(row.key for row in rows), str(size)]
     with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+") as log:
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            subprocess.run(command, env=variables, cwd=HERE, stdout=output, stderr=log, timeout=TIMEOUT_S)
-        output.seek(0)
-        values = {key: float(value) for key, value in map(str.split, output)}
-        if len(values) < len(rows):
+        child = psutil.Popen([sys.executable, *arguments], env=variables, cwd=HERE, stdout=output, stderr=log)
+        try:
+            child.wait(TIMEOUT_S)
+        except psutil.TimeoutExpired:
+            for process in [child, *child.children(recursive=True)]:  # they would slow down the next rows
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    process.kill()
+        has_succeeded = child.wait() == 0
+        if not has_succeeded:
             log.seek(0)
-            print(f"{side} has failed in {rows[len(values)].key}:\n{log.read()[-3000:]}", file=sys.stderr)
-    return values
+            print(f"{' '.join(arguments)} has failed:\n{log.read()[-3000:]}", file=sys.stderr)
+        output.seek(0)
+        lines = re.findall(r"^(\w+) (\w+) (-?\d\S*)$", output.read(), re.MULTILINE)
+    return [Sample(key, side, float(f"{float(value):.4g}")) for key, side, value in lines], has_succeeded
 
 
-def plan(rows: list[Row], rounds: int) -> list[list[tuple[str, list[Row]]]]:
-    """Return the processes, as sides with their rows, for each group in each round. The first round has all sides."""
-    steps = []
+def commands_of(rows: list[Row], number: int, size: float) -> list[list[str]]:
+    """Return a command for each side of a group, in the round with this number."""
+    keys = defaultdict(list)
+    for row in rows:
+        sides = row.sides
+        if number > 0:
+            sides = [side for side in sides[:2] if side != "ray"]  # Ray starts too slowly
+        for side in sides:
+            keys[side].append(row.key)
+    commands = [["workloads.py", side, ",".join(keys[side]), str(size)] for side in keys]
+    if number % 2:
+        commands.reverse()
+    return commands
+
+
+def plan(rows: list[Row], rounds: int, size: float) -> list[Step]:
+    """The first round has all rows and sides. The groups of the README are then repeated before the others."""
+    first = []
+    repeats = []
     for number in range(rounds):
-        for group in dict.fromkeys(row.group for row in rows if number == 0 or row.group not in ONCE):
-            by_side = defaultdict(list)
-            for row in rows:
-                paired = row.sides[: 1 if row.sides[1:2] == ["ray"] else 2]
-                for side in () if row.group != group else paired if number else row.sides:
-                    by_side[side].append(row)
-            steps.append(list(by_side.items())[:: -1 if number % 2 else 1])
-    return steps
+        for group in dict.fromkeys(row.group for row in rows):
+            members = [row for row in rows if row.group == group]
+            if group in PROGRAMS:
+                if number == 0:
+                    command = f"-m benchmarks.{PROGRAMS[group]} --pairs {rounds}".split()
+                    first.append(Step(members, [command], is_repeat=False))
+            elif number == 0:
+                first.append(Step(members, commands_of(members, number, size), is_repeat=False))
+            elif repeated := [row for row in members if not row.once]:
+                repeats.append(Step(repeated, commands_of(repeated, number, size), is_repeat=True))
+    repeats.sort(key=lambda step: not any(row.in_readme for row in step.rows))
+    return first + repeats
+
+
+def busy_cores() -> float:
+    """Return the load of other programs. The processes of the last row get up to two seconds to end."""
+    loads = []
+    for _ in range(10):
+        loads.append(sum(psutil.cpu_percent(0.2, percpu=True)) / 100)
+        if loads[-1] < report.QUIET_CORES:
+            break
+    return round(float(min(loads)), 2)
+
+
+def run(step: Step, results: Results, date: str) -> bool:
+    """Add the samples of a step to the results. Return whether all its processes have succeeded."""
+    load = busy_cores()
+    keys = [row.key for row in step.rows]
+    for key in keys:
+        if not step.is_repeat:
+            results[key] = {"date": date, "machine": machine(), "busy_cores": load, "samples": {}}
+        results[key]["busy_cores"] = max(load, results[key]["busy_cores"])
+    is_complete = True
+    for command in step.commands:
+        began = time.monotonic()
+        samples, has_succeeded = measure(command)
+        is_complete &= has_succeeded
+        for key, side, value in samples:
+            if key in keys:
+                results[key]["samples"].setdefault(side, []).append(value)
+        shown = ", ".join(f"{key} {side} {value:g}" for key, side, value in samples)
+        print(f"{time.monotonic() - began:3.0f} s  {shown}", file=sys.stderr)
+    return is_complete
+
+
+def save(results: Results) -> None:
+    lines = ",\n".join(f'  "{row.key}": {json.dumps(results[row.key])}' for row in ROWS if row.key in results)
+    RESULTS.write_text(f"{{\n{lines}\n}}\n")
+    for path, text in report.pages(results).items():
+        path.write_text(text)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    keys = [row.key for row in ROWS]
-    parser.add_argument("--only", help=f"rows, separated by commas: {', '.join(keys)}")
-    parser.add_argument("--rounds", type=int, default=3, help="pairs for each target (default: 3)")
+    parser.add_argument("--only", help="keys or groups from rows.py, separated by commas")
+    parser.add_argument("--rounds", type=int, default=3, help="pairs for each row (default: 3)")
+    parser.add_argument("--minutes", type=float, default=math.inf, help="repeat no row after this time")
     parser.add_argument(
-        "--minutes", type=float, default=math.inf, help="start no further pair after this time"
-    )
-    parser.add_argument(
-        "--size", type=float, default=1.0, help="a factor for the work. Then nothing is saved"
+        "--size", type=float, default=1.0, help="a factor for most work. Then nothing is saved"
     )
     options = parser.parse_args()
-    wanted = options.only.split(",") if options.only else keys
-    if unknown := set(wanted) - set(keys):
-        parser.error(f"unknown rows: {', '.join(sorted(unknown))}")
-    rows = [row for row in ROWS if row.key in wanted]
-    steps = plan(rows, options.rounds)
+    rows = ROWS
+    if options.only:
+        wanted = set(options.only.split(","))
+        if unknown := wanted - {row.key for row in ROWS} - {row.group for row in ROWS}:
+            parser.error(f"unknown rows: {', '.join(sorted(unknown))}")
+        rows = [row for row in ROWS if wanted & {row.key, row.group}]
+    results: Results = json.loads(RESULTS.read_text())
+    if options.rounds == 0:
+        save(results)
+        return
+    for library in ("dask", "ray", "frisky"):
+        if any(library in row.sides for row in rows) and util.find_spec(library) is None:
+            parser.error(f'{library} is not installed. Run: pip install -e ".[bench]"')
     compileall.compile_dir(HERE.parent / "rustray", quiet=2)  # so that it does not compile while it starts
 
-    results: Results = json.loads((HERE / "results.json").read_text())
-    loads: dict[str, list[float]] = defaultdict(list)
-    began, has_failed, date, description = time.monotonic(), False, time.strftime("%Y-%m-%d"), machine()
-    for step in steps:
-        if time.monotonic() > began + 60 * options.minutes:
+    deadline = time.monotonic() + 60 * options.minutes
+    date = time.strftime("%Y-%m-%d")
+    failed = set()
+    for step in plan(rows, options.rounds, options.size):
+        if step.is_repeat and time.monotonic() > deadline:
             break
-        for side, its_rows in step:
-            load = sum(psutil.cpu_percent(0.1, percpu=True)) / 100
-            values = measure(side, its_rows, options.size)
-            has_failed |= len(values) < len(its_rows)
-            shown = ", ".join(f"{key} {value:.4g}" for key, value in values.items())
-            print(f"{time.monotonic() - began:4.0f} s  {side}: {shown}", file=sys.stderr)
-            for key, value in values.items():
-                if key not in loads:
-                    results["rows"][key] = {
-                        "date": date,
-                        "machine": description,
-                        "busy_cores": 0,
-                        "samples": {},
-                    }
-                loads[key].append(load)
-                results["rows"][key]["busy_cores"] = round(statistics.median_low(loads[key]), 2)
-                results["rows"][key]["samples"].setdefault(side, []).append(float(f"{value:.4g}"))
+        if not run(step, results, date):
+            failed.add(step.rows[0].group)
         if options.size == 1:
             save(results)
-    if not steps:
-        save(results)
     print(report.tables(results, rows))
-    sys.exit(has_failed)
-
-
-def save(results: Results) -> None:
-    lines = ",\n".join(f'  "{key}": {json.dumps(row)}' for key, row in results["rows"].items())
-    notes = json.dumps(results["notes"], indent=2, ensure_ascii=False)
-    (HERE / "results.json").write_text(f'{{"notes": {notes},\n"rows": {{\n{lines}\n}}}}\n')
-    for path, text in report.pages(results).items():
-        path.write_text(text)
+    if failed:
+        sys.exit(f"Some rows have failed. To repeat them, use --only {','.join(sorted(failed))}")
 
 
 if __name__ == "__main__":

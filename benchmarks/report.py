@@ -7,11 +7,13 @@ import statistics
 from pathlib import Path
 from typing import TypedDict
 
-from rows import ROWS, SIDES, Row
+from rows import ROWS, SECTIONS, SIDES, Row
 
 HERE = Path(__file__).resolve().parent
 QUIET_CORES = 0.25
 """A machine is quiet if other programs use less than this."""
+LOSS = 0.95
+"""A ratio between this and 1 is within the noise."""
 
 
 class Measured(TypedDict):
@@ -23,40 +25,20 @@ class Measured(TypedDict):
     samples: dict[str, list[float]]
 
 
-class Results(TypedDict):
-    """`notes` are written by hand: one line for each row whose target is not met."""
-
-    notes: dict[str, str]
-    rows: dict[str, Measured]
-
+Results = dict[str, Measured]
 
 INTRODUCTION = """\
 # Benchmark results
 
 <!-- benchmarks/compare.py writes this page from results.json. Do not edit it. -->
 
-```
-pip install -e ".[bench]"
-python benchmarks/compare.py                        # all rows, in about 25 minutes
-python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
-```
-"""
-CACHED_MAP = """\
-## A cached map
-
-[cached_map.py](cached_map.py) runs a map of 10,000 small results twice, with `cache=True` and with `joblib.Memory`.
-The ratio is the median of the pairs.
-
-| run | RustRay | joblib | ratio | pairs |
-| --- | ---: | ---: | ---: | ---: |
-| first run | 0.20 s | 4.24 s | 19.8x | 3 |
-| second run | 0.15 s | 1.60 s | 11.2x | 3 |
+The ratio shows how many times better RustRay is than the first system under "others". Below 1x, [RustRay loses](#where-rustray-loses).
 """
 SLOW_LINKS = """\
 ## Slow links
 
 [slow_link.py](slow_link.py) sends 100 MB between hosts in network namespaces, without and with compression. The table
-is a DataFrame with repeated values, which shrinks to a seventh. The ratio is the median of the pairs.
+is a DataFrame with repeated values, which shrinks to a seventh. This table comes from a separate, earlier run.
 
 | link | data | without | with | ratio | pairs |
 | --- | --- | ---: | ---: | ---: | ---: |
@@ -72,37 +54,31 @@ is a DataFrame with repeated values, which shrinks to a seventh. The ratio is th
 Other programs kept both cores busy, with a load of 8 to 27. So the last four rows are uncertain by about 30 %. On one
 machine, both versions run the same code. A fast link between overloaded machines can look slow, and then compression
 costs time.
-
-## Dask as the engine
-
-[engines.py](engines.py) compares maps with `client.scatter` and `client.map` on the same two workers. The figures are
-medians of three runs. Bytes count once for each link: to the scheduler, and from there to each worker.
-
-| work | figure | RustRay | Dask | ratio |
-| --- | --- | ---: | ---: | ---: |
-| three maps that read 100 MB | MB on all links | 301 | 301 | 1.0 |
-| | CPU seconds of the program | 0.36 | 0.092 | 3.9 |
-| | CPU seconds of all processes | 2.7 | 0.93 | 2.9 |
-| 200 MB of results | MB on all links | 401 | 401 | 1.0 |
-| 256 elements of 0.2 s on 64 threads | seconds | 4.5 | 1.4 | 3.3 |
-
-RustRay compares the variable before each map, and gives each worker a new copy. Dask does neither. In the last row,
-other programs kept both cores busy, and the CPU was the limit: an element costs 11 ms in all processes, against 3 ms.
 """
 METHOD = """\
 ## Method
 
+```
+pip install -e ".[bench]"
+python benchmarks/compare.py                        # all rows, in about a quarter of an hour
+python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
+```
+
 - Each system has two workers and runs in a new process. Libraries use one thread. [workloads.py](workloads.py) has
   the code, which checks the results.
-- RustRay and the first system under "others" run in turns. The ratio is the median of these pairs, and shows how many
-  times better RustRay is. The other systems run once. Short work is repeated for 0.6 s in each process. All values
-  are medians.
-- "joblib" is its default backend, loky. `Pool` is `multiprocessing.Pool` with forks.
+- RustRay and the first system under "others" run in turns, and the ratio is the median of these pairs. Further systems
+  run once, and so does Ray, which starts slowly. Short work is repeated for 0.6 s in each process. All values are medians.
+- "joblib" is its default backend, loky. For the look-ups, it has `batch_size=100`, which is faster than its default.
+  `Pool` is `multiprocessing.Pool` with forks, in a script.
 - [shapes.py](shapes.py) has the maps. `Pool` has started before the clock runs, and has inherited the global data. Rows
   and groups are its inputs, too. It is faster if you pass it indices into an inherited array.
+- [cached_map.py](cached_map.py) compares `cache=True` with `joblib.Memory`.
+- [waiting_map.py](waiting_map.py) maps an async function. "100 worker processes" is RustRay with a blocking function.
+- [engines.py](engines.py) compares maps with the engine's own calls on the same cluster. Traffic counts once for each
+  link. The SSH link has a round trip of 100 ms, and its rows need root.
 - The matrices and the images use the programs in `examples/`. Their ratio is the speed-up of two workers.
 - Before the first fits and the grid search, the program has imported its libraries, and all workers have run an empty
-  task. RustRay then gets 6 s for its [warm workers](../docs/scheduling.md#warm-workers), as while a user writes the
+  task. RustRay then gets a few seconds for its [warm workers](../docs/scheduling.md#warm-workers), as while a user writes the
   next cell. Without this pause, its workers import the libraries, too. With other systems, you can do these imports
   in advance by hand.
 - The data that does not fit into the store is read from the system's cache of files, not from the disk.
@@ -115,7 +91,7 @@ thousands of simulated nodes.
 
 
 def _samples(results: Results, row: Row, side: str) -> list[float]:
-    return results["rows"][row.key]["samples"].get(side, []) if row.key in results["rows"] else []
+    return results[row.key]["samples"].get(side, []) if row.key in results else []
 
 
 def _number(value: float) -> str:
@@ -137,74 +113,67 @@ def ratio(results: Results, row: Row, side: str) -> float | None:
     return statistics.median(one / other if row.more_is_better else other / one for one, other in pairs)
 
 
-def is_met(results: Results, row: Row) -> bool | None:
-    """Return None if the row has no target or no measurement."""
-    if row.at_most and (ours := _samples(results, row, "rustray")):
-        return statistics.median(ours) <= row.at_most
-    times = ratio(results, row, row.sides[1]) if row.target else None
-    return None if times is None else times >= row.target
-
-
 def table(header: list[str], lines: list[list[str]]) -> str:
     rule = ["---", *["---:"] * (len(header) - 1)]
     return "".join(f"| {' | '.join(line)} |\n" for line in [header, rule, *lines])
 
 
+def _measured(results: Results, rows: list[Row]) -> list[Row]:
+    return [row for row in rows if _samples(results, row, "rustray")]
+
+
 def _line(results: Results, row: Row) -> list[str]:
-    others = [f"{SIDES[side]} {value}" for side in row.sides[1:] if (value := _value(results, row, side))]
-    times = ratio(results, row, row.sides[1]) if row.rivals else None
-    target = f"{row.target:g}x" if row.target else f"at most {row.at_most:g}" if row.at_most else ""
-    met = {True: "yes", False: "**no**", None: ""}[is_met(results, row)]
-    ours, rounds = _value(results, row, "rustray") or "not measured", len(_samples(results, row, "rustray"))
-    return [
-        row.title,
-        ours,
-        "; ".join(others),
-        f"{_number(times)}x" if times else "",
-        target,
-        met,
-        str(rounds),
-    ]
+    rivals = [side for side in row.sides[1:] if _samples(results, row, side)]
+    others = "; ".join(f"{SIDES[side]} {_value(results, row, side)}" for side in rivals)
+    shown_ratio = ""
+    if rivals and (times := ratio(results, row, rivals[0])):
+        shown_ratio = f"{_number(times)}x"
+    rounds = len(_samples(results, row, "rustray"))
+    return [row.title, _value(results, row, "rustray"), others, shown_ratio, str(rounds)]
 
 
 def conditions(results: Results, rows: list[Row]) -> str:
-    measured = [results["rows"][row.key] for row in rows if row.key in results["rows"]]
-    texts = sorted({f"Measured on {each['date']}: {each['machine']}." for each in measured})
-    if busy := sum(each["busy_cores"] >= QUIET_CORES for each in measured):
-        texts.append(f"**Other programs used the machine during {busy} of the rows.**")
-    return "\n".join(texts or ["Nothing is measured yet."]) + "\n"
+    """Say when and where the rows were measured. After a full run, they have one date and one machine."""
+    measured = [results[row.key] for row in _measured(results, rows)]
+    if not measured:
+        return "Nothing is measured yet.\n"
+    dates = sorted({entry["date"] for entry in measured})
+    when = f"on {dates[0]}" if len(dates) == 1 else f"from {dates[0]} to {dates[-1]}"
+    machines = "; or ".join(sorted({entry["machine"] for entry in measured}))
+    text = f"Measured {when}: {machines}.\n"
+    if busy := sum(entry["busy_cores"] >= QUIET_CORES for entry in measured):
+        text += f"**Other programs used the machine during {busy} of the rows.**\n"
+    return text
 
 
 def tables(results: Results, rows: list[Row]) -> str:
-    header = ["work", "RustRay", "others", "ratio", "target", "met", "rounds"]
     parts = [conditions(results, rows)]
-    for section in dict.fromkeys(row.section for row in rows):
-        lines = [_line(results, row) for row in rows if row.section == section]
-        parts += [f"## {section}\n", table(header, lines)]
+    for title, section in SECTIONS.items():
+        if lines := [_line(results, row) for row in _measured(results, section) if row in rows]:
+            parts += [f"## {title}\n", table(["work", "RustRay", "others", "ratio", "rounds"], lines)]
     return "\n".join(parts)
 
 
+def losses(results: Results) -> str:
+    """List each row in which any other side is better. The largest loss comes first."""
+    lines = []
+    for row in ROWS:
+        for side in row.sides[1:]:
+            times = ratio(results, row, side)
+            if times is not None and times < LOSS:
+                line = f"- {row.title}: {SIDES[side]} is **{_number(1 / times)} times** better. {row.reason}"
+                lines.append((times, line.rstrip()))
+    return "## Where RustRay loses\n\n" + "".join(f"{line}\n" for _times, line in sorted(lines))
+
+
 def results_page(results: Results) -> str:
-    short = [
-        f"- {row.title}: {results['notes'].get(row.key, 'see the table.')}\n"
-        for row in ROWS
-        if is_met(results, row) is False
-    ]
-    lost = [
-        f"- {row.title}: {SIDES[side]} is {_number(1 / times)} times better.\n"
-        for row in ROWS
-        for side in row.sides[1:]
-        if side != "script" and (times := ratio(results, row, side)) and times < 0.95
-    ]
-    parts = [INTRODUCTION, tables(results, ROWS)]
-    for title, lines in (("Targets that are not met", short), ("Where RustRay loses", lost)):
-        parts += [f"## {title}\n", "".join(lines)] if lines else []
-    return "\n".join([*parts, CACHED_MAP, SLOW_LINKS, METHOD])
+    return "\n".join([INTRODUCTION, tables(results, ROWS), losses(results), SLOW_LINKS, METHOD])
 
 
 def pages(results: Results) -> dict[Path, str]:
     """Return the content of the two pages."""
-    rows, sides = [row for row in ROWS if row.in_readme], ["rustray", "loky", "pool", "dask", "ray"]
+    rows = [row for row in _measured(results, ROWS) if row.in_readme]
+    sides = ["rustray", "loky", "pool", "dask", "ray"]
     lines = [[row.title, *(_value(results, row, side) for side in sides)] for row in rows]
     text = f"{table(['', *(SIDES[side] for side in sides)], lines)}\n{conditions(results, rows)}"
     readme = HERE.parent / "README.md"

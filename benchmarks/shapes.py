@@ -1,4 +1,4 @@
-"""The work of the rows about maps, and of the examples. Each function runs in a new process, and gets the side's name.
+"""The work of the rows about maps, and of the examples. Each function starts its own workers, and gets the side's name.
 
 The global data exists before the workers start, so `Pool` inherits it. RustRay sends it, and that time counts.
 """
@@ -11,14 +11,14 @@ import random
 import statistics
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator
+from functools import cache, partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import pandas as pd
-from systems import WORKERS, Kernel, Pool, RayApi, System
+from systems import WORKERS, Kernel, Pool, RayApi, System, wait_until_idle
 
 size = 1.0
 data: Any = None
@@ -34,9 +34,11 @@ def started(side: str, workers: int = WORKERS) -> Iterator[System]:
     system = Pool(workers) if side == "pool" else RayApi("rustray", workers)
     try:
         system.map(norm, [np.ones(2)] * workers)
-        time.sleep(4 * size * (side == "rustray"))  # its zygote imports NumPy and pandas
+        if side == "rustray":
+            wait_until_idle()  # its zygote imports NumPy and pandas
+        nap_s = size * min(0.2, 0.015 * workers)
         for _ in range(3):
-            system.map(time.sleep, [0.2 * size] * 3 * workers)  # now all workers have started
+            system.map(time.sleep, [nap_s] * 3 * workers)  # now all workers have started
         yield system
     finally:
         system.stop()
@@ -61,18 +63,18 @@ def _repeated(function: Callable[[int], object], maps: int, system: System) -> o
 
 
 def small_maps(side: str) -> float:
-    maps = scaled(300)
+    maps = scaled(100)
     expected = [square(number) for number in range(maps - 1, maps + 31)]
     return timed(side, partial(_repeated, square, maps), expected)
 
 
 def small_maps_in_kernel(side: str) -> float:
-    if side == "script":
-        return small_maps("rustray")
+    if side == "pool":
+        return small_maps(side)
     with contextlib.closing(Kernel()) as kernel:
         kernel.run("def square(number): return number * number\nrustray.map(square, range(32))")
         began = time.perf_counter()
-        kernel.run(f"for step in range({scaled(300)}): rustray.map(square, list(range(step, step + 32)))")
+        kernel.run(f"for step in range({scaled(100)}): rustray.map(square, list(range(step, step + 32)))")
         return time.perf_counter() - began
 
 
@@ -83,7 +85,7 @@ def loss(shift: int) -> float:
 def small_maps_with_array(side: str) -> float:
     global data
     data = np.random.default_rng(0).random(1_000_000)
-    maps = scaled(100)
+    maps = scaled(30)
     expected = [loss(number) for number in range(maps - 1, maps + 31)]
     return timed(side, partial(_repeated, loss, maps), expected)
 
@@ -103,7 +105,7 @@ def spread(group: pd.DataFrame) -> float:
 
 def table_groups(side: str) -> float:
     rng = np.random.default_rng(0)
-    count = scaled(10_000)
+    count = scaled(5000)
     rows = 200 * count
     table = pd.DataFrame({"id": rng.integers(count, size=rows), "x": rng.random(rows), "y": rng.random(rows)})
 
@@ -119,7 +121,7 @@ def picture(number: int) -> Any:
 
 
 def large_results(side: str) -> float:
-    count = scaled(4000)
+    count = scaled(2000)
     return timed(side, lambda system: np.stack(system.map(picture, range(count)))[:, -1], range(count))
 
 
@@ -151,8 +153,8 @@ def look_up(number: int) -> int:
 
 def large_dict(side: str) -> float:
     global data
-    data = {f"key {number}": number for number in range(scaled(2_000_000))}
-    return timed(side, lambda system: system.map(look_up, range(scaled(400))), range(scaled(400)))
+    data = {f"key {number}": number for number in range(scaled(1_000_000))}
+    return timed(side, lambda system: system.map(look_up, range(scaled(200))), range(scaled(200)))
 
 
 def read_cell(number: int) -> int:
@@ -167,33 +169,39 @@ def large_table(side: str) -> float:
     return timed(side, lambda system: system.map(read_cell, range(scaled(400))), range(scaled(400)))
 
 
-def _sleeps(side: str, lengths: Sequence[float], workers: int, **pool_options: int) -> float:
-    options = pool_options if side == "pool" else {}
+def uneven_sleeps(side: str) -> float:
+    chance = random.Random(0)
+    lengths = [min(1.0, chance.lognormvariate(-4.2, 1.5)) for _ in range(scaled(2000))]
+    options = {"chunksize": 1} if side == "pool" else {}
     return timed(
         side,
         work=lambda system: system.api.map(time.sleep, lengths, **options),
         expected=[None] * len(lengths),
-        workers=scaled(workers),
+        workers=scaled(16),
     )
 
 
-def uneven_sleeps(side: str) -> float:
-    chance = random.Random(0)
-    lengths = [min(1.0, chance.lognormvariate(-4.2, 1.5)) for _ in range(scaled(2000))]
-    return _sleeps(side, lengths, workers=16, chunksize=1)
+class _Cost(NamedTuple):
+    seconds: float
+    element_cpu_s: float
+
+
+@cache
+def _many_sleeps(side: str) -> _Cost:
+    count = scaled(20_000)
+    with started(side, scaled(64)) as system:
+        began = time.perf_counter()
+        used = time.process_time()
+        assert system.map(time.sleep, [0.01] * count) == [None] * count, "wrong result"
+        return _Cost(time.perf_counter() - began, (time.process_time() - used) / count)
 
 
 def many_workers(side: str) -> float:
-    return _sleeps(side, [0.01] * scaled(20_000), workers=64)
+    return _many_sleeps(side).seconds
 
 
 def program_cpu(side: str) -> float:
-    """Return the microseconds of CPU that the program spends for an element of 10 ms, with 64 workers."""
-    count = scaled(20_000)
-    with started(side, scaled(64)) as system:
-        began = time.process_time()
-        system.map(time.sleep, [0.01] * count)
-        return (time.process_time() - began) / count * 1e6
+    return _many_sleeps(side).element_cpu_s * 1e6
 
 
 # -- the examples ----------------------------------------------------------------------------------------------
@@ -204,28 +212,30 @@ def _example(name: str) -> Any:
     return importlib.import_module(name)
 
 
-def _typical(side: str, alone: Callable[[], object], together: Callable[[], object]) -> float:
-    """Return the median seconds on one core or on the cluster. The first run does not count."""
+def _typical(side: str, work: Callable[[], object], warm_up: Callable[[], object]) -> float:
+    """Repeat the work for about a second, and return the median of its seconds."""
     with contextlib.nullcontext() if side == "one_core" else started(side):
+        warm_up()
         seconds: list[float] = []
-        while len(seconds) < 2 or sum(seconds) < 3 * size:
+        while sum(seconds) < size:
             began = time.perf_counter()
-            alone() if side == "one_core" else together()
+            work()
             seconds.append(time.perf_counter() - began)
-    return statistics.median(seconds[1:])
+    return statistics.median(seconds)
 
 
 def matrices(rows: int, side: str) -> float:
     example = _example("matrix_multiply")
-    left = example.photograph(scaled(rows))
-    right = example.cosines(scaled(rows))
-    return _typical(side, lambda: left @ right, lambda: example.multiply(left, right, tasks=4))
+    multiply: Any = np.matmul if side == "one_core" else partial(example.multiply, tasks=4)
+    work = partial(multiply, example.photograph(scaled(rows)), example.cosines(scaled(rows)))
+    return _typical(side, work, warm_up=work)
 
 
 def image(width: int, height: int, side: str) -> float:
     example = _example("image_filter")
     photo = example.photograph(scaled(width))[: scaled(height)].copy()
-    return _typical(side, lambda: example.remove_grain(photo), lambda: example.filter_image(photo, tasks=64))
+    apply = example.remove_grain if side == "one_core" else partial(example.filter_image, tasks=64)
+    return _typical(side, partial(apply, photo), warm_up=partial(apply, photo[:256, :256]))
 
 
 matrices_1000 = partial(matrices, 1000)

@@ -5,10 +5,13 @@ from __future__ import annotations
 import importlib
 import logging
 import multiprocessing
+import time
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any
+
+import psutil
 
 WORKERS = 2
 Function = Callable[..., Any]
@@ -194,6 +197,21 @@ class OtherNode(RayApi):
     def stop(self) -> None:
         self.api.shutdown()
         self._cluster.stop()
+
+
+def wait_until_idle() -> None:
+    """Let RustRay prepare its warm workers, as it does while a user writes the next cell. This takes at most 6 s."""
+    before = 0.0
+    for _ in range(12):
+        used = 0.0
+        for process in psutil.Process().children(recursive=True):
+            with suppress(psutil.NoSuchProcess):
+                times = process.cpu_times()
+                used += times.user + times.system
+        if abs(used - before) < 0.05:
+            return
+        before = used
+        time.sleep(0.5)
 
 
 def start(side: str, group: str) -> System:

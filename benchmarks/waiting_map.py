@@ -1,6 +1,6 @@
 """Measures a map that waits for a web service: 2,000 HTTP calls of 0.2 s, 100 at a time.
 
-    python -m benchmarks.waiting_map --rounds 3
+    python -m benchmarks.waiting_map --pairs 3
 
 Each side runs in a new process. Its time includes the start of its workers, but not `init`. Its memory is the
 proportional set size of all its processes, near the end. The client is aiohttp, which lets `gather` reach the limit
@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
-import statistics
 import sys
 import time
 from urllib.request import urlopen
@@ -67,7 +66,7 @@ def with_processes(urls: list[str]) -> float:
     return time.perf_counter() - began
 
 
-SIDES = {"gather": with_gather, "async": with_async_map, "processes": with_processes}
+SIDES = {"gather": with_gather, "rustray": with_async_map, "processes": with_processes}
 
 
 def memory_mib() -> float:
@@ -103,17 +102,20 @@ async def measure(side: str) -> tuple[float, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--sides", nargs="+", choices=SIDES, default=list(SIDES))
     parser.add_argument("--url", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.url:
         print(SIDES[arguments.sides[0]]([arguments.url] * COUNT))
         return
-    rounds = [{side: asyncio.run(measure(side)) for side in arguments.sides} for _ in range(arguments.rounds)]
-    for side in arguments.sides:
-        seconds, memory = zip(*(results[side] for results in rounds), strict=True)
-        print(f"{side}: {statistics.median(seconds):.2f} s, {statistics.median(memory):.0f} MiB")
+    for number in range(arguments.pairs):
+        for side in arguments.sides:
+            if side == "processes" and number > 0:
+                continue
+            seconds, memory = asyncio.run(measure(side))
+            print("waiting_seconds", side, seconds)
+            print("waiting_memory", side, memory, flush=True)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 
     python benchmarks/workloads.py SIDE ROW,ROW [SIZE]
 
-The rows must belong to one group. SIZE is a factor for the amount of work. Each output line is a row and its value.
+The rows must belong to one group. SIZE is a factor for the amount of work. Each output line is `KEY SIDE VALUE`.
 """
 
 from __future__ import annotations
@@ -21,10 +21,8 @@ from typing import Any
 
 import psutil
 from rows import ROWS
-from systems import WORKERS, Loky, Notebook, System, start
+from systems import WORKERS, Loky, Notebook, System, start, wait_until_idle
 
-THINK_S = 6.0
-"""Seconds between the start of RustRay and the first real work, in which a user would write the next cell."""
 size = 1.0
 ready_s = 0.0
 kept: dict[str, Any] = {}
@@ -121,21 +119,15 @@ def cell_map(system: System) -> float:
     return typical(lambda: system.map(increment, items), expected)
 
 
-def look_ups(system: System, **options: object) -> float:
+def look_ups(system: System) -> float:
     """Only the first run counts, because RustRay does not send an unchanged variable again."""
     table = {f"key {number}": number for number in range(scaled(200_000))}
     keys = list(table)[:200]
     expected = [table[key] for key in keys]
     if isinstance(system, Loky):
-        return timed(lambda: system.tasks(lambda key: table[key], keys, **options), expected)
+        return timed(lambda: system.tasks(lambda key: table[key], keys, batch_size=100), expected)
     assert isinstance(system, Notebook)
-    if "look_ups" not in kept:
-        kept["look_ups"] = timed(lambda: system.map_cell("table[x]", keys, table=table), expected)
-    return float(kept["look_ups"])
-
-
-def look_ups_by_hand(system: System) -> float:
-    return look_ups(system, batch_size=100)
+    return timed(lambda: system.map_cell("table[x]", keys, table=table), expected)
 
 
 # -- the cost of a task ----------------------------------------------------------------------------------------
@@ -267,7 +259,8 @@ def reading(system: System, function: Callable[[int], object]) -> float:
     def work() -> object:
         return system.get([submit(number) for number in numbers])
 
-    work()
+    system.get([submit(number) for number in numbers[:50]])
+    wait_until_idle()
     return typical(work, expected)
 
 
@@ -417,10 +410,11 @@ def main(side: str, keys: list[str]) -> None:
     results = os.fdopen(os.dup(1), "w", buffering=1)
     os.dup2(2, 1)  # libraries and progress bars print, too
     (group,) = {row.group for row in ROWS if row.key in keys}
-    if group in keys:
+    if keys[0] not in globals():
         shapes: Any = importlib.import_module("shapes")
         shapes.size = size
-        print(group, getattr(shapes, group)(side), file=results)
+        for key in keys:
+            print(key, side, getattr(shapes, key)(side), file=results)
         return
     if group in ("fits", "joblib"):  # as in the first cell of a notebook
         for name in ("pandas", "sklearn.linear_model", *(["sklearn.ensemble"] * (group == "joblib"))):
@@ -435,9 +429,9 @@ def main(side: str, keys: list[str]) -> None:
             ready_s = time.perf_counter() - began
             system.tasks(nap, [0.1] * 2 * WORKERS)  # now all workers have started
         if side == "rustray" and group in ("fits", "joblib"):
-            time.sleep(THINK_S)  # the other systems do nothing in advance
+            wait_until_idle()  # the other systems do nothing in advance
         for key in keys:
-            print(key, globals()[key](system), file=results)
+            print(key, side, globals()[key](system), file=results)
     finally:
         system.stop()
 

@@ -28,7 +28,7 @@ def test_the_pages_are_current(report: ModuleType) -> None:
         assert path.read_text() == text, "Run `python benchmarks/compare.py --rounds 0`."
 
 
-def test_the_page_shows_ratios_of_pairs_short_targets_losses_and_load(report: ModuleType) -> None:
+def test_the_page_shows_ratios_of_pairs_losses_and_load(report: ModuleType) -> None:
     samples = {
         "first_fits": {"rustray": [1, 2, 9], "loky": [2, 4, 9], "ray": [0.5]},
         "array_rows": {"rustray": [1], "pool": [4]},
@@ -39,12 +39,13 @@ def test_the_page_shows_ratios_of_pairs_short_targets_losses_and_load(report: Mo
         key: {"date": "D", "machine": "M", "busy_cores": 0, "samples": each} for key, each in samples.items()
     }
     rows["first_fits"]["busy_cores"] = 1
-    page = report.results_page({"notes": {"first_fits": "The reason."}, "rows": rows})
-    assert "| 2 s | joblib 4 s; Ray 0.5 s | 2x | 10x | **no** | 3 |" in page
-    assert "| 1 s | `Pool` 4 s | 4x | 2.5x | yes | 1 |" in page
+    page = report.results_page(rows)
+    assert "| 2 s | joblib 4 s; Ray 0.5 s | 2x | 3 |" in page
+    assert "| 1 s | `Pool` 4 s | 4x | 1 |" in page
     assert "| 4,000/s | `Pool` 1,000/s | 4x |" in page
-    assert "| at most 2 | yes |" in page
-    assert "scikit-learn: The reason.\n" in page and "scikit-learn: Ray is 4 times better.\n" in page
+    assert "scikit-learn: Ray is **4 times** better." in page
+    assert "a chain of" not in page and "## Tasks that read variables" not in page
+    assert page.count("Measured on D: M.") == 1
     assert "Other programs used the machine during 1 of the rows" in page
 
 
