@@ -32,7 +32,8 @@ INTRODUCTION = """\
 
 <!-- benchmarks/compare.py writes this page from results.json. Do not edit it. -->
 
-The ratio shows how many times better RustRay is than the first system under "others". Below 1x, [RustRay loses](#where-rustray-loses).
+The ratio shows how many times better RustRay is than the first system under "others".
+Below 1x, [RustRay loses](#where-rustray-loses).
 """
 SLOW_LINKS = """\
 ## Slow links
@@ -67,7 +68,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - Each system has two workers and runs in a new process. Libraries use one thread. [workloads.py](workloads.py) has
   the code, which checks the results.
 - RustRay and the first system under "others" run in turns, and the ratio is the median of these pairs. Further systems
-  run once, and so does Ray, which starts slowly. Short work is repeated for 0.6 s in each process. All values are medians.
+  run once, and so does Ray, which starts slowly. Short work is repeated for 0.6 s in each process.
+  All values are medians.
 - "joblib" is its default backend, loky. For the look-ups, it has `batch_size=100`, which is faster than its default.
   `Pool` is `multiprocessing.Pool` with forks, in a script.
 - [shapes.py](shapes.py) has the maps. `Pool` has started before the clock runs, and has inherited the global data. Rows
@@ -78,9 +80,9 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   link. The SSH link has a round trip of 100 ms, and its rows need root.
 - The matrices and the images use the programs in `examples/`. Their ratio is the speed-up of two workers.
 - Before the first fits and the grid search, the program has imported its libraries, and all workers have run an empty
-  task. RustRay then gets a few seconds for its [warm workers](../docs/scheduling.md#warm-workers), as while a user writes the
-  next cell. Without this pause, its workers import the libraries, too. With other systems, you can do these imports
-  in advance by hand.
+  task. RustRay then gets a few seconds for its [warm workers](../docs/scheduling.md#warm-workers), as while a user
+  writes the next cell. Without this pause, its workers import the libraries, too. With other systems, you can do
+  these imports in advance by hand.
 - The data that does not fit into the store is read from the system's cache of files, not from the disk.
 - 10,000 arguments, 3,000 results and a million queued tasks are the limits that Ray states for one node. Ray's
   million would take ten minutes here, so it is left out.

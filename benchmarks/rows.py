@@ -97,7 +97,8 @@ def _large_values(engine: str) -> list[Row]:
 # fmt: off
 SECTIONS = {
     "Real work": [
-        Row("grid_search", "a first `GridSearchCV` of 40 small forests", "s", "joblib", "loky dask ray", in_readme=True),
+        Row("grid_search", "a first `GridSearchCV` of 40 small forests", "s", "joblib", "loky dask ray",
+            in_readme=True),
         Row("first_fits", "the first four small fits with pandas and scikit-learn", "s", "fits", "loky pool dask ray",
             in_readme=True, reason=FORKS),
         Row("worker_memory", "private memory of a worker after such fits", "MiB", "fits", "loky pool dask ray",
@@ -169,7 +170,8 @@ SECTIONS = {
         Row("many_arguments", "a task with 10,000 refs as arguments", "s", "store", "ray", once=True),
         Row("many_results", "a task with 3,000 results", "s", "store", "ray", once=True),
         Row("million_tasks", "a million queued tasks", "s", "store", once=True),
-        Row("put_large", "`put` of 100 MB into memory that the store has used before", "GB/s", "store", "ray", once=True),
+        Row("put_large", "`put` of 100 MB into memory that the store has used before", "GB/s", "store", "ray",
+            once=True),
         Row("get_large", "`get` of 100 MB, without reading it", "µs", "store", "ray", once=True),
         Row("write_through", "write 1.6 GB through a store of 0.5 GB", "GB/s", "store", "ray", once=True),
         Row("read_through", "read 1.6 GB through a store of 0.5 GB", "GB/s", "store", "ray", once=True),

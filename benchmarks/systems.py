@@ -201,7 +201,8 @@ class OtherNode(RayApi):
 
 def wait_until_idle() -> None:
     """Let RustRay prepare its warm workers, as it does while a user writes the next cell. This takes at most 6 s."""
-    before = 0.0
+    time.sleep(1.2)  # it begins one second after the last import
+    before = -1.0
     for _ in range(12):
         used = 0.0
         for process in psutil.Process().children(recursive=True):
@@ -211,7 +212,7 @@ def wait_until_idle() -> None:
         if abs(used - before) < 0.05:
             return
         before = used
-        time.sleep(0.5)
+        time.sleep(0.4)
 
 
 def start(side: str, group: str) -> System:

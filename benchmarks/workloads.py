@@ -259,8 +259,7 @@ def reading(system: System, function: Callable[[int], object]) -> float:
     def work() -> object:
         return system.get([submit(number) for number in numbers])
 
-    system.get([submit(number) for number in numbers[:50]])
-    wait_until_idle()
+    work()
     return typical(work, expected)
 
 
