@@ -172,6 +172,12 @@ class BatchFiles:
         """Observe this thread or coroutine. `position` gives the element that it runs at the moment."""
         return events.observing(Observation(self, position))
 
+    def share(self) -> None:
+        """Another element may have got the content of the files that were read so far. So they are kept."""
+        self.observer.keep(
+            _inputs(files.stamps(has_unseen_writes=False) for files in list(self.elements.values()))
+        )
+
     def end_group(self, positions: range, reason: str) -> None:
         """One call has computed these elements, so all have the files of the first. With a `reason`, none is saved."""
         if reason:

@@ -509,6 +509,7 @@ class Running(Struct, eq=False):
     elements: int = 0  # how many elements of a map it has run
     only_element: int | None = None  # the index of the element, in a batch with only one
     find_element: Callable[[], int | None] | None = None  # while a larger batch runs
+    is_cancelled: bool = False  # its code has got the interrupt or the CancelledError, and may have caught it
 
     @property
     def element(self) -> int | None:

@@ -588,7 +588,12 @@ def is_retried_on(task: Task, error: bytes) -> bool:
 def includes_error(wanted: RetryOn, error: bytes) -> bool:
     """Return whether this value of `retry_exceptions` includes a packed error."""
     cause = error_packing.user_exception(error) if wanted else None
-    return cause is not None and (not isinstance(wanted, tuple) or isinstance(cause, wanted))
+    if cause is None or not isinstance(wanted, tuple):
+        return cause is not None
+    if isinstance(cause, BaseExceptionGroup):  # as from `asyncio.TaskGroup`
+        _included, others = cause.split(wanted)
+        return others is None
+    return isinstance(cause, wanted)
 
 
 def results_of(outcome: Outcome) -> Sequence[Result]:

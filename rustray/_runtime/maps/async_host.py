@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from time import perf_counter
 from typing import Any
 
+from rustray._base.errors import WorkerExitedError
 from rustray._base.errors.error_packing import pack_error
 from rustray._base.errors.task_error import Frame, user_stack
 from rustray._base.text.code import line_of
@@ -22,10 +23,10 @@ from rustray._pickling.serialization import Packed, deserialize
 from rustray._runtime.cache.observer import BatchFiles
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Running
-from rustray._runtime.maps.async_loop import CpuMeter, ElementThreads, element_threads, lasting_loop, run_in
+from rustray._runtime.maps.async_loop import AsyncElement, CpuMeter, current_element, lasting_loop, run_in
 from rustray._runtime.maps.batch import BatchRunner, has_failed_to_load
 from rustray._runtime.maps.groups import rows_of, wrong_result
-from rustray._runtime.maps.limits import WARM_UP_S
+from rustray._runtime.maps.limits import SEND_S, SEND_TURNS, WARM_UP_S
 from rustray._runtime.maps.records import Elements, Item, Outcome, decode, encode, items_text
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.coroutines import time_limit
@@ -36,8 +37,6 @@ LINE_EVERY_S = 2.0
 """A long element reports its line at this interval."""
 SEARCH_EVERY_S = 1.0
 """The time between two searches for changed variables."""
-SEND_S = 0.05
-"""A call needs several turns of the loop to send its request. The rate limit counts it from this much later."""
 SPARE_THREADS = 32
 """An element may use several threads at once."""
 
@@ -49,7 +48,7 @@ class AsyncHost:
         self._loop = lasting_loop()
         self._pool = ThreadPoolExecutor(concurrency + SPARE_THREADS, "rustray-map-element")
         self._calls: set[asyncio.Task[Any]] = set()
-        self._lingering: dict[int, ElementThreads] = {}
+        self._lingering: dict[int, AsyncElement] = {}
         self._cpu = CpuMeter()
         self._send_s = WARM_UP_S
         self._next_search = 0.0
@@ -79,13 +78,15 @@ class AsyncHost:
             outcome, error = await run_in(self._loop, self._run(task, elements, source))
         finally:
             self._calls.remove(call)
+        if task.is_cancelled:  # the code has caught the cancellation, so its value is not a result
+            raise asyncio.CancelledError
         if error is not None:
             raise PartialFailure(error, {0: outcome})
         return outcome, None
 
     async def join_threads(self, number: int) -> None:
         """Wait for the threads that the call with this number has left."""
-        futures = self._lingering.pop(number).running()
+        futures = self._lingering.pop(number).running_threads()
         await asyncio.gather(*map(asyncio.wrap_future, futures), return_exceptions=True)
 
     async def cancel(self) -> None:
@@ -111,9 +112,9 @@ class AsyncHost:
         task.input = items_text(items)
         if len(items) == 1:
             task.only_element = elements.indices[0]
-        threads = ElementThreads(self._pool)
-        element_threads.set(threads)
         files = BatchFiles(loaded.observer, overlaps=True)
+        element = AsyncElement(self._pool, on_sharing=files.share)
+        current_element.set(element)
         error = None
         began = perf_counter()
         try:
@@ -123,9 +124,16 @@ class AsyncHost:
             if _is_own_cancellation(raised):
                 raise
             error = raised
+            if type(raised) is SystemExit:  # the end of the worker would repeat all its open calls
+                error = WorkerExitedError(
+                    f"{self._runner.name}() called sys.exit({raised.code!r}). Return a value, or raise an exception.",
+                    exit_code=raised.code if isinstance(raised.code, int) else int(bool(raised.code)),
+                )
             outcome = Outcome([None], has_raised=True, has_failed_to_load=has_failed_to_load(raised))
             if len(items) > 1 and not outcome.has_failed_to_load:
                 outcome.failed_group = len(items)
+        finally:
+            element.on_sharing = None  # a connection keeps the context of the element that has opened it
         count = len(outcome.values)
         task.elements = count
         outcome.seconds = array("d", [(perf_counter() - began) / count]) * count
@@ -135,9 +143,9 @@ class AsyncHost:
             self._next_search = perf_counter() + SEARCH_EVERY_S
             outcome.changed = loaded.copy.change()
         outcome.is_loop_busy = self._cpu.is_busy()
-        if threads.running():
+        if element.running_threads():
             outcome.has_threads = True
-            self._lingering[task.number] = threads
+            self._lingering[task.number] = element
         return outcome, error
 
     async def _call(self, task: Running, items: Any, *, is_group: bool) -> Outcome:
@@ -176,7 +184,13 @@ class AsyncHost:
         call = asyncio.current_task()
         assert call is not None
 
-        def report_begun() -> None:
+        turn_s = self._send_s / SEND_TURNS
+
+        def report_begun(after_turns: int) -> None:
+            # One long timer would also expire while the loop is blocked, and the call cannot send.
+            if after_turns:
+                timers["begun"] = self._loop.call_later(turn_s, report_begun, after_turns - 1)
+                return
             self._send_s = SEND_S
             task.notify(CallBegun())
             task.channel.flush()
@@ -187,7 +201,7 @@ class AsyncHost:
 
         timers = {"line": self._loop.call_later(LINE_EVERY_S, report_line)}
         if self._runner.has_rate:
-            timers["begun"] = self._loop.call_later(self._send_s, report_begun)
+            report_begun(after_turns=SEND_TURNS)
         try:
             yield
             self._send_s = SEND_S

@@ -5,11 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import functools
+import gc
 import threading
 import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
+from weakref import WeakSet
+
+from rustray._pickling.integrations.event_loop import report_wakeups
 
 T = TypeVar("T")
 
@@ -18,27 +22,39 @@ BUSY_SHARE = 0.6
 BUSY_S = 1.0
 
 
-class ElementThreads:
-    """The calls that one element has passed to the loop's default executor, as `asyncio.to_thread` does."""
+class AsyncElement:
+    """A running element, and the calls that it has passed to the loop's default executor, as `to_thread` does.
 
-    def __init__(self, pool: ThreadPoolExecutor) -> None:
+    `on_sharing` is called when it wakes another element, to which it may pass data in this way.
+    """
+
+    def __init__(self, pool: ThreadPoolExecutor, on_sharing: Callable[[], None]) -> None:
+        self.on_sharing: Callable[[], None] | None = on_sharing
         self._pool = pool
         self._futures: set[Future[Any]] = set()
 
     def submit(self, function: Callable[[], T]) -> Future[T]:
         # Unlike `to_thread`, `run_in_executor` passes no context. Output and observed files need it.
-        future = self._pool.submit(contextvars.copy_context().run, function)
+        future = self._pool.submit(self._run_in_thread, contextvars.copy_context(), function)
         self._futures.add(future)
         future.add_done_callback(self._futures.discard)
         return future
 
-    def running(self) -> list[Future[Any]]:
+    def _run_in_thread(self, context: contextvars.Context, function: Callable[[], T]) -> T:
+        current_element.set(self)  # the thread completes the future outside of `context`
+        return context.run(function)
+
+    def running_threads(self) -> list[Future[Any]]:
         return [future for future in self._futures.copy() if not future.done()]
 
 
-element_threads: contextvars.ContextVar[ElementThreads | None] = contextvars.ContextVar(
-    "threads", default=None
-)
+current_element: contextvars.ContextVar[AsyncElement | None] = contextvars.ContextVar("element", default=None)
+
+
+def _on_wakeup(woken: contextvars.Context) -> None:
+    element = current_element.get()
+    if element is not None and element.on_sharing and woken.get(current_element) not in (None, element):
+        element.on_sharing()
 
 
 class _DefaultExecutor(ThreadPoolExecutor):
@@ -46,13 +62,23 @@ class _DefaultExecutor(ThreadPoolExecutor):
 
     def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         call = functools.partial(function, *args, **kwargs)
-        if (threads := element_threads.get()) is not None:
-            return threads.submit(call)
+        if (element := current_element.get()) is not None:
+            return element.submit(call)
         return super().submit(call)
 
 
 _loop: asyncio.AbstractEventLoop | None = None
 _creating = threading.Lock()
+_engine_locks: WeakSet[object] = WeakSet()
+
+
+def _locks() -> list[object]:
+    kinds = {
+        id(asyncio.Lock),
+        id(asyncio.Semaphore),
+        id(asyncio.BoundedSemaphore),
+    }  # a class may have no hash
+    return [value for value in gc.get_objects() if id(type(value)) in kinds]
 
 
 def lasting_loop() -> asyncio.AbstractEventLoop:
@@ -70,6 +96,8 @@ def lasting_loop() -> asyncio.AbstractEventLoop:
                 _loop = asyncio.new_event_loop()
                 threading.Thread(target=_loop.run_forever, name="rustray-map-loop", daemon=True).start()
             _loop.set_default_executor(_DefaultExecutor())
+            report_wakeups(_loop, _on_wakeup)
+            _engine_locks.update(_locks())
         return _loop
 
 
@@ -81,12 +109,16 @@ async def run_in(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any,
 
 
 class CpuMeter:
-    """Measures this process from the first call of `is_busy`, so that the imports before it do not count."""
+    """Measures this process from the first call of `is_busy`, so that the imports before it do not count.
+
+    A process with a lock or a semaphore is never busy. A further worker would have a copy, which excludes nothing.
+    """
 
     def __init__(self) -> None:
         self._since: float | None = None
         self._used = 0.0
         self._is_busy = False
+        self._has_locks = False
 
     def is_busy(self) -> bool:
         now = time.monotonic()
@@ -94,6 +126,8 @@ class CpuMeter:
             used = time.process_time()
             if self._since is not None:
                 self._is_busy = used - self._used > BUSY_SHARE * (now - self._since)
+            if self._is_busy and not self._has_locks:
+                self._has_locks = any(lock not in _engine_locks for lock in _locks())
             self._since = now
             self._used = used
-        return self._is_busy
+        return self._is_busy and not self._has_locks

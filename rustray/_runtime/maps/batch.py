@@ -34,7 +34,7 @@ from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS, Running
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.groups import HAS_DRAWN, rows_of, wrong_result
 from rustray._runtime.maps.kinds import MapKind
-from rustray._runtime.maps.limits import WARM_UP_S
+from rustray._runtime.maps.limits import SEND_S, WARM_UP_S
 from rustray._runtime.maps.random_numbers import SeededElement, SeededSnapshot, seeded_element
 from rustray._runtime.maps.records import (
     COPIED_BYTES,
@@ -152,12 +152,12 @@ class BatchRunner:
         if task.clock is not None:
             task.clock.stop()  # the limit is for each element
         files = opened_files.count
-        warm_up_s = 0.0
+        send_s = SEND_S
         loaded = self._copies.pop(threading.get_ident(), None)
         if loaded is None or loaded.map != elements.map or not loaded.copy.copy.enter():
             del loaded  # free the old variables before the new ones need memory
             loaded = self.load(elements.map)
-            warm_up_s = WARM_UP_S
+            send_s = WARM_UP_S
         _map, settings, copy, observer, loads = loaded
         items = loaded.items_of(elements, source)
         observed = BatchFiles(observer) if observer else None
@@ -171,7 +171,7 @@ class BatchRunner:
         with use_settings(settings):
             call = self._caller(task, copy, elements)
             if self.has_rate:
-                run.report_begun(after_s=warm_up_s)
+                run.report_begun(after_s=send_s)
             if observed is None or loads is None:
                 error = run.run(call, items)
             else:
@@ -256,6 +256,7 @@ class _Run:
         ticks = current().on_tick
         what = f"the result of {self._name}()"
         untimed = 0
+        task = self._task
         self._items = items
         self._task.input = items_text(items)
         ticks.append(self._tick)
@@ -267,6 +268,8 @@ class _Run:
             for item in items:
                 try:
                     value = call(item)
+                    if task.is_cancelled:
+                        self._refuse_value()
                     if type(value) not in NUMBERS and type(value := encode(value, what)) is Item:
                         self._add_size(value.size)
                 except Exception as error:
@@ -302,12 +305,12 @@ class _Run:
 
     def report_begun(self, after_s: float) -> None:
         """Let the rate limit know that the call has begun. The end of the batch shows this too."""
-        if after_s:
-            self._begun_at = perf_counter() + after_s
-        else:
-            self._begun_at = math.inf
-            self._task.notify(CallBegun())
-            self._task.channel.flush()
+        self._begun_at = perf_counter() + after_s
+
+    def _refuse_value(self) -> None:
+        """The code has caught the interrupt of a stop, as `except:` does. Its value must not be saved as a result."""
+        if self._files is not None:  # a cell without `--map` may end early in this way
+            raise KeyboardInterrupt("the task was cancelled")
 
     def element(self) -> int | None:
         """Return the index of the element that runs, or None for a group of several."""
@@ -324,6 +327,8 @@ class _Run:
             began = perf_counter()
             try:
                 result = call(group)
+                if self._task.is_cancelled:
+                    self._refuse_value()
                 error = wrong_result(self._name, result, group)
                 values = [None] * count if error else [encode(row, what) for row in rows_of(result, count)]
             except BaseException as raised:
@@ -376,7 +381,9 @@ class _Run:
             now = perf_counter()
             count = len(self.outcome.values)
             if now >= self._begun_at:
-                self.report_begun(after_s=0.0)
+                self._begun_at = math.inf
+                self._task.notify(CallBegun())
+                self._task.channel.flush()
             if now > self._deadline:
                 self._deadline = 0.0  # it also ends a group
             if count != self._seen and self._due != float("inf"):

@@ -24,6 +24,10 @@ RATE_MARGIN = 1.05
 """Requests need different times to reach a service, so a second of the rate limit lasts a little longer."""
 CATCH_UP_S = 0.02
 """A tick may be this late without lowering the rate."""
+SEND_S = 0.05
+"""The time that a call gets to send its request."""
+SEND_TURNS = 25
+"""An async call also gets this many turns of its event loop, however long a busy or blocked loop needs for them."""
 WARM_UP_S = 2.0
 """The first calls of a worker import libraries and connect. They may need this long to reach their service."""
 FAILURES_IN_A_ROW = 50
@@ -43,6 +47,11 @@ class CallRules:
     retry_delay: float = RETRY_DELAY_S
 
     @property
+    def calls_service(self) -> bool:
+        """Whether a repeated call may cost money, however quick it is."""
+        return self.is_async or self.max_rate is not None
+
+    @property
     def core_retries_crashes(self) -> bool:
         """Usually a task repeats itself after a crash. But that would pass the rate limit, or need the dead actor."""
         return self.is_async or self.max_rate is not None
@@ -55,7 +64,7 @@ class RateLimit:
     """Spreads calls evenly, and lets at most `rate` of them begin in any second.
 
     Submitted calls may wait for a worker, and then begin all at once. So a call counts from its submission until
-    one second after it is known to have begun.
+    one second after it has ended, or after its worker reports that it has had the time to send its request.
     """
 
     def __init__(self, rate: float) -> None:

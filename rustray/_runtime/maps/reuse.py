@@ -65,6 +65,7 @@ class Reuse:
         resume: Resume,
         access: FileAccess,
         is_lazy: bool,
+        calls_service: bool,
     ) -> None:
         self._subject = subject
         self._state = state
@@ -73,7 +74,9 @@ class Reuse:
         self._is_forced = resume == "force"
         self._fingerprint = functools.cache(lambda: Fingerprint(subject, options, splitter.seeds))
         uses_runs = resume is True or self._is_forced
-        self._saver = Saver(subject, self._fingerprint, state, access, expects_stop=uses_runs)
+        self._saver = Saver(
+            subject, self._fingerprint, state, access, expects_stop=uses_runs, calls_service=calls_service
+        )
         self._repeats: Counter[bytes] = Counter()
         self._given: dict[bytes, list[tuple[object, float]]] = defaultdict(list)
         # If an element of another map has started this one, it depends on the same files.

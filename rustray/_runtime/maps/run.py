@@ -270,6 +270,7 @@ class MapRun(MapReader):
                 resume=resume,
                 access=file_access(session, options),
                 is_lazy=is_lazy,
+                calls_service=rules.calls_service,
             )
             inputs.describe = self._reuse.describe
         runner = BatchRunner(

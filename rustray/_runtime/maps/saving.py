@@ -87,6 +87,8 @@ class _Unsaved(NamedTuple):
 class Saver:
     """Saves the values of one map. With `expects_stop`, as for `resume`, each value is saved at once.
 
+    The same holds with `calls_service`, because the run time of a call says nothing about its price.
+
     Attributes
     ----------
     cache_keys
@@ -101,12 +103,14 @@ class Saver:
         access: FileAccess,
         *,
         expects_stop: bool,
+        calls_service: bool,
     ) -> None:
         self._subject = subject
         self._fingerprint = fingerprint
         self._state = state
         self._access = access
         self._expects_stop = expects_stop
+        self._calls_service = calls_service
         self._store = store_folder()
         self._folder = os.getcwd()
         self.runs = Runs(self._store, subject.name, lambda: fingerprint().variables)
@@ -138,7 +142,9 @@ class Saver:
 
     @functools.cached_property
     def stamper(self) -> Stamper:
-        return Stamper(self.recorder.new_files(), self._store, self._access)
+        return Stamper(
+            self.recorder.new_files(), self._store, self._access, may_pause=not self._calls_service
+        )
 
     @property
     def is_requested(self) -> bool:
@@ -158,8 +164,8 @@ class Saver:
             if outcome.reads is not None:
                 seconds = outcome.seconds[piece.offset : piece.offset + len(piece.indices)]
                 self._credit_s += sum(seconds) / SLOW_SHARE
-        is_due = self._expects_stop or time.monotonic() >= self._due
-        if self.is_requested:
+        is_due = self._expects_stop or self._calls_service or time.monotonic() >= self._due
+        if self.is_requested or self._calls_service:
             self._begin(most=len(self._state.values))
         elif is_due:
             self._save_affordable()

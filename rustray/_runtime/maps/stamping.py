@@ -28,7 +28,8 @@ class Stamper:
         The results, whose baseline is saved. The caller removes them.
     """
 
-    def __init__(self, files: RunFiles, store: str, access: FileAccess) -> None:
+    def __init__(self, files: RunFiles, store: str, access: FileAccess, *, may_pause: bool = True) -> None:
+        self._max_pause_s = MAX_PAUSE_S if may_pause else 0.0
         self.files = files
         self.baselines = Baselines(store)
         self.ready: list[Stamped] = []
@@ -96,7 +97,7 @@ class Stamper:
         began = time.thread_time()
         yield from files.update(is_last=is_last)
         self.baselines.save(files)
-        self._due = time.monotonic() + min(SLOW_SHARE * (time.thread_time() - began), MAX_PAUSE_S)
+        self._due = time.monotonic() + min(SLOW_SHARE * (time.thread_time() - began), self._max_pause_s)
         shared = files.key, files.baseline.version
         without_files = Evidence({}, (), *shared)
         for finished, group in zip(waiting, groups, strict=True):

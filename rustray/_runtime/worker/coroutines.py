@@ -79,13 +79,17 @@ class Coroutines(ConcurrentCalls):
         return sum(group.drop_waiting() for group in self._groups.values())
 
 
+class _Slots(asyncio.Semaphore):
+    """Has its own class, so that a map does not take it for a semaphore of the user."""
+
+
 class _Group:
     """The event loop and the calls of one concurrency group. At most `limit` calls run at the same time."""
 
     def __init__(self, calls: Coroutines, limit: int) -> None:
         self._calls = calls
         self._host = calls.host
-        self._slots = asyncio.Semaphore(limit)
+        self._slots = _Slots(limit)
         self._waiting: dict[Key, Call] = {}
         self.tasks: dict[Key, asyncio.Task[None]] = {}
         self._kept: set[asyncio.Task[None]] = set()
@@ -125,6 +129,7 @@ class _Group:
             self._host.answer_cancelled(channel, waiting)
             self._host.on_finished()
         elif key in self.tasks:
+            self._calls.running[key].is_cancelled = True
             self.tasks[key].cancel()
 
     def drop_waiting(self) -> int:

@@ -99,6 +99,8 @@ class Interruption:
         is_own, self._has_signalled = self._has_signalled, False
         if self._on_ray and not (is_own or self.overdue):
             self.interrupted = current
+            if current is not None:
+                current.is_cancelled = True
             raise KeyboardInterrupt
         if (
             current is None
@@ -117,4 +119,5 @@ class Interruption:
             raise KeyboardInterrupt("the task has reached its time limit")
         self.cancelled = None
         self.interrupted = current
+        current.is_cancelled = True
         raise KeyboardInterrupt("the task was cancelled")

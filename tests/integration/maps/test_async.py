@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import os
 import random
+import sys
 import threading
 import time
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
 
 import rustray
 from rustray import errors
-from tests.support import Gate, eventually, tick, ticks
+from tests.support import WAIT_S, Gate, eventually, tick, ticks
 
 pytestmark = pytest.mark.usefixtures("cluster")
 
@@ -111,6 +114,88 @@ def test_the_cache_watches_the_files_of_each_element(tmp_path: Path) -> None:
     paths[1].write_text("newer")
     second = rustray.map(read, paths, cache=True)
     assert second[::2] == first[::2] and second[1][0] == "newer"
+
+
+@pytest.mark.slow
+def test_elements_with_a_lock_stay_in_one_worker() -> None:
+    lock = asyncio.Lock()
+
+    async def compute(_number: int) -> int:
+        from rustray._runtime.maps import async_loop
+
+        async_loop.BUSY_SHARE = async_loop.BUSY_S = 0.0
+        async with lock:
+            await asyncio.sleep(0.05)
+        return os.getpid()
+
+    assert len(set(rustray.map(compute, range(60), max_concurrency=4))) == 1
+
+
+@pytest.mark.parametrize("is_task", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_a_file_counts_for_all_elements_that_await_its_content(tmp_path: Path, is_task: bool) -> None:
+    hidden = str(tmp_path / "data")[::-1]  # a path in a variable would count anyway
+    shared: list[Any] = []
+
+    def read() -> str:
+        while len(shared) < 2:
+            time.sleep(0.01)
+        shared.clear()  # no variable shows afterwards that the elements have shared something
+        return Path(hidden[::-1]).read_text()
+
+    async def read_once(_number: int) -> str:
+        if shared:
+            future = shared[0]
+        elif is_task:
+            future = asyncio.create_task(asyncio.to_thread(read))
+        else:
+            future = asyncio.get_running_loop().run_in_executor(None, read)
+        shared.append(future)
+        return await future
+
+    for text in "old", "newer":
+        (tmp_path / "data").write_text(text)
+        assert rustray.map(read_once, range(2), cache=True, timeout=WAIT_S) == [text, text]
+
+
+@pytest.mark.parametrize("is_async", [True, False])
+def test_an_element_that_catches_the_stop_has_no_value(tmp_path: Path, is_async: bool) -> None:
+    gate = Gate(tmp_path / "gate")
+
+    def ask(_number: int) -> str:
+        with contextlib.suppress(BaseException):
+            gate.wait()
+            return "answer"
+        return "fallback"
+
+    async def ask_async(number: int) -> str:
+        with contextlib.suppress(BaseException):
+            return await asyncio.to_thread(ask, number)
+        return "fallback"
+
+    function = ask_async if is_async else ask
+    results = rustray.map(function, [0], block=False)
+    eventually(lambda: gate.waiters == 1)
+    results.cancel()
+    gate.open()
+    assert rustray.map(function, [0], resume=results) == ["answer"]
+
+
+def test_task_groups_are_retried_and_an_exit_fails_only_its_element(tmp_path: Path) -> None:
+    async def fail(error: type[Exception]) -> None:
+        raise error
+
+    async def ask(name: str) -> None:
+        tick(tmp_path / name)
+        if name == "exit":
+            sys.exit(3)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail(ConnectionError))
+            group.create_task(fail(ValueError if name == "mixed" else ConnectionError))
+
+    names = ["exit", "mixed", "refused"]
+    results = rustray.map(ask, names, errors="keep", retry_exceptions=[ConnectionError], retry_delay=0.01)
+    assert [ticks(tmp_path / name) for name in names] == [1, 1, 4]
+    assert isinstance(results[0], errors.WorkerExitedError)
 
 
 def test_batches_and_large_values() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import signal
 import subprocess
 import sys
 import time
@@ -14,7 +16,7 @@ import pytest
 
 import rustray
 from rustray import errors
-from tests.support import WAIT_S, eventually
+from tests.support import WAIT_S
 from tests.support.service import Service
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -44,6 +46,7 @@ def with_openai(url: str) -> tuple[Any, type[Exception]]:
 
 
 @pytest.mark.slow
+@pytest.mark.linux
 @pytest.mark.parametrize("library", [with_httpx, with_openai])
 def test_an_unreliable_server_sees_no_more_than_the_limits(library: Any) -> None:
     prompts = [str(number) for number in range(120)]
@@ -61,10 +64,25 @@ def test_an_unreliable_server_sees_no_more_than_the_limits(library: Any) -> None
     assert Counter(service.prompts) == Counter([*prompts, *faults])
     assert f"{len(faults)} retries" in str(rustray.explain(answers))
     assert 3 < service.most_open <= 8
-    # On a busy machine, the 8 open requests can arrive late. The unit tests check the exact limit.
-    assert all(
-        later - first > 1 for first, later in zip(service.times, service.times[20 + 8 :], strict=False)
-    )
+    assert service.most_in_a_second <= 20
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_the_rate_holds_while_the_loop_is_blocked() -> None:
+    with Service(seconds=0.1) as service:
+        ask, _error = with_httpx(service.url)
+
+        async def block_and_ask(number: int) -> str:
+            if number % 40 == 25:
+                # The calls that begin meanwhile need new connections, and so several of these turns.
+                for _turn in range(12):
+                    time.sleep(0.1)
+                    await asyncio.sleep(0)
+            return await ask(str(number))
+
+        rustray.map(block_and_ask, range(110), max_concurrency=100, max_rate=20)
+    assert service.most_in_a_second <= 20
 
 
 def test_a_client_serves_several_maps_and_retries_wait() -> None:
@@ -83,7 +101,7 @@ def test_the_error_for_a_shared_client_names_per_worker() -> None:
 
 
 SCRIPT = """
-import sys, httpx, rustray
+import os, signal, sys, httpx, rustray
 
 rustray.init("local", num_cpus=1)
 client = rustray.per_worker(httpx.AsyncClient, base_url=sys.argv[1], trust_env=False, timeout=None)
@@ -91,21 +109,25 @@ client = rustray.per_worker(httpx.AsyncClient, base_url=sys.argv[1], trust_env=F
 async def ask(prompt):
     return (await client().post("/", json={"messages": [{"content": prompt}]})).status_code
 
-assert rustray.map(ask, list(map(str, range(200))), max_concurrency=10, resume=len(sys.argv) > 2) == [200] * 200
+prompts = list(map(str, range(200)))
+if sys.argv[2] == "resume":
+    assert rustray.map(ask, prompts, max_concurrency=10, resume=True) == [200] * 200
+else:
+    for count, _ in enumerate(rustray.map(ask, prompts, max_concurrency=10, block=False).as_completed(), 1):
+        if count == 120:
+            os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
 @pytest.mark.slow
 def test_after_a_kill_resume_repeats_only_the_open_calls(tmp_path: Path) -> None:
+    """The program dies as soon as it has 60 % of the answers. So a slow machine gives it no time to catch up."""
     (tmp_path / "ask.py").write_text(SCRIPT)
-    with Service(lambda prompt, _earlier: "answer" if int(prompt) < 120 else "stall", 0.2) as service:
+    with Service(lambda prompt, _earlier: "answer" if int(prompt) < 120 else "stall", 0.02) as service:
         command = [sys.executable, "ask.py", service.url]
-        with subprocess.Popen(command, cwd=tmp_path) as program:
-            try:
-                eventually(lambda: len(service.prompts) == 130)
-                time.sleep(5)  # the promised second, on a machine that is five times slower
-            finally:
-                program.kill()
+        assert subprocess.run([*command, "kill"], cwd=tmp_path, timeout=WAIT_S).returncode == -signal.SIGKILL
         service.behaviour = lambda _prompt, _earlier: "answer"
         subprocess.run([*command, "resume"], cwd=tmp_path, check=True, timeout=WAIT_S)
-    assert sorted(map(int, service.prompts[130:])) == list(range(120, 200))
+    calls = Counter(map(int, service.prompts))
+    assert sorted(calls) == list(range(200))
+    assert {number for number, count in calls.items() if count > 1} <= set(range(120, 130))
