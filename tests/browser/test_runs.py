@@ -123,7 +123,7 @@ def test_cards_of_a_dead_kernel_do_not_stay_running(lab: Lab, page: Page, cluste
     run_cell(cell_with(page, CRASH))
     page.get_by_role("dialog").get_by_role("button", name="Ok").click()
     (file.parent / "morning").touch()
-    expect(card_of(page, "def fit")).to_contain_text("358 of 360 done, 2 failed, failed after")
+    expect(card_of(page, "def fit")).to_contain_text("failed after")
     expect(card_of(page, "def fit")).to_contain_text("no <table> in the page")
     cluster.stop()
     expect(card_of(page, "--name train")).to_contain_text("This card is out of date")

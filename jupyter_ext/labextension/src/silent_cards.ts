@@ -46,8 +46,9 @@ export async function completeSilentCards(panel: NotebookPanel, server: RustRayS
       return;
     }
     const state = await server.card(card);
-    // In a notebook that has just opened, the kernel may still continue the card.
-    if (!state.has_ended && !isSilent(card)) {
+    // The kernel may still continue the card: the notebook has just opened, or large variables are being sent.
+    const mayBeSending = state.data === null && panel.sessionContext.session?.kernel?.status === 'busy';
+    if (mayBeSending || (!state.has_ended && !isSilent(card))) {
       return;
     }
     if (state.data === null) {

@@ -350,6 +350,7 @@ class MapRun(MapReader):
                         error.add_note("\n".join(lines))
                     error.results = MapResults(state)._as_list()  # type: ignore[attr-defined]
             raise
+        state.is_cut_short = state.report.status is Status.STOPPED
         self._end(None)
 
     def _show(self) -> None:

@@ -65,6 +65,8 @@ class MapState:
         The last report of the owner, without pieces.
     problem
         An error of the map as a whole, such as an error of the iterator.
+    is_cut_short
+        Whether the map was stopped from elsewhere, such as the sidebar, while its caller waited for all results.
     has_ended
         Whether nothing changes any more. `changed` is notified for this and for each piece.
     watched
@@ -92,6 +94,7 @@ class MapState:
         self.report = Report()
         self.notes: dict[str, None] = {}
         self.problem: BaseException | None = None
+        self.is_cut_short = False
         self.has_ended = False
         self.changed = threading.Condition()
         self.cancel: Callable[[], object] = lambda: None
@@ -225,7 +228,9 @@ class MapState:
     @property
     def has_failed(self) -> bool:
         """Whether the map raises an error."""
-        return not (self.is_success or self.layout.keeps_errors) or self.report.status is Status.NOT_LOADED
+        if self.is_cut_short or self.report.status is Status.NOT_LOADED:
+            return True
+        return not (self.is_success or self.layout.keeps_errors)
 
     def summary(self) -> str:
         """Return a line such as "40 of 100 done, 2 failed, 4 running, 6/s, for 7.0 s, about 10 s left"."""

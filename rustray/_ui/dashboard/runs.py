@@ -63,7 +63,7 @@ class RunView:
         self.details = details
 
     def _line(self) -> str:
-        return ", ".join(filter(None, [summary(self.run), state_text(self.run)]))
+        return " · ".join(filter(None, [state_text(self.run), summary(self.run)]))
 
     def _sentences(self) -> list[str]:
         run = self.run

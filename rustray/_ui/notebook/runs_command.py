@@ -128,7 +128,9 @@ class RunTable(Table):
 def _line(mark: str, cells: list[str], widths: list[int]) -> str:
     """Return one row. `mark` is HTML, and `cells` are plain text."""
     html = f'<span style="display:inline-block;width:1.2em">{mark}</span>'
-    look = "display:inline-block;vertical-align:top;overflow-wrap:anywhere;margin-right:1ch"
+    look = (
+        "display:inline-block;vertical-align:top;white-space:normal;overflow-wrap:anywhere;margin-right:1ch"
+    )
     for cell, width in zip(cells[:-1], widths, strict=False):
         html += f'<span style="{look};width:{width + 1}ch">{escape(cell)}</span>'
-    return html + escape(cells[-1])
+    return f'<span style="white-space:nowrap;font-size:90%">{html}{escape(cells[-1])}</span>'

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -49,6 +52,14 @@ def test_a_running_map_shows_its_errors_and_can_be_stopped(tmp_path):
     with pytest.raises(MapError):
         results.wait()
     assert run_named("listed stop", "stopped").failed == 1
+
+
+@pytest.mark.slow
+def test_a_stopped_map_that_keeps_errors_does_not_return_a_part_of_its_results():
+    with ThreadPoolExecutor() as threads:
+        threads.submit(lambda: stop_run(run_named("listed keep", "running")))
+        with pytest.raises(MapError):
+            rustray.map(time.sleep, itertools.repeat(0.01), name="listed keep", errors="keep")
 
 
 @pytest.mark.slow

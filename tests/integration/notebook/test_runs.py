@@ -48,7 +48,7 @@ def test_the_magic_lists_shows_and_stops_runs(kernel: Notebook, tmp_path: Path) 
     kernel.run("%%remote --name late --timeout 0.2\ngate.wait()")
     assert "time limit" in run_named("late", "failed").error
 
-    for name, options in ("plain", ""), ("mapped", "--map 'n in [1]'"), ("ranked", "-w space"):
+    for name, options in ("plain", ""), ("mapped", "--map 'n in [1]' --keep-errors"), ("ranked", "-w space"):
         cell = kernel.start(f"%%remote --name {name} {options}\ngate.wait()")
         stop_run(run_named(name, "running"))
         assert kernel.finish(cell).error
