@@ -146,7 +146,7 @@ def test_size_is_bounded_with_many_functions_and_nodes() -> None:
     ]
     samples = rendered(function_metrics=functions.rows(), network=links)
     assert len({name for name in samples if name.startswith("rustray_task_finished_total")}) == FUNCTIONS + 1
-    assert samples[f'rustray_task_finished_total{{function="{OTHER}"}}'] == str(100_000 - FUNCTIONS)
+    assert samples[f'rustray_task_finished_total{{function="{OTHER}"}}'] == str(100_000.0 - FUNCTIONS)
     assert samples['rustray_network_round_trip_seconds{source="n3",target="(all)"}'] == "3.59"
     assert samples['rustray_network_bytes_per_second{source="n3",target="(all)"}'] == "60.0"
     assert len(samples) < 20_000
