@@ -1,6 +1,7 @@
 """The code of the tutorial and of the how-to pages runs, and prints what the pages show.
 
 A block marked `python` or `ipython` is code. A block marked `text` is the output of the code before it.
+In a notebook, "…" in an output stands for any text, and the comment `# raises NAME` expects an error.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -19,7 +21,8 @@ from tests.support.notebook import Notebook
 pytestmark = pytest.mark.slow
 
 RESTART = "Now restart the kernel"
-HOW_TO = sorted(page for page in (ROOT / "docs/how-to").glob("*.md") if page.stem != "ssh")  # see tests/ssh
+TESTED_APART = {"ssh", "sweep"}  # in tests/ssh, and below
+HOW_TO = sorted(page for page in (ROOT / "docs/how-to").glob("*.md") if page.stem not in TESTED_APART)
 HOW_TO.append(ROOT / "docs/models.md")
 
 
@@ -28,37 +31,32 @@ def cells_of(page: str) -> list[tuple[str, str]]:
     return re.findall(r"^```i?python\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?", page, re.DOTALL | re.MULTILINE)
 
 
-def test_the_tutorial(tmp_path: Path) -> None:
-    before, after = (ROOT / "docs/tutorial.md").read_text(encoding="utf-8").split(RESTART)
+def run_cells(notebook: Notebook, text: str) -> None:
+    assert cells_of(text)
+    for code, output in cells_of(text):
+        shown = notebook.run(code)
+        if expected := re.search(r"# raises (\w+)", code):
+            assert shown.kind == expected[1], (code, shown)
+        else:
+            assert not shown.error and "UsageError" not in shown.text["stderr"], (code, shown)
+        actual = "\n".join([shown.text["stdout"], *shown.cards.values(), ""])
+        pattern = ".*".join(map(re.escape, output.split("…")))
+        assert re.search(pattern, actual), f"{code}\n{actual}"
+
+
+@pytest.mark.parametrize("name", ["tutorial", "how-to/sweep", "map", "functions", "actors", "workspaces"])
+def test_a_page_in_a_notebook(name: str, tmp_path: Path) -> None:
+    if name == "workspaces":
+        pytest.importorskip("torch")
+    page = (ROOT / f"docs/{name}.md").read_text(encoding="utf-8")
     registry = folder_until_exit("rr-")  # `%rustray init` must not find the clusters of other tests
-    notebook = Notebook(JPY_SESSION_NAME=str(tmp_path / "tutorial.ipynb"), RUSTRAY_RUNTIME_DIR=registry)
-
-    def run(part: str) -> None:
-        assert cells_of(part)
-        for code, output in cells_of(part):
-            shown = notebook.run(code)
-            assert not shown.error and "UsageError" not in shown.text["stderr"], (code, shown)
-            assert output in shown.text["stdout"], code
-
-    try:
-        run(before)
-        notebook.restart()
-        run(after)
-    finally:
-        notebook.close()
-
-
-def test_the_page_on_workspaces(tmp_path: Path) -> None:
-    pytest.importorskip("torch")
-    registry = folder_until_exit("rr-")
-    notebook = Notebook(JPY_SESSION_NAME=str(tmp_path / "models.ipynb"), RUSTRAY_RUNTIME_DIR=registry)
-    try:
-        for code, output in cells_of((ROOT / "docs/workspaces.md").read_text(encoding="utf-8")):
-            shown = notebook.run(code)
-            assert not shown.error and "UsageError" not in shown.text["stderr"], (code, shown)
-            assert output in shown.text["stdout"], code
-    finally:
-        notebook.close()
+    notebook = Notebook(JPY_SESSION_NAME=str(tmp_path / "page.ipynb"), RUSTRAY_RUNTIME_DIR=registry)
+    with closing(notebook):
+        for number, part in enumerate(page.split(RESTART)):
+            if number > 0:
+                notebook.restart()
+            notebook.run(f"%cd {tmp_path}")
+            run_cells(notebook, part)
 
 
 @pytest.mark.parametrize("page", HOW_TO, ids=lambda page: page.stem)
@@ -76,3 +74,22 @@ def test_a_how_to_page(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPat
     printed = run_program("".join(f"{code}print(end='\\f')\n" for code, _output in cells), folder=tmp_path)
     for (code, output), actual in zip(cells, printed.split("\f")[:-1], strict=True):
         assert f"\n{output}" in f"\n{actual}", code  # on a slow machine, there can also be warnings
+
+
+def test_the_script_of_the_sweep_resumes_after_a_fix_of_its_package(tmp_path: Path) -> None:
+    cells = cells_of((ROOT / "docs/how-to/sweep.md").read_text(encoding="utf-8"))
+    broken, fixed, script = [code.partition("\n")[2] for code, _ in cells if code.startswith("%%writefile")]
+    (tmp_path / "springs").mkdir()
+    (tmp_path / "springs/__init__.py").touch()
+    (tmp_path / "sweep.py").write_text(script)
+
+    def run(model: str) -> str:
+        (tmp_path / "springs/model.py").write_text(model)
+        command = [sys.executable, "sweep.py"]
+        return subprocess.run(
+            command, cwd=tmp_path, capture_output=True, text=True, timeout=2 * WAIT_S
+        ).stderr
+
+    assert "5 of 6 done, 1 failed" in run(broken)
+    assert "5 from earlier code, 1 computed" in run(fixed)
+    assert "1,1,1,inf" in (tmp_path / "periods.csv").read_text()

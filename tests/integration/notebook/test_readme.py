@@ -49,6 +49,17 @@ def test_the_first_cell(notebook: Notebook) -> None:
     assert succeed(notebook, "round(_)").value == "500"
 
 
+def test_an_assigned_variable_comes_back(notebook: Notebook) -> None:
+    succeed(notebook, "side = 7")
+    assert succeed(notebook, "%%remote\narea = side * side\nprint(area)").text["stdout"] == "49\n"
+    assert succeed(notebook, "area").value == "49"
+
+
+def test_the_actor(notebook: Notebook) -> None:
+    succeed(notebook, example("%%actor"))
+    assert succeed(notebook, "[rustray.get(counter.add.remote(5)) for _ in range(2)]").value == "[5, 10]"
+
+
 def test_the_script(tmp_path: Path) -> None:
     script = example("import rustray")
     output = run_program(script, folder=tmp_path).splitlines()
