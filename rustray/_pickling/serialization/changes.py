@@ -16,6 +16,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable, is_code
 from rustray._pickling.serialization.hashing import fast_hash
@@ -231,6 +232,7 @@ class Watch:
             bindings.add_cell(cell, value)
         self._record_values(None if cell else value, with_modules=not in_worker)
         self._version = None if in_worker else baseline.version
+        self._clearings = baseline.clearings if bindings.modules and not in_worker else None
         self._revisions: Sequence[object] = self.scope.revisions() if self.scope else []
 
         empty = [
@@ -313,7 +315,7 @@ class Watch:
         code += [value for _name, value in self._mutable]
         if self.scope is not None:
             code += [node.value for node in self.scope.wrappers]
-        return [value for value in code if class_name(type(value)) == "functools._lru_cache_wrapper"]
+        return [value for value in code if type(value) is MEMOISED]
 
     def change(self) -> str | None:
         """Return the name of a variable that has changed, or None."""
@@ -327,6 +329,8 @@ class Watch:
                 namespace.size = len(namespace.variables)
         if self._version is not None and self._version != baseline.version:
             return "an imported module"
+        if self._clearings is not None and self._clearings != baseline.clearings:
+            return "the cache of a function"
         if self.scope is not None and not all(map(operator.is_, self._revisions, self.scope.revisions())):
             return "a local module"
         return self._change_in_place() if self._mutable or self._flat else None

@@ -34,6 +34,7 @@ from rustray._pickling.integrations.cloudpickle import (
     reduce_function,
     with_cells,
 )
+from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.integrations.registry import find_reducer, integration
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.annotations import (
@@ -88,7 +89,8 @@ def _reduce_cached(function: functools._lru_cache_wrapper[object]) -> Reduced:
     if is_importable(function):
         return function.__qualname__
     parameters = function.cache_parameters()
-    attributes = {name: value for name, value in function.__dict__.items() if name != "__wrapped__"}
+    skipped = "__wrapped__", "cache_clear"  # see `report_clearing`
+    attributes = {name: value for name, value in function.__dict__.items() if name not in skipped}
     return _cached, (parameters["maxsize"], parameters["typed"], function.__wrapped__), attributes
 
 
@@ -147,7 +149,7 @@ _reducers: dict[type, Reducer] = {
     CodeType: reduce_code,
     MethodType: _reduce_method,
     object: reduce_marker,
-    type(functools.lru_cache(lambda: None)): _reduce_cached,
+    MEMOISED: _reduce_cached,
     functools.cached_property: _reduce_descriptor,
     functools.partialmethod: _reduce_descriptor,  # since Python 3.14, its `__new__` needs the function
     functools.singledispatchmethod: _reduce_descriptor,
@@ -285,7 +287,7 @@ def can_be_pickled(value: object) -> bool:
     return True
 
 
-_CODE = FunctionType, type, ModuleType, functools._lru_cache_wrapper
+_CODE = FunctionType, type, ModuleType, MEMOISED
 
 
 def _note_local(code: Any, found: set[object]) -> None:

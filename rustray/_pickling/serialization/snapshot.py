@@ -215,12 +215,14 @@ class _Attempt:
         is_exclusive = is_for_engine and bool(
             in_modules or scope.has_setting(task_names | reach.written_names())
         )
+        cleared_at = max((node.cleared_at for node in scope.wrappers), default=0)
         local = PackedModules(
             imports=self._imports,
             sources=pickle.PickleBuffer(sources),  # the object store keeps a large buffer only once
             pieces=edits.pieces(),
             buffers=edits.buffers,
-            digest=edits.digest(),
+            digest=edits.digest(cleared_at),
+            cleared_at=cleared_at,
             uses_store=bool(refs or edits.buffers),
             task_names=task_names,
             is_exclusive=is_exclusive,
@@ -382,9 +384,10 @@ class _EditPickler(_ReferencePickler):
 
         return is_copied
 
-    def digest(self) -> bytes:
+    def digest(self, cleared_at: int) -> bytes:
         """Return `PackedModules.digest`."""
         digest = fast_hash()
+        digest.update(cleared_at.to_bytes(8))
         for part in (*self.pieces(), *self.buffers):
             digest.update(part.raw())
         return digest.digest()

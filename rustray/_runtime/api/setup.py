@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import inspect
 import os
 import pickle
@@ -16,6 +17,7 @@ from rustray._base.errors import OptionError, SerializationError
 from rustray._base.system.modules import is_importing
 from rustray._pickling import serialization
 from rustray._pickling.serialization import setup_values, snapshot
+from rustray._pickling.serialization.global_names import code_names
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client import setup_steps
 from rustray._runtime.client.process_context import working_directory
@@ -23,6 +25,13 @@ from rustray._runtime.client.session import current_or_none
 from rustray._runtime.client.setup_steps import HOOK, AssignedVariable, Step, call_step, worker_steps
 
 F = TypeVar("F", bound=Callable[[], object])
+
+REMOVED_LINE = (
+    "rustray: {} no longer uses {}. Your program keeps the effects of its earlier version, but new workers do not "
+    "have them. If that matters, undo them in the step, or restart your program."
+)
+_used_names: dict[str, frozenset[str]] = {}
+"""The names in the code of the last version of each step."""
 
 
 def setup(function: F) -> F:
@@ -125,6 +134,16 @@ def add_step(name: str, title: str, function: Callable[[], object], run_here: Ca
         return step._replace(outdated=_changed_since(variables))
 
     setup_steps.register(name, describe)
+    if name != HOOK:
+        _report_removed_lines(name, title, code_names(function.__code__))
+
+
+def _report_removed_lines(name: str, title: str, used: frozenset[str]) -> None:
+    """Print one line. It is not a warning, because many notebooks hide all warnings."""
+    removed = _used_names.get(name, used) - used - vars(builtins).keys()
+    _used_names[name] = used
+    if removed:
+        print(REMOVED_LINE.format(title, ", ".join(f"`{word}`" for word in sorted(removed))), file=sys.stderr)
 
 
 def _changed_since(earlier: dict[str, str]) -> frozenset[str]:

@@ -20,16 +20,33 @@ from rustray._pickling.serialization.local.nodes import ATOMS, Kind
 from rustray._pickling.serialization.local.references import signature_of
 from rustray._pickling.serialization.local.selection import select
 from rustray._runtime.cache import STARTED
+from rustray._runtime.cache.modules import find_spec
 
 LARGE_BYTES = 1 << 20
-"""A package is large if the driver has imported this much of its source."""
+"""A package is large if the driver has imported this much of its source, or if tasks may import this much."""
 
 
 def is_large(package: str) -> bool:
+    if package not in sys.modules:
+        is_local = dependencies.unimported(package) is not None
+        return is_local and sum(file.stat().st_size for file in _files_of(package).values()) >= LARGE_BYTES
     # pytest imports all test files of a package, although a test uses only one of them.
     plain = (local for local in modules.recorded.copy().values() if local.is_plain)
     members = (local for local in plain if local.package == package)
-    return package in sys.modules and sum(len(local.source.text) for local in members) >= LARGE_BYTES
+    return sum(len(local.source.text) for local in members) >= LARGE_BYTES
+
+
+def _files_of(package: str) -> dict[str, Path]:
+    """Return the files with the code of a package, by names such as "package.part.__init__"."""
+    files = {}
+    for folder in getattr(find_spec(package), "submodule_search_locations", None) or ():
+        for parent, subfolders, names in os.walk(folder):
+            subfolders[:] = set(subfolders) - {"tests", "__pycache__"}
+            prefix = ".".join([package, *Path(parent).relative_to(folder).parts])
+            for file in (Path(parent, name) for name in names if name.endswith((".py", ".so"))):
+                if file.is_file():  # the lock of an editor is a broken link
+                    files[f"{prefix}.{file.name.removesuffix('.py')}"] = file
+    return files
 
 
 class Imported(NamedTuple):
@@ -79,18 +96,16 @@ def _describe_import(package: str, version: int) -> Imported:
     members = [local for local in modules.all_local() if local.package == package]
     texts = {local.source.file: local.source.text for local in members}
     doubt = ""
-    for folder in vars(sys.modules[package]).get("__path__", ()):
-        for file in Path(folder).rglob("*"):
-            if (
-                file.suffix in (".py", ".so")
-                and str(file) not in texts
-                and "tests" not in file.relative_to(folder).parts
-            ):
-                texts[str(file)] = file.read_bytes()
-                if os.stat(file).st_ctime > STARTED:
-                    doubt = f"{file} was edited, and only tasks import it. Import it here"
-    source = sha256(b"".join(sha256(texts[file]).digest() for file in sorted(texts)))
     used = {name for local in members for name in dependencies.used_by(local.name, local.source)}
+    for name, file in _files_of(package).items():
+        if str(file) in texts:
+            continue
+        text = texts[str(file)] = file.read_bytes()
+        if file.suffix == ".py":
+            used |= dependencies.used_by(name, modules.Source(text, str(file), is_package=False))
+        if file.stat().st_ctime > STARTED:
+            doubt = f"{file} was edited, and only tasks import it. Import it here"
+    source = sha256(b"".join(sha256(texts[file]).digest() for file in sorted(texts)))
     imports = sorted(name for name in used if name.partition(".")[0] != package)
     return Imported(source.digest(), _hash_data(package, version), imports, doubt)
 

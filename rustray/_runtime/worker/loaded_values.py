@@ -26,6 +26,7 @@ from rustray._base.model.option_checks import type_text
 from rustray._base.wire.messages.client_node import ValuesLoaded
 from rustray._pickling.integrations.random_numbers import keeping_global_numbers
 from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.local import importer
 from rustray._runtime.cache.events import current_observation
 from rustray._runtime.cache.loading import LoadedValue
 from rustray._runtime.cache.parts import PartHasher
@@ -47,13 +48,20 @@ class _Content(NamedTuple):
     classes: frozenset[object]
     strings: set[str]
 
+    def matches(self, other: _Content) -> bool:
+        return self.digest == other.digest and self.classes == other.classes
+
 
 @dataclass(eq=False)
 class _Loaded:
-    """A value. `task` has used it last. `variables` are the results of `_environment` before and after the loading."""
+    """A value. `task` has used it last. `variables` are the results of `_environment` before and after the loading.
+
+    `content` is the recipe before the loading. `content_after` differs if the factory has changed its local modules.
+    """
 
     source: LoadedValue[Any]
     content: _Content
+    content_after: _Content
     variables: list[dict[str, str]]
     task: Running | None = None
 
@@ -139,15 +147,11 @@ class PerWorker(Generic[T]):
         """Hash the recipe if it may have changed. A task need not search a snapshot again for each batch."""
         is_copy = task is not None and bool(self._senders_labels)
         if self._content is None or (not is_copy and (self._watch is None or self._watch.change())):
-            hasher = PartHasher(with_versions=False, streams={})
-            hasher.add("the recipe", self.recipe)
-            digest = hasher.finish()
-            digest = uuid.uuid4().bytes if hasher.doubt else digest
-            self._content = _Content(digest, hasher.classes(), hasher.strings)
+            self._content = _content_of(self.recipe)
             if not is_copy:
                 self._watch = Watch(self.recipe)
             if not self._senders_labels:
-                self._label = digest
+                self._label = self._content.digest
         return self._content
 
     def _load(self, task: Running | None, content: _Content) -> None:
@@ -163,9 +167,10 @@ class PerWorker(Generic[T]):
             # See `maps.batch`. Some errors allow no attribute, but all have a dict.
             vars(error)["_has_failed_to_load"] = True
             raise
-        _loaded[self._label] = _Loaded(source, content, [before, _environment(content)])
+        # Changes that the factory has made are no reason to run it again. A worker's modules keep them for later maps.
+        content_after = _content_of(self.recipe) if importer.in_use else content
+        _loaded[self._label] = _Loaded(source, content, content_after, [before, _environment(content)])
         if self._watch is not None:
-            # Changes that the factory has made are no reason to run it again.
             self._watch = Watch(self.recipe)
         _report()
 
@@ -185,6 +190,13 @@ class PerWorker(Generic[T]):
         return f"per_worker({getattr(factory, '__qualname__', type(factory).__name__)})"
 
 
+def _content_of(recipe: object) -> _Content:
+    hasher = PartHasher(with_versions=False, streams={})
+    hasher.add("the recipe", recipe)
+    digest = hasher.finish()
+    return _Content(uuid.uuid4().bytes if hasher.doubt else digest, hasher.classes(), hasher.strings)
+
+
 def _existing() -> list[PerWorker[Any]]:
     """Return the recipes of this process. A new one may replace one to which only the garbage of a map refers."""
     if len(_created) > 1 and any(_created.values()):
@@ -195,7 +207,7 @@ def _existing() -> list[PerWorker[Any]]:
 
 
 def _is_valid(loaded: _Loaded | None, content: _Content) -> bool:
-    if loaded is None or loaded.content[:2] != content[:2]:
+    if loaded is None or not (content.matches(loaded.content) or content.matches(loaded.content_after)):
         return False
     return _environment(content) in loaded.variables and loaded.source.is_valid()
 

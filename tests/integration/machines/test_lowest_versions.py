@@ -13,7 +13,12 @@ from tests.support import ROOT, run_program
 
 FOLDER = Path(sys.prefix) / "lowest"
 """`./install.sh test all` installs the packages there."""
-MODULES = {"grpcio": "grpc", "protobuf": "google.protobuf"}
+MODULES = {
+    "grpcio": "grpc",
+    "nvidia-ml-py": "pynvml",
+    "prometheus-client": "prometheus_client",
+    "protobuf": "google.protobuf",
+}
 
 
 def pins() -> list[Requirement]:

@@ -195,7 +195,7 @@ def test_a_large_written_file_stays_on_its_node(cluster: Cluster, project: Path)
     run("open('large', 'w').truncate(101 << 20)")
     Path("data/x.csv").write_text("2")
     assert run("os.path.getsize('large')") == 101 << 20 and not Path("large").exists()
-    with pytest.raises(FileNotFoundError, match="too large to be sent, and stays on"):
+    with pytest.raises(FileNotFoundError, match="too large to be synced, and stays on"):
         run("open('large')", "b")
     Path("large").write_text("small")
     assert run("open('large').read()") == "small"

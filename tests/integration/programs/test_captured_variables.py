@@ -142,7 +142,7 @@ def test_functions_of_the_notebook_see_what_the_cell_assigns(notebook):
         "rate = 1\ndef price():\n    return rate * amount\ndef raise_rate():\n    global rate\n    rate += 1"
     )
     assert notebook.run("%%remote\namount = 10\nrate = 2\nraise_rate()\nprice(), rate").value == "(30, 3)"
-    assert notebook.run("rate").value == "1"
+    assert notebook.run("rate").value == "3"
 
 
 def test_methods_of_the_notebook_see_what_the_cell_assigns(notebook):
@@ -155,7 +155,7 @@ def test_methods_of_the_notebook_see_what_the_cell_assigns(notebook):
     cell = "%%remote\namount = 10\nrate = {rate}\nshop.price(), Shop().price(), plain.size"
     for rate in (2, 3):
         assert notebook.run(cell.format(rate=rate)).value == f"({rate * rate * 10}, {rate * rate * 10}, 10)"
-    notebook.run("amount = 1")
+    notebook.run("amount = rate = 1")
     assert notebook.run("rustray.get([price.remote(shop) for _ in range(8)])").value == str([1] * 8)
     assert notebook.run("%%remote\nshop.price()").value == "1"
     assert notebook.run("shop.price(), rate").value == "(1, 1)"

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import importlib.util
+import shutil
+import subprocess
+import sys
+import venv
 from pathlib import Path
 
 import pytest
@@ -11,7 +15,8 @@ from tests.support import run_program
 from tests.support.real_packages import PROGRAMS
 
 QUICK = {"dateutil", "jinja2", "mpmath", "pyparsing"}
-EDITABLE = {"dateutil", "lark", "networkx", "pydantic", "requests", "tomlkit"}
+EDITABLE = {"lark": "flat", "networkx": "flat", "requests": "src", "tomlkit": "strict"}
+"""For these layouts, `pip install -e` adds a finder, an entry of `sys.path`, and a tree of links."""
 IMPORTED_FIRST = {"attr", "bs4", "mpmath", "pygments", "sympy", "toolz", "yaml"}
 """These programs import and edit their package before they import RustRay."""
 
@@ -28,32 +33,53 @@ assert rustray.map(f, range(3)) == first
 task = rustray.remote(f)
 assert rustray.get([task.remote(i) for i in range(3)]) == first
 """
-# `pip install -e` adds such a finder. The folder is not on `sys.path`.
-FINDER = """
-import importlib.machinery, sys
+PROJECT = """
+[project]
+name = "work"
+version = "1"
 
-class Finder:
-    def find_spec(name, path=None, target=None):
-        return importlib.machinery.PathFinder.find_spec(name, [{folder!r}]) if name == {package!r} else None
-
-sys.meta_path.insert(0, Finder)
+[tool.setuptools.packages.find]
+where = ["{folder}"]
 """
+
+
+def install_editable(source: Path, layout: str, top: Path) -> Path:
+    """Install a copy of a package in a new environment that also has our packages, and return its Python."""
+    pytest.importorskip("setuptools", minversion="70.1")  # older versions need the package `wheel`
+    project = top / "project"
+    folder = "src" if layout == "src" else "."
+    shutil.copytree(source, project / folder / source.name, ignore=shutil.ignore_patterns("tests"))
+    (project / "pyproject.toml").write_text(PROJECT.format(folder=folder))
+    venv.create(top / "environment", symlinks=True)
+    (packages,) = top.glob("environment/lib/*/site-packages")
+    for entry in source.parent.iterdir():
+        if entry != source and entry.name != "__pycache__":
+            (packages / entry.name).symlink_to(entry)
+    python = top / "environment/bin/python"
+    options = ["--quiet", "--no-index", "--no-deps", "--no-build-isolation"]
+    if layout == "strict":
+        options.append("--config-settings=editable_mode=strict")
+    subprocess.run([python, "-m", "pip", "install", *options, "--editable", project], check=True)
+    return python
 
 
 @pytest.mark.parametrize(
     "package", [pytest.param(name, marks=() if name in QUICK else pytest.mark.slow) for name in PROGRAMS]
 )
-def test_a_local_package_gives_the_values_of_a_loop(package: str, tmp_path: Path) -> None:
+def test_a_local_package_gives_the_values_of_a_loop(
+    package: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     spec = importlib.util.find_spec(package)
     if spec is None or spec.origin is None:
         pytest.skip(f"{package} is not installed")
     program = PROGRAMS[package] + CHECK
     if package not in IMPORTED_FIRST:
         program = "import rustray" + program
-    folder = tmp_path
+    source = Path(spec.origin).parent
+    folder = tmp_path / "analysis"
+    folder.mkdir()
     if package in EDITABLE:
-        folder = tmp_path / "src"
-        folder.mkdir()
-        program = FINDER.format(folder=str(folder), package=package) + program
-    (folder / package).symlink_to(Path(spec.origin).parent)
-    print(run_program(program, package, folder=tmp_path))
+        monkeypatch.setattr(sys, "executable", str(install_editable(source, EDITABLE[package], tmp_path)))
+    else:
+        (folder / package).symlink_to(source)
+    print(run_program(program, package, folder=folder))

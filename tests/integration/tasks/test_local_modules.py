@@ -296,3 +296,25 @@ def test_what_a_task_has_loaded_is_not_kept_for_other_process_context(
     for mode in "abcdef":
         monkeypatch.setenv("MODE", mode)
         assert rustray.get(task.remote()) == mode
+
+
+def test_cache_clear_reaches_the_workers(load: Load, tmp_path: Path) -> None:
+    file = tmp_path / "table"
+    module = load(
+        f"import functools, pathlib\n@functools.cache\ndef read(): return pathlib.Path('{file}').read_text()"
+    )
+    task = rustray.remote(lambda: module.read())
+    for text in "abcd":
+        file.write_text(text)
+        module.read.cache_clear()
+        assert rustray.get(task.remote()) == text
+        assert rustray.map(lambda _x: module.read(), [0]) == [text]
+
+
+def test_a_factory_that_changes_its_module_runs_once_in_each_worker(load: Load) -> None:
+    module = load(
+        "import os\n_calls = 0\ndef load():\n global _calls\n _calls += 1\n return os.getpid(), os.urandom(8)"
+    )
+    model = rustray.per_worker(module.load)
+    loads = {rustray.map(lambda _x: model(), [0])[0] for _ in range(6)}
+    assert len(loads) == len({pid for pid, _token in loads}) < 6

@@ -56,6 +56,15 @@ def test_each_kind_of_work_gets_the_last_version_once() -> None:
     assert labels() == ["first", "second"]
 
 
+def test_a_removed_line_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    notes = []
+    for body in "sys.labels = [1]", "sys.labels = [2]", "sys.version":
+        exec(f"@rustray.setup\ndef edited(): {body}", {"rustray": rustray, "sys": sys})
+        notes.append(capsys.readouterr().err)
+    assert notes[:2] == ["", ""]
+    assert "edited() no longer uses `labels`. Your program keeps" in notes[2]
+
+
 def test_a_failure_in_a_worker_is_the_error_of_the_work() -> None:
     driver = os.getpid()
 

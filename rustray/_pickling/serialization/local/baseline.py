@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from types import FunctionType
 from typing import Any
 
+from rustray._pickling.integrations.functools import MEMOISED, report_clearing
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.identities import Identities
 from rustray._pickling.serialization.local.contents import is_plain_data, read_contents
@@ -42,6 +43,8 @@ lock = threading.RLock()
 batches: list[Batch] = []
 version = 0
 """Increases with each change of the baseline."""
+clearings = 0
+"""Counts the calls of `cache_clear()` in local modules. They are edits that no state shows."""
 
 
 os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock._at_fork_reinit)  # type: ignore[attr-defined]
@@ -180,8 +183,17 @@ def _add_parts(root: Node, local: LocalModule) -> list[Node]:
     return new
 
 
+def _on_cleared(function: object) -> None:
+    global clearings
+    if (node := nodes.get(id(function))) is not None:
+        clearings += 1
+        node.cleared_at = clearings
+
+
 def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> Node:
     cls = type(value)
+    if cls is MEMOISED:
+        report_clearing(value, _on_cleared)
     is_large = cls in (list, dict, tuple) and len(value) >= MANY_ITEMS
     is_library_object = (
         kind is Kind.OBJECT

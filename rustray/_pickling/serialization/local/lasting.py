@@ -23,6 +23,7 @@ class LastingEdits:
         self._layer = Layer(b"", frozenset())
         self._applied: dict[object, tuple[Edit, bytes]] = {}
         self._driver_sources: dict[str, Source] = {}
+        self._cleared_at = 0
         self._old = OldDefinitions()
         importer.around_reload = self._old.reloading
 
@@ -42,6 +43,9 @@ class LastingEdits:
             layer = Layer(packed.digest, names)
             self._update(layer, layer.load(packed), reloaded={id(local.module) for local in outdated})
             self._layer = layer
+        if packed.cleared_at not in (0, self._cleared_at):
+            self._cleared_at = packed.cleared_at
+            clear_caches(self._layer.scope, kept=())
         return self._layer
 
     def _is_outdated(self, local: LocalModule, source: Source | None) -> bool:

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from rustray._base.errors import DeserializationError
 from rustray._pickling import serialization
 from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import classes, modules
 from rustray._pickling.serialization.hooks import opened_files
@@ -45,7 +46,9 @@ class PackedModules:
     pieces, buffers
         The pickle of the edits.
     digest
-        The hash of this pickle.
+        The hash of this pickle and of `cleared_at`.
+    cleared_at
+        Increases when the driver calls `cache_clear()` of a function in these modules.
     uses_store
         Whether the edits keep objects in the object store.
     task_names
@@ -61,6 +64,7 @@ class PackedModules:
     pieces: Sequence[Any]
     buffers: Sequence[Any]
     digest: bytes
+    cleared_at: int
     uses_store: bool
     task_names: frozenset[str]
     is_exclusive: bool
@@ -250,8 +254,8 @@ def clear_caches(scope: Scope, kept: Collection[Node], *, only_dispatchers: bool
         if type(wrapper) is FunctionType and wrapper.__code__ is modules.DISPATCHER:
             functions = vars(wrapper)
             functions["register"](object, functions["registry"][object])  # each registration clears the cache
-        elif class_name(type(wrapper)) == "functools._lru_cache_wrapper" and not only_dispatchers:
-            wrapper.cache_clear()
+        elif type(wrapper) is MEMOISED and not only_dispatchers:
+            MEMOISED.cache_clear(wrapper)  # unlike the function's own method, this is not an edit
 
 
 def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:

@@ -114,6 +114,8 @@ class Node:
         The hash of an opaque object, and the random generators in it.
     is_unique
         Whether another import gives a different object, such as another actor. A worker then needs a copy.
+    cleared_at
+        The value of `baseline.clearings` after the last `cache_clear()` of a memoised function, or 0.
     """
 
     value: Any
@@ -123,6 +125,7 @@ class Node:
     digest: bytes | None = None
     generators: Sequence[object] = ()
     is_unique: bool = False
+    cleared_at: int = 0
     is_of_library: bool | None = None  # see `homes.belongs_to_library`
 
     @property

@@ -478,3 +478,19 @@ def test_a_large_package_counts_by_its_source_its_data_and_its_edits(
         assert "the package m" in fingerprint.parts and not fingerprint.doubt
         digests.append(fingerprint.digest)
     assert digests[0] == digests[1] != digests[2]
+
+
+@pytest.mark.parametrize("edited", ["big/part.py", "m.py"])
+def test_a_large_package_that_only_tasks_import_counts_as_a_whole(
+    edited: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rustray._runtime.cache.packages.LARGE_BYTES", 50_000)
+    digests = []
+    for rate in (1, 1, 2):
+        files = {"big/__init__.py": "#" * 50_000, "big/part.py": "import m\n", "m.py": ""}
+        files[edited] += f"RATE = {rate}"
+        write(files)
+        fingerprint = describe("import m\ndef f(x): import big.part")[0]
+        assert "the package big" in fingerprint.parts
+        digests.append(fingerprint.digest)
+    assert digests[0] == digests[1] != digests[2]
