@@ -91,7 +91,12 @@ def _on_audit_event(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
-    if not _running or _is_machinery(event, caller):
+    if not _running:
+        return
+    if event == "open" and type(args[0]) is str and _is_installed(args[0]):
+        for observation in observations():
+            observation.library_files[args[0]] += 1
+    if _is_machinery(event, caller):
         return
     try:
         uses = [(use, _absolute(name)) for use, name in _uses(event, args)]

@@ -167,6 +167,8 @@ class BatchFiles:
         self._refused: dict[int, str] = {}
         self._counters = io_counters()
         self._modules = len(sys.modules)
+        self.library_files: Counter[str] = Counter()
+        """How often Python has opened each installed file. These are no inputs, but they explain read bytes."""
 
     def element(self, position: Callable[[], int]) -> contextlib.AbstractContextManager[None]:
         """Observe this thread or coroutine. `position` gives the element that it runs at the moment."""
@@ -228,6 +230,9 @@ class BatchFiles:
         for files in elements:
             if read > 0:
                 read -= 2 * files.size_of(Use.READ)  # a reader may go back
+        for path, count in self.library_files.copy().items():
+            with contextlib.suppress(OSError, ValueError):
+                read -= count * os.stat(path).st_size
         # Imports, fonts and TLS connections are read too.
         has_unseen_reads = read > 0 and len(sys.modules) == self._modules and not has_open_stream()
         if 0 < written <= _WRITE_SLACK:
@@ -240,6 +245,7 @@ class Observation:
 
     def __init__(self, batch: BatchFiles, position: Callable[[], int]) -> None:
         self.observer = batch.observer
+        self.library_files = batch.library_files
         self._elements = batch.elements
         self._position = position
 

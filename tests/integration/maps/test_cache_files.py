@@ -377,3 +377,8 @@ def test_a_tiny_output_of_compiled_code() -> None:
     source = "import polars\ndef f(x): return polars.DataFrame({'n': [x]}).write_csv(f'{x}.csv')"
     write_number("0.csv", 1)
     assert sweep(source, [0]) == sweep(source, [0])
+
+
+def test_the_data_of_an_installed_package_causes_no_note() -> None:
+    """scikit-learn reads the entry points of all packages in its first fit."""
+    assert not sweep("def f(x): return len(open(os.__file__).read())")._state.sentences()

@@ -98,7 +98,7 @@ def test_compiled_code_is_seen_but_not_interrupted(pipe: tuple[str, Callable[[],
     rustray.get([function.remote("") for _ in range(300)])
     ref = function.remote(pipe[0])
     explanation = explain_when(ref, "ctypes.PyDLL(None).poll")
-    assert "holds the lock" in repr(explanation) and "pipe" in explanation.input
+    assert "holds the GIL" in repr(explanation) and "pipe" in explanation.input
     query = current().requests.query
     eventually(lambda: [task for task in query(ListTaskEvents())["running"] if task.task == ref.task_id()])
     assert any(load["running"] and load["pid"] == explanation.pid for load in query(ListWorkerLoads()))

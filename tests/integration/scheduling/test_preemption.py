@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import fcntl
 import os
 import signal
@@ -39,14 +40,9 @@ def two_cpus() -> Iterator[None]:
     rustray.shutdown()
 
 
-@rustray.remote
-def quick(value):
-    return value
-
-
-@rustray.remote
-def nap(seconds):
-    time.sleep(seconds)
+# For a function of this file, a worker first imports pytest. On a slow machine, such a task would not be short.
+quick = rustray.remote(copy.copy)
+nap = rustray.remote(time.sleep)
 
 
 @rustray.remote

@@ -230,8 +230,11 @@ COMPRESSED = """
 
 
 @pytest.mark.slow
-def test_an_error_in_a_library_names_the_missing_plugin(tmp_path: Path) -> None:
+def test_an_error_in_a_library_names_the_missing_plugin(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pytest.importorskip("hdf5plugin")
+    monkeypatch.delenv("HDF5_PLUGIN_PATH", raising=False)  # `import netCDF4` sets it to its own filters
     output = run_program(COMPRESSED, folder=tmp_path)
     assert output.count("has imported hdf5plugin, but this worker has not. If h5py") == 1
 
