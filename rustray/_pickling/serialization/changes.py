@@ -84,7 +84,7 @@ class _Hasher(DigestPickler):
         self._ignored = ignored
         self._is_plain = is_plain
         self._bindings = bindings
-        self._ordinary: set[int] = set()  # the ids of the classes that need no reducer
+        self._ordinary: dict[int, Callable[[Any], object]] = {}  # the reducers by the ids of their classes
         self.immutable: list[object] | None = None
         """If the caller keeps this list, immutable data adds only its id."""
 
@@ -108,7 +108,7 @@ class _Hasher(DigestPickler):
         kind = type(value)
         # The first cases only save time, because a model has hundreds of arrays and instances.
         if id(kind) in self._ordinary and id(value) not in homes.nodes and id(value) not in self._ignored:
-            return NotImplemented
+            return self._ordinary[id(kind)](value)
         if self._bindings is None and issubclass(kind, type):
             return int, (id(value),)
         if is_bare_array(value, kind) and value.ndim and value.flags.c_contiguous and not _writes_file(value):
@@ -127,8 +127,15 @@ class _Hasher(DigestPickler):
         if self._is_plain and not _is_plain(type(value)):
             return int, (id(value),)
         reduced = super().reducer_override(value)
-        if reduced is NotImplemented and kind.__name__ not in _DECIDED_BY_VALUE:
-            self._ordinary.add(id(kind))
+        if (
+            reduced is NotImplemented
+            and kind.__name__ not in _DECIDED_BY_VALUE
+            and not issubclass(kind, type)
+        ):
+            try:
+                self._ordinary[id(kind)] = self.dispatch_table[kind]
+            except KeyError:
+                self._ordinary[id(kind)] = operator.methodcaller("__reduce_ex__", self.proto)
         return reduced
 
     def _name_of(self, code: object) -> int:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import sys
 from hashlib import sha256
 from pathlib import Path
@@ -24,6 +25,8 @@ from rustray._runtime.cache.modules import find_spec
 
 LARGE_BYTES = 1 << 20
 """A package is large if the driver has imported this much of its source, or if tasks may import this much."""
+_READ_VARIABLE = re.compile(rb"""env(?:iron\[|iron\.get\(|\()\s*["'](\w+)""")
+"""Finds the name in `environ["MODE"]`, `environ.get("MODE")` and `getenv("MODE")`."""
 
 
 def is_large(package: str) -> bool:
@@ -58,6 +61,8 @@ class Imported(NamedTuple):
         The hashes of its files, and of the variables of its modules. An import may read data from anywhere.
     imports
         The names in its `import` statements that belong to other packages.
+    variables
+        The environment variables that its source reads by their names.
     doubt
         The reason why the cache cannot rely on `source`, or "".
     """
@@ -65,6 +70,7 @@ class Imported(NamedTuple):
     source: bytes
     data: bytes
     imports: list[str]
+    variables: list[str]
     doubt: str
 
 
@@ -107,7 +113,8 @@ def _describe_import(package: str, version: int) -> Imported:
             doubt = f"{file} was edited, and only tasks import it. Import it here"
     source = sha256(b"".join(sha256(texts[file]).digest() for file in sorted(texts)))
     imports = sorted(name for name in used if name.partition(".")[0] != package)
-    return Imported(source.digest(), _hash_data(package, version), imports, doubt)
+    variables = sorted({name.decode() for text in texts.values() for name in _READ_VARIABLE.findall(text)})
+    return Imported(source.digest(), _hash_data(package, version), imports, variables, doubt)
 
 
 @functools.lru_cache(maxsize=16)

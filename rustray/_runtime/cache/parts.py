@@ -286,6 +286,8 @@ class PartHasher(ValueHasher):
         self.add_plain(f"the data of the package {name}", package.imported.data)
         self.add(f"a variable of the package {name}", (package.edits, package.generators))
         self.doubt = self.doubt or package.imported.doubt
+        for variable in package.imported.variables:
+            self.add(f"the environment variable {variable}", os.environ.get(variable))
         for imported in package.imported.imports:
             if self._use_module(imported) and imported in sys.modules:
                 self._bindings.add(sys.modules[imported])

@@ -464,6 +464,7 @@ def test_a_classmethod_of_a_library_leads_to_none_of_its_variables() -> None:
         ("", "def load(): return «1|2»"),
         ("", "TABLE = {'n': open('n.txt').read()}"),
         ("m._rate = «1|2»", "_rate = 1"),
+        ("", "import os\ndef load(): return os.getenv('SWEEP_MODE')"),
         ("m.load = functools.wraps(m.load)(lambda: «1|2»)", "def load(): pass"),
     ],
 )
@@ -473,6 +474,7 @@ def test_a_large_package_counts_by_its_source_its_data_and_its_edits(
     monkeypatch.setattr("rustray._runtime.cache.packages.LARGE_BYTES", 50_000)
     digests = []
     for which in (1, 1, 2):
+        monkeypatch.setenv("SWEEP_MODE", str(which))
         write({"m.py": f"{version(source, which)}\n{'#' * 50_000}", "n.txt": str(which)})
         fingerprint = describe(f"import functools, m\n{version(program, which)}\nf = lambda x: m.load()")[0]
         assert "the package m" in fingerprint.parts and not fingerprint.doubt
