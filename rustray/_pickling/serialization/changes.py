@@ -16,6 +16,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable, is_code
 from rustray._pickling.serialization.hashing import fast_hash
@@ -83,7 +84,7 @@ class _Hasher(DigestPickler):
         self._ignored = ignored
         self._is_plain = is_plain
         self._bindings = bindings
-        self._ordinary: set[int] = set()  # the ids of the classes that need no reducer
+        self._ordinary: dict[int, Callable[[Any], object]] = {}  # the reducers by the ids of their classes
         self.immutable: list[object] | None = None
         """If the caller keeps this list, immutable data adds only its id."""
 
@@ -107,7 +108,7 @@ class _Hasher(DigestPickler):
         kind = type(value)
         # The first cases only save time, because a model has hundreds of arrays and instances.
         if id(kind) in self._ordinary and id(value) not in homes.nodes and id(value) not in self._ignored:
-            return NotImplemented
+            return self._ordinary[id(kind)](value)
         if self._bindings is None and issubclass(kind, type):
             return int, (id(value),)
         if is_bare_array(value, kind) and value.ndim and value.flags.c_contiguous and not _writes_file(value):
@@ -126,8 +127,15 @@ class _Hasher(DigestPickler):
         if self._is_plain and not _is_plain(type(value)):
             return int, (id(value),)
         reduced = super().reducer_override(value)
-        if reduced is NotImplemented and kind.__name__ not in _DECIDED_BY_VALUE:
-            self._ordinary.add(id(kind))
+        if (
+            reduced is NotImplemented
+            and kind.__name__ not in _DECIDED_BY_VALUE
+            and not issubclass(kind, type)
+        ):
+            try:
+                self._ordinary[id(kind)] = self.dispatch_table[kind]
+            except KeyError:
+                self._ordinary[id(kind)] = operator.methodcaller("__reduce_ex__", self.proto)
         return reduced
 
     def _name_of(self, code: object) -> int:
@@ -231,6 +239,7 @@ class Watch:
             bindings.add_cell(cell, value)
         self._record_values(None if cell else value, with_modules=not in_worker)
         self._version = None if in_worker else baseline.version
+        self._clearings = baseline.clearings if bindings.modules and not in_worker else None
         self._revisions: Sequence[object] = self.scope.revisions() if self.scope else []
 
         empty = [
@@ -313,7 +322,7 @@ class Watch:
         code += [value for _name, value in self._mutable]
         if self.scope is not None:
             code += [node.value for node in self.scope.wrappers]
-        return [value for value in code if class_name(type(value)) == "functools._lru_cache_wrapper"]
+        return [value for value in code if type(value) is MEMOISED]
 
     def change(self) -> str | None:
         """Return the name of a variable that has changed, or None."""
@@ -327,6 +336,8 @@ class Watch:
                 namespace.size = len(namespace.variables)
         if self._version is not None and self._version != baseline.version:
             return "an imported module"
+        if self._clearings is not None and self._clearings != baseline.clearings:
+            return "the cache of a function"
         if self.scope is not None and not all(map(operator.is_, self._revisions, self.scope.revisions())):
             return "a local module"
         return self._change_in_place() if self._mutable or self._flat else None
