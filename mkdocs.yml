@@ -9,8 +9,10 @@ nav:
   - Tutorial: docs/tutorial.md
   - How-to:
       - docs/how-to/loops.md
-      - docs/how-to/services.md
+      - docs/how-to/sweep.md
       - docs/map.md
+      - docs/how-to/services.md
+      - docs/actors.md
       - docs/how-to/large-data.md
       - docs/how-to/cores-and-gpus.md
       - docs/models.md
@@ -26,6 +28,16 @@ nav:
       - docs/how-to/testing.md
       - docs/diagnose.md
       - docs/troubleshooting.md
+  - Notebooks:
+      - notebooks/quickstart.ipynb
+      - notebooks/sweep.ipynb
+      - notebooks/tasks_and_actors.ipynb
+      - notebooks/image_pipeline.ipynb
+      - notebooks/interactive_vs_batch.ipynb
+      - notebooks/models.ipynb
+      - notebooks/objects.ipynb
+      - notebooks/named_values.ipynb
+      - notebooks/kill_the_head.ipynb
   - Explanation:
       - docs/functions.md
       - docs/setup.md
@@ -77,7 +89,7 @@ exclude_docs: |
   *.py
   *.jinja
   __pycache__/
-watch: [rustray, README.md, ARCHITECTURE.md, CONTRIBUTING.md, SECURITY.md, CHANGELOG.md]
+watch: [rustray, notebooks, README.md, ARCHITECTURE.md, CONTRIBUTING.md, SECURITY.md, CHANGELOG.md]
 
 # The site must work without the internet. Web fonts, `repo_url` and the plugin `offline` would each contact a server.
 theme:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files, InclusionLevel
+from nbconvert import MarkdownExporter
 
 LINK = re.compile(r"\]\(([^)#:]+)[)#]")
 LANGUAGES = {
@@ -22,19 +23,33 @@ LANGUAGES = {
     ".yaml": "yaml",
     ".yml": "yaml",
 }
-"""Linked files with these suffixes are shown as pages. The browser downloads other files, such as notebooks."""
+"""Linked files with these suffixes are shown as pages. The browser downloads other files."""
+NOTEBOOK_EXPORTER = MarkdownExporter(
+    raw_template=(Path(__file__).parent / "templates/notebook.md.jinja").read_text(encoding="utf-8"),
+    default_preprocessors=[],  # so pictures stay inside the page
+)
 
 
-class SourcePage(File):
-    """A page that shows the text of a source file."""
+class GeneratedPage(File):
+    """A page for a file that is not Markdown."""
 
-    def __init__(self, path: str, root: Path, site_dir: str) -> None:
+    def __init__(self, path: str, markdown: str, site_dir: str) -> None:
         super().__init__(path, None, site_dir, use_directory_urls=False, dest_uri=f"{path}.html")
-        language, text = LANGUAGES[Path(path).suffix], (root / path).read_text(encoding="utf-8")
-        self.content_string = f"# {path}\n\n`````{language}\n{text}\n`````\n"
+        self.content_string = markdown
 
     def is_documentation_page(self) -> bool:
         return True
+
+
+def source_markdown(path: str, root: Path) -> str:
+    text = (root / path).read_text(encoding="utf-8")
+    return f"# {path}\n\n`````{LANGUAGES[Path(path).suffix]}\n{text}\n`````\n"
+
+
+def notebook_markdown(path: str, root: Path) -> str:
+    """Return the cells of a notebook with their saved outputs. No cell runs: see run_notebooks.py."""
+    markdown, _resources = NOTEBOOK_EXPORTER.from_filename(str(root / path), resources={"path": path})
+    return markdown
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -47,11 +62,13 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
         if path in site.src_uris or path.startswith("../") or not (root / path).is_file():
             continue  # MkDocs reports the links to missing files
         if Path(path).suffix in LANGUAGES:
-            file: File = SourcePage(path, root, config.site_dir)
+            file: File = GeneratedPage(path, source_markdown(path, root), config.site_dir)
+        elif path.endswith(".ipynb"):
+            file = GeneratedPage(path, notebook_markdown(path, root), config.site_dir)
         else:
             file = File(path, str(root), config.site_dir, config.use_directory_urls)
-        is_page = path.endswith(".md")
-        needs_nav = is_page and path.startswith("docs/")
+        is_page = path.endswith((".md", ".ipynb"))
+        needs_nav = is_page and path.startswith(("docs/", "notebooks/"))
         file.inclusion = InclusionLevel.INCLUDED if needs_nav else InclusionLevel.NOT_IN_NAV
         site.append(file)
         if is_page:

@@ -1,0 +1,22 @@
+"""The example notebooks contain small outputs of one complete run. `docs/tools/run_notebooks.py` writes them."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.support import ROOT
+
+
+@pytest.mark.parametrize("path", sorted((ROOT / "notebooks").glob("*.ipynb")), ids=lambda path: path.stem)
+def test_a_notebook_has_its_outputs(path: Path) -> None:
+    text = path.read_text(encoding="utf-8")
+    cells = [cell for cell in json.loads(text)["cells"] if cell["cell_type"] == "code"]
+    remedy = f"run `python docs/tools/run_notebooks.py notebooks/{path.name}`"
+    assert all(cell["execution_count"] for cell in cells), remedy
+    kinds = {output["output_type"] for cell in cells for output in cell["outputs"]}
+    assert "stream" in kinds and "error" not in kinds, remedy
+    assert "vnd.jupyter.widget" not in text, remedy
+    assert len(text) < 300_000, remedy
