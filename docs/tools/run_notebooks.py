@@ -3,7 +3,7 @@
     python docs/tools/run_notebooks.py                          all notebooks
     python docs/tools/run_notebooks.py notebooks/sweep.ipynb    only this one
 
-A live dashboard is replaced by a note, pictures become JPEG files, and this machine is called "localhost".
+A live dashboard is replaced by a note, pictures become JPEG files, and this machine's name and folders are replaced.
 """
 
 from __future__ import annotations
@@ -71,12 +71,10 @@ def static_outputs(outputs: list[NotebookNode]) -> list[NotebookNode]:
 
 
 def without_machine(text: str) -> str:
-    """Replace the name of this machine. Raise ValueError if the text has one of the user's paths."""
-    for folder in (ROOT, sys.prefix, Path.home()):
-        if f"{folder}/" in text:
-            raise ValueError(
-                f"An output contains the path {folder}. Change the cell that shows this:\n{text}"
-            )
+    """Replace the name of this machine, and the folders that tracebacks show."""
+    folders = {sys.prefix: ".venv", ROOT: ".", sys.base_prefix: "python", Path.home(): "~"}
+    for folder, replacement in folders.items():
+        text = text.replace(f"{folder}/", f"{replacement}/")
     return re.sub(rf"\b{re.escape(socket.gethostname())}\b", "localhost", text)
 
 
