@@ -83,6 +83,7 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     failed = notebook.run(f"{magic}\n{body}")
     assert "2 of 3 done, 1 failed" in failed.card
     assert "run_1.csv" in failed.card + failed.error
+    notebook.wait_until(lambda: "AttributeError" in (notebook.run("%rustray runs fits").value or ""))
     assert computed("--resume") == 1
     assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[1.0, 2.0, 3.0]"
 
@@ -90,6 +91,11 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     Path(files[0]).write_text("y\n10\n")
     assert computed("--cache") == 1
     assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[10.0, 2.0, 3.0]"
+
+
+def test_the_card_names_an_element_that_hangs(notebook: Notebook) -> None:
+    shown = notebook.run("%%remote --map 'seconds in [3600]' --timeout 0.2\nimport time\ntime.sleep(seconds)")
+    assert "seconds=3600" in shown.card and "timed out" in shown.card
 
 
 def test_a_quick_cell_does_not_wait_behind_long_tasks(notebook: Notebook, tmp_path: Path) -> None:
