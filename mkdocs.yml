@@ -51,6 +51,7 @@ nav:
       - docs/magics.md
       - docs/cell-variables.md
       - docs/settings.md
+      - docs/sidebar.md
       - docs/dashboard.md
       - docs/server-extension.md
       - docs/ray.md
