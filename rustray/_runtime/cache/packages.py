@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import functools
 import os
-import re
 import sys
 from hashlib import sha256
 from pathlib import Path
@@ -16,6 +15,7 @@ from typing import NamedTuple
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local import baseline, dependencies, homes
 from rustray._pickling.serialization.local.imports import imports_for
+from rustray._pickling.serialization.local.inputs import READ_VARIABLE
 from rustray._pickling.serialization.local.labels import describe_leaf
 from rustray._pickling.serialization.local.nodes import ATOMS, Kind
 from rustray._pickling.serialization.local.references import signature_of
@@ -25,8 +25,6 @@ from rustray._runtime.cache.modules import find_spec
 
 LARGE_BYTES = 1 << 20
 """A package is large if the driver has imported this much of its source, or if tasks may import this much."""
-_READ_VARIABLE = re.compile(rb"""env(?:iron\[|iron\.get\(|\()\s*["'](\w+)""")
-"""Finds the name in `environ["MODE"]`, `environ.get("MODE")` and `getenv("MODE")`."""
 
 
 def is_large(package: str) -> bool:
@@ -113,7 +111,7 @@ def _describe_import(package: str, version: int) -> Imported:
             doubt = f"{file} was edited, and only tasks import it. Import it here"
     source = sha256(b"".join(sha256(texts[file]).digest() for file in sorted(texts)))
     imports = sorted(name for name in used if name.partition(".")[0] != package)
-    variables = sorted({name.decode() for text in texts.values() for name in _READ_VARIABLE.findall(text)})
+    variables = sorted({name.decode() for text in texts.values() for name in READ_VARIABLE.findall(text)})
     return Imported(source.digest(), _hash_data(package, version), imports, variables, doubt)
 
 

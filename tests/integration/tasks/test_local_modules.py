@@ -318,3 +318,21 @@ def test_a_factory_that_changes_its_module_runs_once_in_each_worker(load: Load) 
     model = rustray.per_worker(module.load)
     loads = {rustray.map(lambda _x: model(), [0])[0] for _ in range(6)}
     assert len(loads) == len({pid for pid, _token in loads}) < 6
+
+
+@pytest.mark.parametrize("read", ["pathlib.Path('{}').read_text()", "os.environ['SWEEP_RATE']"])
+def test_a_value_of_the_import_stays_when_its_source_changes(
+    read: str, load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "rate.txt"
+
+    def change(rate: str) -> None:
+        file.write_text(rate)
+        monkeypatch.setenv("SWEEP_RATE", rate)
+
+    change("1")
+    module = load(f"import os, pathlib\nRATE = {read.format(file)}\ndef run(x): return RATE")
+    change("22")
+    assert everywhere(module.run) == ["1", "1"]
+    importlib.reload(module)
+    assert everywhere(module.run) == ["22", "22"]

@@ -9,7 +9,8 @@ In each process:
 
 In the driver:
 
-- `fresh_import` corrects a baseline that may already contain edits.
+- `fresh_import` corrects a baseline that may already contain edits. `inputs` notices when an import would read
+  other data now.
 - `selection` chooses the edits that can be sent. `writers` tells which of them belong together.
 - `references` pickles the objects of the baseline as their paths.
 

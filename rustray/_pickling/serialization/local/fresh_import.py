@@ -1,10 +1,11 @@
 """Corrects a baseline that may differ from a worker's import. A new process imports the modules, and describes them.
 
-This is needed in three cases:
+This is needed in four cases:
 
 1. The module was imported before RustRay, and the driver may have edited it in between.
 2. Its import may have read an edit, as `from config import RATE` does after `config.RATE = 10`.
 3. It still has objects from the old version of a reloaded module.
+4. Its `inputs` have changed since the import.
 
 Each entry that differs becomes `UNKNOWN` in the baseline, so it is an edit from then on.
 """
@@ -24,7 +25,7 @@ from rustray._base.advice import advise
 from rustray._base.errors import SerializationError
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline, homes, importer
+from rustray._pickling.serialization.local import baseline, homes, importer, inputs
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.labels import Step, describe_leaf, label_of, members, named_parts
 from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, Node, State
@@ -57,6 +58,15 @@ class _Description(NamedTuple):
     members: dict[Step, int]
 
 
+class _Answer(NamedTuple):
+    """The new process. `roots` has the ids of its modules, and `opened` the files that their imports have read."""
+
+    roots: dict[str, int]
+    descriptions: dict[int, _Description]
+    errors: dict[str, str]
+    opened: set[str]
+
+
 def _with_tokens(state: State, token: Callable[[object], Token]) -> State:
     attributes = {name: token(part) for name, part in state.attributes.items()}
     if isinstance(state.items, dict):
@@ -77,6 +87,15 @@ def _digest(node: Node) -> bytes | None:
 
 def describe_import(names: Sequence[str], sources: bytes) -> None:
     """Run in the new process, and write the answer to its standard output."""
+    opened = set()
+
+    def on_audit_event(event: str, args: tuple[Any, ...]) -> None:
+        if event == "open" and isinstance(args[0], str | os.PathLike):
+            path, _mode, flags = args
+            if flags & os.O_ACCMODE == os.O_RDONLY and not str(path).endswith(".pyc"):
+                opened.add(os.path.realpath(path))
+
+    sys.addaudithook(on_audit_event)
     with open(os.dup(1), "wb") as answer:
         os.dup2(2, 1)  # the modules may print
         importer.use_sources(sources)
@@ -102,14 +121,15 @@ def describe_import(names: Sequence[str], sources: bytes) -> None:
             for key, node in nodes.items()
         }
         roots = {local.name: id(local.module) for local in modules.all_local()}
-        pickle.dump((roots, descriptions, errors), answer, 5)
+        pickle.dump(_Answer(roots, descriptions, errors, opened), answer, 5)
     os._exit(0)  # the modules may have started threads
 
 
 def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes) -> None:
     """Compare the `doubted` modules with a new import of all `names`. Raises SerializationError."""
+    opened: set[str] = set()
     if any(homes.nodes[id(local.module)].state.attributes for local in doubted):
-        roots, descriptions = _ask_new_process(doubted, names, sources)
+        roots, descriptions, _errors, opened = _ask_new_process(doubted, names, sources)
         doubted_names = {local.name for local in doubted}
         with baseline.lock:
             pairs = _pair(roots, descriptions)
@@ -119,11 +139,10 @@ def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes
             baseline.prune()
     for local in doubted:
         local.is_in_doubt = False
+        inputs.record(local, opened)
 
 
-def _ask_new_process(
-    doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes
-) -> tuple[dict[str, int], dict[int, _Description]]:
+def _ask_new_process(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes) -> _Answer:
     import tempfile
 
     request = pickle.dumps((sys.path, (names, sources)))
@@ -144,11 +163,11 @@ def _ask_new_process(
                 f"them only after all imports.\n{log.read()[-2000:].decode(errors='replace')}"
             )
         answer.seek(0)
-        roots, descriptions, errors = pickle.load(answer)
+        described: _Answer = pickle.load(answer)
     for local in doubted:
-        if local.name in errors:
-            raise SerializationError(errors[local.name])
-    return roots, descriptions
+        if local.name in described.errors:
+            raise SerializationError(described.errors[local.name])
+    return described
 
 
 def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[Node, int]:

@@ -24,7 +24,7 @@ from typing import Any
 
 from rustray._base.errors import DeserializationError
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline, dependencies, homes
+from rustray._pickling.serialization.local import baseline, dependencies, homes, inputs
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.nodes import Kind, Node, State, read_state
 from rustray._pickling.serialization.modules import LocalModule, Source
@@ -105,6 +105,8 @@ def _finish(ended: _PackageImport) -> None:
         local.changed_by.add(ended.name)
         local.is_late = is_late
         local.is_in_doubt = is_in_doubt
+        if local.is_plain and not (in_use or _thread.repeats_driver):
+            inputs.record(local)
     baseline.add_modules(added, ended.leftovers)
     # The leftovers are edits, although they have appeared during the import.
     for local in added:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline, dependencies, fresh_import, importer
+from rustray._pickling.serialization.local import baseline, dependencies, fresh_import, importer, inputs
 from rustray._pickling.serialization.local.scopes import Scope, scope_of
 from rustray._pickling.serialization.modules import Source
 
@@ -56,6 +56,9 @@ def imports_for(roots: Iterable[str]) -> Imports:
     if not roots:
         return Imports()
     imports = _search(roots, baseline.version)
+    if outdated := [local.name for local in imports.scope.modules if inputs.have_changed(local)]:
+        for local in filter(None, map(modules.find, dependencies.dependents(outdated))):
+            local.is_in_doubt |= local.is_plain
     doubted = [local for local in imports.scope.modules if local.is_in_doubt]
     # A worker has run all its imports itself, so they have no edits.
     if doubted and not importer.in_use:
