@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib
 from array import array
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray._base.errors.short_values import short
 from rustray._pickling import serialization
-from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations import class_name, receiving_ranks
 from rustray._pickling.serialization.hooks import reducers
 from rustray._runtime.client.inputs import outline
 from rustray._runtime.client.objects import ObjectRef, value_of
@@ -23,6 +24,7 @@ from rustray._runtime.maps.limits import DEFAULT_RULES, CallRules
 
 if TYPE_CHECKING:
     from rustray._base.model.options import TaskOptions
+    from rustray._runtime.api.actors import ActorHandle
     from rustray._runtime.cache.fingerprints import Key
     from rustray._runtime.cache.observer import FileReport
     from rustray._runtime.client.cancellation import Stopped
@@ -30,7 +32,6 @@ if TYPE_CHECKING:
     from rustray._runtime.client.scheduling_classes import ClassEnvironment
     from rustray._runtime.maps.random_numbers import SeededSnapshot
     from rustray._runtime.maps.saved import Recorder
-    from rustray._runtime.workspaces.job import Ranks
 
 MAX_TEXT = 1000
 """Longer texts are pickled, so that their size counts."""
@@ -244,6 +245,26 @@ class Layout(NamedTuple):
     expected: int | None = None
     kind: MapKind = MAP
     batch_size: int | None = None
+
+
+class Ranks(NamedTuple):
+    """The processes of a workspace. With `gives_lists`, each result is a list with a value for each rank."""
+
+    workspace: str
+    actors: Sequence[ActorHandle]
+    gives_lists: bool
+
+    def name(self, rank: int) -> str:
+        return f"{f'Rank {rank} of the' if self.gives_lists else 'The'} workspace {self.workspace!r}"
+
+    @contextlib.contextmanager
+    def receiving(self) -> Iterator[None]:
+        """The values that this block pickles are for these ranks."""
+        token = receiving_ranks.set(len(self.actors))
+        try:
+            yield
+        finally:
+            receiving_ranks.reset(token)
 
 
 @dataclass(frozen=True)

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 import threading
 import time
 from array import array
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
 
 from rustray._base.errors import ActorDiedError, OptionError, TaskCancelledError
 from rustray._base.errors.error_packing import pack_system_error, read_summary
@@ -21,10 +19,8 @@ from rustray._base.text.code import line_of
 from rustray._base.wire.messages.queries import InspectWorker
 from rustray._base.wire.messages.tasks import Notice, Printed, Stall
 from rustray._pickling import serialization
-from rustray._pickling.integrations import receiving_ranks
 from rustray._pickling.integrations.ipykernel import is_ending, is_restart
 from rustray._pickling.serialization.pickler import OnArrival
-from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.objects import (
@@ -66,26 +62,6 @@ QUIET_STOP_S = 0.5
 """If a stop takes more seconds than this, a line explains the wait."""
 MAX_LINES = 100_000
 """The number of different lines that are compared."""
-
-
-class Ranks(NamedTuple):
-    """The processes of a workspace. With `gives_lists`, each result is a list with a value for each rank."""
-
-    workspace: str
-    actors: Sequence[ActorHandle]
-    gives_lists: bool
-
-    def name(self, rank: int) -> str:
-        return f"{f'Rank {rank} of the' if self.gives_lists else 'The'} workspace {self.workspace!r}"
-
-    @contextlib.contextmanager
-    def receiving(self) -> Iterator[None]:
-        """The values that this block pickles are for these ranks."""
-        token = receiving_ranks.set(len(self.actors))
-        try:
-            yield
-        finally:
-            receiving_ranks.reset(token)
 
 
 def stop_patiently(stop: Callable[[], Stopped], wait: Callable[[], Report]) -> Stopped:

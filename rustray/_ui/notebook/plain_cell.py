@@ -24,10 +24,10 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.console.cells import CellOutput
 from rustray._runtime.maps.inputs import Inputs
 from rustray._runtime.maps.kinds import PLAIN_CELL
-from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Report, Status, decode
+from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Ranks, Report, Status, decode
 from rustray._runtime.maps.run import MapRun, Work
 from rustray._runtime.maps.state import MapState
-from rustray._runtime.workspaces.job import Ranks, stop_patiently
+from rustray._runtime.workspaces.job import stop_patiently
 from rustray._ui.notebook import map_owner
 from rustray._ui.notebook.cell_card import CellCard
 from rustray._ui.notebook.cell_client import ANSWER_S, cell_client, result_of
