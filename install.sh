@@ -225,7 +225,7 @@ case "$*" in
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
             || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
-        install jupyter,examples,test,docs,libraries,engines,release
+        install jupyter,examples,test,docs,libraries,test-engines,release
         add_pytorch
         add_old_versions colab
         add_old_versions lowest

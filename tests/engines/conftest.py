@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
+from rustray._cluster.deploy.processes import free_ports
 from tests.support import eventually
 
 START_S = 600
@@ -26,8 +27,11 @@ RAY_SETTINGS = {
     # Ray's time limits for the start of its control server, a worker, and the server of a client.
     "RAY_gcs_server_port_wait_time_s": str(START_S),
     "RAY_worker_register_timeout_seconds": str(START_S),
-    "RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S": str(START_S),
     "TIMEOUT_FOR_SPECIFIC_SERVER_S": str(START_S),
+    # Ray also waits this long for a server that has crashed. `rustray.init` tries again afterwards.
+    "RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S": "90",
+    # Otherwise gRPC starts threads between the fork and the exec of that server, which crash it (Ray's issue 63202).
+    "GRPC_ENABLE_FORK_SUPPORT": "0",
 }
 
 
@@ -49,14 +53,6 @@ def is_listening(port: int) -> bool:
         return not sock.connect_ex(("127.0.0.1", port))
 
 
-def free_port(first: int) -> int:
-    """Return a free port from `first` on. Ray does not accept some ports for its client server."""
-    for port in range(first, first + 100):
-        if not is_listening(port):
-            return port
-    raise OSError("no free port")
-
-
 @pytest.fixture(scope="session")
 def python(tmp_path_factory: pytest.TempPathFactory) -> Python:
     """A Python that can import all packages of this environment, except RustRay."""
@@ -76,10 +72,11 @@ class Python(NamedTuple):
 
 
 class RayCluster(NamedTuple):
-    """The addresses for a Ray Client, and for drivers."""
+    """The addresses for a Ray Client, for nodes and drivers, and for `ray job submit`."""
 
     address: str
     head: str
+    dashboard: str
 
 
 @pytest.fixture(scope="session")
@@ -94,51 +91,46 @@ def ray_cluster(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Ite
 
 
 @contextlib.contextmanager
-def ray_head(python: Python, log: Path, cpus: int) -> Iterator[RayCluster]:
-    port, client_port = free_port(6500), free_port(20100)
+def ray_head(python: Python, log: Path, cpus: int, *, takes_jobs: bool = False) -> Iterator[RayCluster]:
+    """Start a Ray cluster. Jobs need Ray's dashboard, which has about ten further processes."""
+    port, client_port, dashboard_port = free_ports(3)
     options = [
         "--head",
-        "--block",
         f"--num-cpus={cpus}",
         f"--port={port}",
         f"--ray-client-server-port={client_port}",
     ]
-    options += ["--node-ip-address=127.0.0.1", f"--temp-dir=/tmp/r{os.getpid()}-{port}"]
-    options += ["--include-dashboard=false"]
-    options += ["--disable-usage-stats", "--object-store-memory=200000000"]
-    options += [
-        "--min-worker-port=0",
-        "--max-worker-port=0",
-        f"--dashboard-agent-listen-port={free_port(8400)}",
-    ]
-    with contextlib.ExitStack() as cluster:
-        # Ray gives up if an agent needs more than 15 s to report a port. No option raises this limit, and fixed
-        # ports do not avoid it. The next attempt is faster.
-        for _attempt in range(5):
-            ray = cluster.enter_context(
-                running(python, ["ray.scripts.scripts", "start", *options], log, RAY_SETTINGS)
+    options += [f"--temp-dir=/tmp/r{os.getpid()}-{port}", "--disable-usage-stats"]
+    options += [f"--include-dashboard={takes_jobs}", f"--dashboard-port={dashboard_port}"]
+    with ray_node(python, log, options):
+        eventually(lambda: is_listening(client_port), START_S)
+        yield RayCluster(
+            f"ray://127.0.0.1:{client_port}", f"127.0.0.1:{port}", f"http://127.0.0.1:{dashboard_port}"
+        )
+
+
+@contextlib.contextmanager
+def ray_node(python: Python, log: Path, options: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
+    command = ["ray.scripts.scripts", "start", "--block", "--node-ip-address=127.0.0.1", *options]
+    command += ["--object-store-memory=200000000", "--min-worker-port=0", "--max-worker-port=0"]
+    command += [f"--dashboard-agent-listen-port={free_ports(1)[0]}"]
+    # Ray gives up if an agent needs more than 15 s to report a port. No option raises this limit, and fixed
+    # ports do not avoid it. The next attempt is faster.
+    for _attempt in range(5):
+        with running(python, command, log, RAY_SETTINGS) as ray:
+            eventually(
+                lambda: ray.poll() is not None or "Ray runtime started" in log.read_text(), START_S, pause=0.2
             )
-            if eventually(lambda ray=ray: _state(ray, log, client_port), START_S, pause=0.2) == "running":
-                yield RayCluster(
-                    f"ray://127.0.0.1:{client_port}",
-                    f"127.0.0.1:{port}",
-                )
+            if ray.poll() is None:
+                yield ray
                 return
-            cluster.close()
     pytest.fail(log.read_text())
-
-
-def _state(ray: subprocess.Popen[bytes], log: Path, client_port: int) -> str:
-    """Return "running", "ended" or "" while the cluster starts."""
-    if ray.poll() is not None:
-        return "ended"
-    return "running" if "Ray runtime started" in log.read_text() and is_listening(client_port) else ""
 
 
 @pytest.fixture(scope="session")
 def dask_address(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a new Dask cluster with 4 workers."""
-    folder, port = tmp_path_factory.mktemp("dask"), free_port(8800)
+    folder, port = tmp_path_factory.mktemp("dask"), free_ports(1)[0]
     scheduler = ["distributed.cli.dask_scheduler", "--host=127.0.0.1", f"--port={port}", "--no-dashboard"]
     worker = ["distributed.cli.dask_worker", f"tcp://127.0.0.1:{port}", "--nworkers=4", "--nthreads=1"]
     worker += ["--no-dashboard", f"--local-directory={folder}"]

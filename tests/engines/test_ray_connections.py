@@ -1,12 +1,14 @@
-"""RustRay uses the Ray cluster of the user's own `ray.init`."""
+"""RustRay uses the Ray cluster of the user's own `ray.init`, or of `ray job submit`."""
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-from tests.engines.conftest import RAY_SETTINGS, START_S, RayCluster
+from tests.engines.conftest import RAY_SETTINGS, START_S, Python, RayCluster, ray_head
 from tests.support import run_program
 
 BORROWS = """
@@ -40,3 +42,17 @@ def test_the_connection_outlives_rustray_and_its_tasks(
         monkeypatch.setenv(name, value)
     target = ray_cluster.address if is_client else ray_cluster.head
     assert "the end" in run_program(BORROWS, target, folder=tmp_path, timeout=START_S)
+
+
+def test_a_submitted_job_uses_its_cluster(python: Python, tmp_path: Path) -> None:
+    program = tmp_path / "job.py"
+    program.write_text(
+        "import ray, rustray\n"
+        "print('in Ray:', list(rustray.map(lambda _: bool(ray.get_runtime_context().get_task_id()), [0])))"
+    )
+    submit = [sys.executable, "-m", "ray.scripts.scripts", "job", "submit"]
+    with ray_head(python, tmp_path / "log", cpus=1, takes_jobs=True) as cluster:
+        command = [*submit, f"--address={cluster.dashboard}", "--", sys.executable, program]
+        ran = subprocess.run(command, capture_output=True, text=True)
+    assert "in Ray: [True]" in ran.stdout, ran.stdout + ran.stderr
+    assert "RustRay uses the Ray cluster of this job" in ran.stdout

@@ -1,0 +1,188 @@
+"""The story of the README, in a real kernel, on clusters as people have them.
+
+The workers have neither RustRay nor its dependencies nor IPython. They cannot see the notebook's folder, and only they
+can see the data. This needs root, for mount namespaces.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import pandas as pd
+import psutil
+import pytest
+
+from rustray._cluster.deploy.processes import free_ports
+from tests.engines.conftest import START_S, Python, is_listening, ray_head, ray_node, running
+from tests.launchers.conftest import require, slurm  # noqa: F401  # a fixture
+from tests.support import eventually
+from tests.support.notebook import Notebook, Shown
+
+NOT_ON_WORKERS = ("rustray", "ipython", "msgspec", "pathspec", "pysyncobj", "setproctitle", "xxhash")
+WORKER_PYTHON = """#!/bin/sh
+export PYTHONPATH={top}/packages
+cd {top}/home
+exec unshare --mount sh -c \\
+    'mount -t tmpfs tmpfs {top}/project && mount --bind {top}/disk {top}/data && exec "$0" "$@"' {python} "$@"
+"""
+GATEWAY = """
+c.DaskGateway.address = "127.0.0.1:0"
+c.DaskGateway.backend_class = "dask_gateway_server.backends.local.UnsafeLocalBackend"
+c.Proxy.address = "127.0.0.1:{port}"
+c.LocalBackend.clusters_directory = "{top}"
+c.LocalBackend.cluster_start_timeout = c.LocalBackend.worker_start_timeout = {seconds}
+c.ClusterConfig.scheduler_cmd = ["{python}", "-m", "distributed.cli.dask_scheduler"]
+c.ClusterConfig.worker_cmd = ["{python}", "-m", "distributed.cli.dask_worker", "--host=127.0.0.1"]
+"""
+SLURM = """
+from dask_jobqueue import SLURMCluster
+cluster = SLURMCluster(
+    cores=1, memory="1GB", python="{python}", interface="lo", nanny=False, log_directory="{top}/logs",
+    scheduler_options={{"dashboard_address": "127.0.0.1:0"}},
+)
+cluster.adapt(minimum=0, maximum=1, wait_count=15)
+%rustray init cluster
+"""
+MAP = """%%remote --map 'path in files' -o fits --timeout 600 {options}
+import calibration
+print("computing")
+if path.endswith("5.parquet"):  # waits while the test listens
+    with socket.socket() as gate:
+        gate.connect_ex(("127.0.0.1", {port})) or gate.recv(1)
+y = int(pd.read_parquet(path).y[0])
+{{"fit": calibration.SCALE // {divisor}, "curve": table[y:]}}
+"""
+
+
+class Backend(NamedTuple):
+    """`connect` is the first cell. `lose` ends the only worker without a warning, and another worker follows."""
+
+    connect: str
+    lose: Callable[[], object] | None = None
+
+
+@pytest.fixture
+def workers(python: Python, tmp_path: Path) -> Python:
+    """The Python of the workers. What the test writes into "disk" is in "data" for them."""
+    require("unshare")
+    for name in ("project", "home", "disk", "data", "packages"):
+        (tmp_path / name).mkdir()
+    for package in Path(pd.__file__).parents[1].iterdir():
+        if not package.name.lower().startswith(NOT_ON_WORKERS):
+            (tmp_path / "packages" / package.name).symlink_to(package)
+    program = tmp_path / "python"
+    program.write_text(WORKER_PYTHON.format(top=tmp_path, python=python.program))
+    program.chmod(0o755)
+    return Python(program, "")
+
+
+@pytest.fixture
+def dask_gateway(python: Python, workers: Python, tmp_path: Path) -> Iterator[Backend]:
+    pytest.importorskip("dask_gateway_server")
+    port = free_ports(1)[0]
+    settings = tmp_path / "gateway.py"
+    settings.write_text(GATEWAY.format(port=port, top=tmp_path, python=workers.program, seconds=START_S))
+    log = tmp_path / "gateway.log"
+    with running(python, ["dask_gateway_server", "--config", str(settings)], log):
+        eventually(lambda: is_listening(port) and "server started" in log.read_text(), START_S)
+        yield Backend(
+            "from dask_gateway import Gateway\n"
+            f"cluster = Gateway('http://127.0.0.1:{port}').new_cluster()\n"
+            "cluster.scale(1)\nclient = cluster.get_client()\n%rustray init client"
+        )
+
+
+@pytest.fixture
+def dask_on_slurm(request: pytest.FixtureRequest, workers: Python, tmp_path: Path) -> Backend:
+    request.getfixturevalue("slurm")
+    return Backend(
+        SLURM.format(python=workers.program, top=tmp_path),
+        # For KILL, Slurm would first send TERM, and the worker would say goodbye to its scheduler.
+        lose=lambda: subprocess.run(["scancel", "--name=dask-worker", "--full", "--signal=USR1"], check=True),
+    )
+
+
+@pytest.fixture
+def ray_client(workers: Python, tmp_path: Path) -> Iterator[Backend]:
+    with contextlib.ExitStack() as started:
+        cluster = started.enter_context(ray_head(workers, tmp_path / "head.log", cpus=0))
+        options = [f"--address={cluster.head}", "--num-cpus=1"]
+        first = started.enter_context(ray_node(workers, tmp_path / "first.log", options))
+
+        def lose() -> None:
+            for process in psutil.Process(first.pid).children(recursive=True):
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    process.kill()
+            started.enter_context(ray_node(workers, tmp_path / "second.log", options))
+
+        yield Backend(f"%rustray init {cluster.address}", lose)
+
+
+@pytest.fixture(params=["dask_gateway", "dask_on_slurm", "ray_client"])
+def backend(request: pytest.FixtureRequest) -> Backend:
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def notebook(backend: Backend, tmp_path: Path) -> Iterator[Notebook]:
+    with contextlib.closing(Notebook(RUSTRAY_DATA_DIR=str(tmp_path / "store"))) as opened:
+        opened.cell_s = START_S
+        yield opened
+
+
+def test_the_story_of_the_readme(backend: Backend, notebook: Notebook, tmp_path: Path) -> None:
+    def run(source: str) -> Shown:
+        shown = notebook.run(source)
+        assert not shown.error, shown.error
+        return shown
+
+    def write(number: int, y: int) -> None:
+        pd.DataFrame({"y": [y]}).to_parquet(tmp_path / f"disk/{number}.parquet")
+
+    def computed(options: str) -> int:
+        shown = run(MAP.format(options=options, port=port, divisor="max(y, 1)"))
+        return shown.text["stdout"].count("computing")
+
+    for number in range(7):
+        write(number, y=number)
+    (tmp_path / "project/calibration.py").write_text("SCALE = 60")
+    (tmp_path / "project/notes.txt").touch()
+    run(f"%load_ext rustray\n%cd {tmp_path}/project\nimport glob, os, socket, rustray, pandas as pd")
+    assert "RustRay is" in run(backend.connect).text["stdout"]
+    run("table = os.urandom(1_500_000)")
+    cell = run(f"%%remote -o files\nfiles = sorted(glob.glob('{tmp_path}/data/*'))\nlen(files), len(table)")
+    assert cell.value == "(7, 1500000)"
+
+    with socket.create_server(("127.0.0.1", 0)) as gate:
+        port = gate.getsockname()[1]
+        failing = notebook.start(MAP.format(options="", port=port, divisor="y"))
+        gate.settimeout(START_S)
+        waiter, _address = gate.accept()
+    with waiter:
+        if backend.lose is not None:
+            backend.lose()
+            assert waiter.recv(1) == b""  # the worker has ended
+    card = notebook.finish(failing).card
+    assert "6 of 7 done, 1 failed" in card and "0.parquet" in card and "ZeroDivisionError" in card
+
+    assert computed("--resume") == 1
+    assert run("list(fits.to_pandas().fit)").value == "[60, 60, 30, 20, 15, 12, 10]"
+    assert run("all(row['curve'] == table[y:] for y, row in enumerate(fits))").value == "True"
+    assert [computed("--cache"), computed("--cache")] == [7, 0]
+    write(2, y=12)
+    assert computed("--cache") == 1
+    assert run("list(fits.to_pandas().fit)").value == "[60, 60, 5, 20, 15, 12, 10]"
+
+    assert "Data files are not synced" in notebook.run("%%remote\nopen('notes.txt').read()").error
+    notes = [run(f"%%remote\nopen('{name}.txt', 'w').close()").text["stderr"] for name in ("a", "b")]
+    assert "a.txt was written on" in notes[0] and not notes[1]
+    assert "pip install ipython" in notebook.run("%%remote\n!ls").error
+
+    run("panels = rustray.dashboard('nodes', 'resources', 'tasks')\npanels")
+    assert run("'fits' in panels.widget.tables['tasks']['bars']['function']").value == "True"
+    assert "still running" in run("%rustray shutdown").text["stdout"]
