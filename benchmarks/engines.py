@@ -3,7 +3,7 @@
     python -m benchmarks.engines dask --pairs 3
 
 "dask" and "ray" count the bytes on the loopback interface, so run them in their own network namespace, with
-`unshare --net`. "ssh" needs root for a mount namespace. The two sides run in turns, and each figure is a median.
+`unshare --net`. "ssh" needs root for a mount namespace. The two sides run in turns. rows.py explains the printed keys.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -57,21 +56,18 @@ def counters() -> dict[str, float]:
             others += sum(process.cpu_times()[:2])
     return {
         "seconds": time.monotonic(),
-        "CPU seconds of the program": time.process_time(),
-        "CPU seconds of all processes": time.process_time() + others,
-        "MB on all links": psutil.net_io_counters().bytes_sent / 1e6,
+        "own_cpu": time.process_time(),
+        "cpu": time.process_time() + others,
+        "traffic": psutil.net_io_counters().bytes_sent / 1e6,
     }
 
 
-def compare(name: str, ours: Run, theirs: Run, pairs: int, figures: Iterable[str] = ("seconds",)) -> None:
-    used: dict[Run, list[dict[str, float]]] = {ours: [], theirs: []}
-    for run in [ours, theirs] * pairs:
+def compare(key: str, rival: str, ours: Run, theirs: Run, pairs: int) -> None:
+    for side, run in [("rustray", ours), (rival, theirs)] * pairs:
         before = counters()
         run()
-        used[run].append({figure: value - before[figure] for figure, value in counters().items()})
-    for figure in figures:
-        first, second = (statistics.median(row[figure] for row in rows) for rows in used.values())
-        print(f"| {name} | {figure} | {first:.3g} | {second:.3g} | {first / second:.2f} |", flush=True)
+        for figure, value in counters().items():
+            print(f"{key}_{figure} {side} {value - before[figure]:.4g}", flush=True)
 
 
 def large_values(engine: str, put: Callable[[object], object], their_map: Map, pairs: int) -> None:
@@ -93,13 +89,13 @@ def large_values(engine: str, put: Callable[[object], object], their_map: Map, p
 
     rustray.map(simulate, range(4), progress=False)
     their_map(simulate, range(4))
-    compare(f"{engine}: three maps that read 100 MB", our_maps, their_maps, pairs, counters())
+    compare(f"{engine}_reads", engine, our_maps, their_maps, pairs)
     compare(
-        f"{engine}: 200 MB of results",
+        f"{engine}_results",
+        engine,
         lambda: rustray.map(simulate, range(20), progress=False),
         lambda: their_map(simulate, range(20)),
         pairs,
-        ["seconds", "MB on all links"],
     )
 
 
@@ -133,11 +129,12 @@ def on_dask(pairs: int, threads: int) -> None:
 
         with rustray.init(client):
             if threads == 1:
-                large_values("Dask", lambda value: client.scatter(value, hash=False), their_map, pairs)
+                large_values("dask", lambda value: client.scatter(value, hash=False), their_map, pairs)
                 return
             rustray.map(time.sleep, [0.2] * 64, progress=False)
             compare(
-                "Dask: 256 elements of 0.2 s on 64 threads",
+                "dask_threads",
+                "dask",
                 lambda: rustray.map(time.sleep, [0.2] * 256, progress=False),
                 lambda: their_map(time.sleep, [0.2] * 256),
                 pairs,
@@ -164,7 +161,7 @@ def on_ray(pairs: int) -> None:
             return ray.get([task.remote(value, *stored) for value in inputs])
 
         with ray.init("ray://127.0.0.1:20090"), rustray.init("ray"):
-            large_values("Ray Client", ray.put, their_map, pairs)
+            large_values("ray", ray.put, their_map, pairs)
 
 
 def over_ssh(pairs: int) -> None:
@@ -190,8 +187,8 @@ def over_ssh(pairs: int) -> None:
         try:
             with contextlib.chdir(f"{top}/laptop/project"), rustray.init(f"{address}&num_cpus=16"):
                 numbers()
-                compare("SSH: paths", mapping(Path.read_text, paths), numbers, pairs)
-                compare("SSH: results of 200 kB", mapping(os.urandom, [200_000] * 150), numbers, pairs)
+                compare("ssh_paths", "numbers", mapping(Path.read_text, paths), numbers, pairs)
+                compare("ssh_results", "numbers", mapping(os.urandom, [200_000] * 150), numbers, pairs)
         finally:
             subprocess.run([sys.executable, "-m", "rustray", "stop", address], capture_output=True)
 

@@ -113,6 +113,17 @@ def test_arrays() -> None:
     assert rustray.get(ones)[0] == 1
 
 
+def test_a_write_into_a_very_large_argument_stays_in_its_task() -> None:
+    @rustray.remote
+    def increase(refs: list[Any]) -> list[float]:
+        first = rustray.get(refs[0])
+        first += 1
+        return [first[-1], rustray.get(refs[0])[-1]]
+
+    stored = rustray.put(np.ones(2 * LARGE))
+    assert rustray.get([increase.remote([stored]) for _ in range(5)]) == [[2, 1]] * 5
+
+
 def test_several_results() -> None:
     small, large = rustray.remote(num_returns=2)(lambda: (1, np.ones(LARGE))).remote()
     assert (rustray.get(small), rustray.get(total.remote(large))) == (1, LARGE)

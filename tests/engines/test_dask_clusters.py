@@ -138,6 +138,18 @@ def test_threads_of_one_worker_keep_their_own_variables(
         assert client.submit(os.getenv, "MODE").result() is None
 
 
+def test_a_map_of_short_elements_asks_an_adaptive_cluster_for_workers(cluster: Any) -> None:
+    async def wanted_workers() -> int:
+        return cluster.scheduler.adaptive_target()
+
+    rustray.init(cluster)
+    results = rustray.map(time.sleep, [0.05] * 20_000, block=False)
+    eventually(lambda: cluster.sync(wanted_workers) > 1)
+    results.cancel()
+    eventually(lambda: not cluster.scheduler.unrunnable)
+    assert cluster.sync(wanted_workers) <= 1
+
+
 def test_values_and_results_outlive_all_workers(cluster: Any, tmp_path: Path) -> None:
     def copy(start: int) -> bytes:
         tick(tmp_path / "runs")

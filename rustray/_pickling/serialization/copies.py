@@ -168,9 +168,11 @@ class Copy:
         in_use: list[Layer | None] = [*_layers_of_others()]
         if self._is_addition:
             in_use += [copy.layer for copy in _active() if copy is not self]
-        if checks_settings and self.layer not in in_use:
-            return self.layer.is_intact()
-        return not self.layer.is_removed
+        # On Dask, the base of a nested task may belong to a parent that has ended.
+        needed = [self.layer] if self._is_addition else [self.layer, *self.layer.base]
+        if checks_settings and not all(layer in in_use or layer.is_intact() for layer in needed):
+            return False
+        return not any(layer.is_removed for layer in needed)
 
     def leave(self) -> None:
         if self in _active():

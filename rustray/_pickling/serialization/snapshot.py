@@ -28,7 +28,7 @@ from rustray._pickling.serialization.changes import content_hash
 from rustray._pickling.serialization.copies import CodeSnapshot, find_lasting, variables_of
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting, note_ref
-from rustray._pickling.serialization.local import baseline, homes, importer
+from rustray._pickling.serialization.local import baseline, homes, importer, turns
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.layers import PackedModules, process_name
 from rustray._pickling.serialization.local.nodes import ATOMS, CODE_KINDS, Kind, Node
@@ -225,6 +225,7 @@ class _Attempt:
             task_names=task_names,
             is_exclusive=is_exclusive,
             driver=process_name() if is_for_engine and not importer.in_use else None,
+            inherited=turns.inherited(self._imports.names),
         )
         return CodeSnapshot(values.pieces(), values.buffers, list(self.bindings.submodules), local)
 

@@ -67,6 +67,9 @@ class Backend(Protocol):
     def slots(self, function: Target) -> int:
         """Return how many tasks of a function could start at once. 0 if the function first has to request workers."""
 
+    def set_backlog(self, function: Target, calls: int, call_s: float) -> None:
+        """A map has not submitted this many calls yet. Each is expected to take `call_s` seconds."""
+
     def functions(self) -> Sequence[Target]:
         """Return the results of `function` that still exist."""
 

@@ -233,6 +233,9 @@ class NodeBackend:
     def slots(self, function: Target) -> int:
         return 0
 
+    def set_backlog(self, function: Target, calls: int, call_s: float) -> None:
+        """Do nothing. The head adds nodes as long as tasks wait."""
+
     def functions(self) -> list[SchedulingClass]:
         return self.leases.classes()
 

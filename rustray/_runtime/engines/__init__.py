@@ -113,6 +113,9 @@ class Engine(Protocol):
     def nodes(self) -> list[EngineNode]:
         """Return the nodes. Blocks."""
 
+    def announce(self, seconds: float) -> None:
+        """Show the autoscaler that this much work follows the submitted tasks. It replaces the last amount."""
+
     def versions(self) -> dict[str, str]:
         """Return the result of `runtime_env.versions.installed` in a worker. Blocks."""
 

@@ -34,7 +34,7 @@ from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, check_scheduling, unsupported
 from rustray._runtime.engines.activity import Activity
 from rustray._runtime.engines.calls import Calls, EngineActor, EngineFunction
-from rustray._runtime.engines.capacity import Capacity, Demand
+from rustray._runtime.engines.capacity import WORK_OF_SLOT_S, Capacity, Demand
 from rustray._runtime.engines.environment import Environments
 from rustray._runtime.engines.objects import EngineStore
 from rustray._runtime.engines.records import EngineJob, Hosted, Native, Promised
@@ -190,6 +190,10 @@ class EngineBackend:
         assert isinstance(function, EngineFunction)
         return self.capacity.slots(function.resources)
 
+    def set_backlog(self, function: Target, calls: int, call_s: float) -> None:
+        assert isinstance(function, EngineFunction)
+        function.backlog_s = calls * min(call_s, WORK_OF_SLOT_S)  # one call cannot use several slots
+
     def functions(self) -> list[EngineFunction]:
         return list(self._functions.values())
 
@@ -325,7 +329,9 @@ class EngineBackend:
             for function in self.functions():
                 function.send_queue()
         demands = [
-            Demand(function.name, function.resources) for function in self.functions() if function.waiting
+            Demand(function.name, function.resources, function.backlog_s)
+            for function in self.functions()
+            if function.waiting
         ]
         self.capacity.tick(now, [*demands, *self._unconstructed.values()])
 

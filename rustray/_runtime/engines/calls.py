@@ -383,6 +383,7 @@ class EngineFunction(EngineTarget):
         check_scheduling(calls.engine, spec)
         self.code = code
         self.resources = spec["resources"]
+        self.backlog_s = 0.0
         self._environment = environment
         self.is_counted = not code.is_batch
         self._native = calls.engine.function(code.name, code.pickle, spec)

@@ -17,15 +17,21 @@ ASK_EVERY_S = 2.0
 NO_WORKERS_S = 10.0
 """A cluster without workers gets a note after this time. An adaptive cluster usually has its first worker by then."""
 CLOSE_S = 5.0
+WORK_OF_SLOT_S = 5.0
+"""By default, an adaptive Dask cluster wants one thread for this many seconds of work."""
 
 Resources = Mapping[str, float]
 
 
 class Demand(NamedTuple):
-    """A function or an actor with unfinished work, and what one of its tasks needs."""
+    """A function or an actor with unfinished work, and what one of its tasks needs.
+
+    `backlog_s` is the run time of the elements that its map has not submitted yet.
+    """
 
     name: str
     resources: Resources
+    backlog_s: float = 0.0
 
 
 def slots_of(nodes: Sequence[Resources], needed: Resources) -> int:
@@ -44,6 +50,8 @@ class Capacity:
         self._asked = -math.inf
         self._asking: threading.Thread | None = None
         self._empty_since: float | None = None
+        self._backlog_s = 0.0
+        """The backlog at the last `ask`."""
         self._notes: set[str] = set()
 
     def slots(self, needed: Resources) -> int:
@@ -54,7 +62,7 @@ class Capacity:
             self._empty_since = None
             self._notes = set()
         is_asking = self._asking is not None and self._asking.is_alive()
-        if demands and not is_asking and now >= self._asked + ASK_EVERY_S:
+        if (demands or self._backlog_s) and not is_asking and now >= self._asked + ASK_EVERY_S:
             self._asked = now
             self._asking = threading.Thread(
                 target=self.ask, args=(now, demands), name="rustray-nodes", daemon=True
@@ -65,6 +73,7 @@ class Capacity:
         """Read the nodes, and print why the `demands` cannot start. Blocks."""
         try:
             self._nodes = [node["resources"] for node in self._engine.nodes() if node["alive"]]
+            self._announce(sum(demand.backlog_s for demand in demands if self.slots(demand.resources)))
         except Exception:  # the tasks themselves report a lost connection
             log.debug("Cannot read the nodes of %s", self._engine.name, exc_info=True)
             return
@@ -76,6 +85,13 @@ class Capacity:
         for note in sorted(notes - self._notes):
             self._advise(note)
         self._notes = notes
+
+    def _announce(self, backlog_s: float) -> None:
+        """Let an adaptive cluster grow for a backlog that lasts. It is an estimate, so the cluster only doubles."""
+        most_s = 2 * self.slots({}) * WORK_OF_SLOT_S
+        lasting_s = min(backlog_s, self._backlog_s)
+        self._backlog_s = backlog_s
+        self._engine.announce(min(lasting_s, most_s))
 
     def _note(self, now: float, demand: Demand) -> str:
         engine = self._engine

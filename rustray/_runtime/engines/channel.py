@@ -13,7 +13,16 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 from typing import cast
 
-from rustray._base.wire.messages.tasks import InStore, Notice, Streamed, StreamItem, TaskAnswer, TaskNotice
+from rustray._base.errors import RustRayError, error_packing
+from rustray._base.wire.messages.tasks import (
+    Failure,
+    InStore,
+    Notice,
+    Streamed,
+    StreamItem,
+    TaskAnswer,
+    TaskNotice,
+)
 from rustray._runtime.client.records import Entry
 from rustray._runtime.engines import Engine
 from rustray._runtime.engines.objects import EngineStore
@@ -33,10 +42,13 @@ class EngineChannel:
         self.client = request.client
         self.origin = request.origin
         self.environment = request.environment
+        self._number = request.call.number
+        self._has_failed = False
+        self._is_answered = False
         self.has_futures = False
         self._noted: set[str] = set()
         self.resources: dict[str, float] = {}
-        self.thread = 0  # the thread of a task; 0 for actors
+        self.thread = 0  # 0 for a concurrent call, and for an actor on Ray
         self.status: Future[Status] = Future()
         self._lock = threading.Lock()
         self._events: list[Event] = []
@@ -53,7 +65,8 @@ class EngineChannel:
 
     def notify(self, number: int, notice: Notice) -> None:
         with self._lock:
-            self._events.append(TaskNotice(number, notice))
+            if not self._has_failed:
+                self._events.append(TaskNotice(number, notice))
 
     def note(self, note: Note) -> None:
         if note.subject not in self._noted:
@@ -89,9 +102,17 @@ class EngineChannel:
                 self._sent_at = time.monotonic()
                 self._engine.send_events(origin.address, Events(origin, events))
 
+    def fail(self, error: RustRayError) -> None:
+        """Answer with an error. If the task catches it and continues, its results are dropped."""
+        self._has_failed = True
+        self.answer(TaskAnswer(self._number, Failure(error_packing.pack_system_error(error))), 0.0)
+
     def answer(self, answer: TaskAnswer, spent: float) -> None:
         answer.borrowed = ()  # the engine counts the references
         with self._lock:
+            if self._is_answered:
+                return
+            self._is_answered = True
             events, self._events = self._events, []
             sent = 0 if self.origin.is_nested else self._sent
         self.status.set_result(

@@ -36,6 +36,13 @@ from rustray._runtime.engines.records import (
     Request,
 )
 
+MANY_DOWNLOADS = 16
+DOWNLOAD_EVERY_S = 0.03
+"""With many unfinished tasks, their results are downloaded together. A request costs Dask as much as a task."""
+UNKNOWN_TASK_S = 0.5
+"""By default, Dask expects this run time of a function that has never run."""
+MAX_PLACEHOLDERS = 10_000
+
 
 class _Ref:
     """A future of Dask that can be sent to other processes inside of values.
@@ -103,6 +110,8 @@ class DaskEngine:
         self._worker: Native = None if client else distributed.get_worker()
         self._graphs = GraphSender(self._client)
         self._events = deque[tuple[str, Events]]()
+        self._placeholders: list[distributed.Future] = []
+        self._downloads = 0
         self._id = uuid.uuid4().hex
         self._registered: list[str] = []
         """The names of actors that end with this program."""
@@ -245,10 +254,15 @@ class DaskEngine:
     def when_done(self, ref: Native, call: Callable[[object], object]) -> None:
         async def download() -> None:
             # Dask joins simultaneous downloads into one request. If the result is lost, this waits for the next run.
+            self._downloads += 1
             try:
+                await ref.future._state.wait()
+                if self._downloads > MANY_DOWNLOADS:
+                    await asyncio.sleep(-time.monotonic() % DOWNLOAD_EVERY_S)
                 outcome = await ref.future
             except BaseException as error:  # also CancelledError, and the SystemExit of a task
                 outcome = error
+            self._downloads -= 1
             call(outcome)
 
         if isinstance(ref, _CallResult):
@@ -376,6 +390,16 @@ class DaskEngine:
             )
         return rows
 
+    def announce(self, seconds: float) -> None:
+        """Dask scales by the expected run time of its tasks. So tasks that no worker can run stand for the work."""
+        count = min(int(seconds / UNKNOWN_TASK_S), MAX_PLACEHOLDERS)
+        del self._placeholders[count:]
+        while len(self._placeholders) < count:
+            task = Task(f"rustray-backlog-{uuid.uuid4().hex}", int)
+            self._placeholders.append(
+                self._graphs.add(task, [], priority=0, resources={"rustray-backlog": 1})
+            )
+
     def versions(self) -> dict[str, str]:
         # The cluster may have no worker yet, and a worker may leave at any time.
         answers = self._client.run(installed, on_error="ignore")
@@ -389,6 +413,7 @@ class DaskEngine:
 
     def close(self) -> None:
         dask_values.release_all()
+        self._placeholders.clear()
         with contextlib.suppress(Exception):  # the connection has ended; Dask has no common class for this
             if self.event_address is not None:
                 self._client.unsubscribe_topic(self.event_address)

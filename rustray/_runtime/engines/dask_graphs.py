@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import uuid
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
@@ -11,6 +12,7 @@ from typing import NamedTuple
 
 import dask
 import distributed
+from dask._expr import LLGExpr
 from dask.task_spec import Task
 
 COLLECT_S = 0.005
@@ -62,7 +64,7 @@ class GraphSender:
                 priorities = Counter({row.task.key: row.priority for row in rows})  # 0 for the inputs
                 if self._client.status == "running":
                     self._client.get(
-                        graph,
+                        LLGExpr(graph, _determ_token=uuid.uuid4().hex),  # otherwise Dask hashes each task
                         list(graph),
                         sync=False,
                         resources=resources,

@@ -8,14 +8,13 @@ import pickle
 import threading
 from collections import defaultdict
 from collections.abc import Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 
-from distributed import threadpoolexecutor
+from distributed import get_worker, threadpoolexecutor
 
 from rustray._base import errors
 from rustray._base.wire.messages.specs import ActorSpec, HandleSpec
 from rustray._runtime.engines import package
-from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.dask_engine import DaskEngine
 from rustray._runtime.engines.hosted_actor import HostedActor
 from rustray._runtime.engines.records import (
@@ -26,6 +25,7 @@ from rustray._runtime.engines.worker import run_task, with_stored_values, worker
 
 TURN_S = 10.0
 """Seconds for which a call of an actor waits for earlier calls that have not arrived."""
+CHECK_S = 0.5
 
 
 def execute(package_name: str, packed: bytes, buffers: Sequence[memoryview], *ready: object) -> object:
@@ -57,6 +57,9 @@ class _DaskActor:
         self._next = defaultdict[str, int](int)
         """For each process, the number of its next call. Dask does not keep the order of calls."""
         self._moved = asyncio.Condition()
+        self._watcher: asyncio.Task[None] | None = None
+        self._worker = get_worker()
+        self._key = self._worker.get_current_task()
 
     async def failure(self) -> bytes | None:
         return self._hosted.failure
@@ -65,22 +68,24 @@ class _DaskActor:
         return self._hosted.id, self._hosted.spec["handle"]
 
     async def call(self, caller: str, turn: int, packed: bytes) -> Status:
+        if self._watcher is None:
+            self._watcher = asyncio.create_task(self._watch())
         async with self._moved:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._moved.wait_for(lambda: self._next[caller] >= turn), TURN_S)
-            answer = self._start(pickle.loads(packed))
+            started = self._thread.submit(self._hosted.submit, pickle.loads(packed))
             self._next[caller] = turn + 1
             self._moved.notify_all()
-        status = self._hosted.finish(await asyncio.wrap_future(answer))
+        channel = await asyncio.wrap_future(started)
+        await asyncio.wrap_future(channel.status)
+        status = self._hosted.finish(channel)
         return with_stored_values(worker_of_process(DaskEngine, "").engine, status)
 
-    def _start(self, payload: Request) -> Future[EngineChannel]:
-        if not self._hosted.is_concurrent:
-            return self._thread.submit(self._hosted.submit, payload)
-        channel = self._hosted.submit(payload)
-        started: Future[EngineChannel] = Future()
-        channel.status.add_done_callback(lambda _status: started.set_result(channel))
-        return started
+    async def _watch(self) -> None:
+        """Dask does not notify an actor that it has removed."""
+        while self._key in self._worker.state.actors:  # noqa: ASYNC110
+            await asyncio.sleep(CHECK_S)
+        await asyncio.to_thread(self._hosted.abandon)
 
 
 def _check_build(package_name: str) -> None:

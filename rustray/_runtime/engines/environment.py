@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib
+import json
 import os
 import threading
 import time
@@ -20,7 +22,9 @@ from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env.variables import OF_MACHINE, for_other_machines
 from rustray._base.system.processes import variables_at_start
 from rustray._base.wire.messages.specs import Changes, ClassSpec
+from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.integrations.settings.task_settings import task_settings
+from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client.process_context import folder_number, working_directory
 from rustray._runtime.engines.records import Environment
 from rustray._runtime.project import folders
@@ -82,94 +86,162 @@ def is_shared(environment: Environment) -> bool:
     return bool(environment.folder) and folders.is_shared(environment.folder, environment.proof)
 
 
+@functools.lru_cache(maxsize=64)
+def _of_process(settings: str) -> str:
+    """Return the part of the settings that all threads share."""
+    libraries = json.loads(settings or "{}")
+    shared = {name: values for name, values in libraries.items() if name not in call_settings.OF_THREAD}
+    return json.dumps(shared, sort_keys=True) if shared else ""
+
+
+def _present_settings(given: str) -> str:
+    """Return the settings of this thread, and the `given` settings of libraries that are not imported yet."""
+    unused = {
+        name: values for name, values in json.loads(given or "{}").items() if not call_settings.access(name)
+    }
+    return json.dumps(unused | json.loads(call_settings.current() or "{}"))
+
+
+def _import_thread_libraries(settings: str) -> None:
+    """Import the libraries with settings for each thread. A later import would set up only the importing thread."""
+    for name in call_settings.OF_THREAD.intersection(json.loads(settings or "{}")):
+        with contextlib.suppress(ImportError):  # then the task cannot use it either
+            importlib.import_module(name)
+
+
+@dataclass(eq=False)
+class _Claim:
+    """A task needs `shared` from its process. `settings` also has those of its thread."""
+
+    turn: Turn
+    shared: Environment
+    settings: str
+    has_begun: bool = False
+
+
 class WorkerEnvironment:
     """The environment of a worker process. A `task` is the lease of its channel.
 
-    1. A Dask worker has several threads, but one environment. So tasks with different environments take turns.
-    2. A task that waits for other tasks is paused, and holds up nobody.
+    1. A Dask worker has several threads, but one environment. So tasks with different environments take turns, by the
+       rules of `turns`. The environment is never replaced while a task has its turn.
+    2. Turns follow the order of arrival. But if a running task may wait for others, all tasks that fit can join it.
     3. When no task is left, the environment is as before, because the worker also runs the user's own Dask tasks.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_threads: bool) -> None:
+        self._has_threads = has_threads
         self._changed = threading.Condition()
-        self._wanted: dict[int, Environment] = {}
-        self._running: set[int] = set()
-        self._queue: list[int] = []
+        self._claims: dict[int, _Claim] = {}
+        self._running: set[_Claim] = set()
+        self._queue: list[_Claim] = []
         self._applied: Environment | None = Environment()
         self._own_folder: str | None = None
         self._own_variables: dict[str, str | None] = {}
 
-    def add(self, task: int, environment: Environment) -> None:
-        """Add a paused task."""
+    def add(self, task: int, environment: Environment, turn: Turn, *, has_begun: bool = False) -> None:
+        """Add a paused task. With `has_begun`, its thread already has its settings."""
         # Two drivers have different proofs for the same folder.
         folder = environment.folder if is_shared(environment) else ""
+        shared = Environment(
+            folder, variables=environment.variables, settings=_of_process(environment.settings)
+        )
         with self._changed:
-            self._wanted[task] = Environment(
-                folder, variables=environment.variables, settings=environment.settings
-            )
+            self._claims[task] = _Claim(turn, shared, environment.settings, has_begun)
 
     def resume(self, task: int, on_long_wait: Callable[[], object]) -> None:
         """In the thread of a task, wait for its turn, and apply its environment. Raises RuntimeEnvSetupError."""
+        claim = self._claims.get(task)
+        if claim is None:
+            return  # the task was abandoned
+        since = time.monotonic()
 
-        def has_turn() -> bool:
-            ahead = [*self._running, *self._queue[: self._queue.index(task)]]
-            return task not in self._wanted or all(
-                self._wanted.get(other, wanted) == wanted for other in ahead
-            )
+        def rivals() -> list[Turn]:
+            if time.monotonic() - since > LONG_WAIT_S:
+                on_long_wait()
+            return self._rivals(claim) if task in self._claims else []
 
         with self._changed:
-            wanted = self._wanted.get(task, Environment())
-            self._queue.append(task)
+            self._queue.append(claim)
             try:
-                if not self._changed.wait_for(has_turn, LONG_WAIT_S):
-                    on_long_wait()
-                    self._changed.wait_for(has_turn)
+                claim.turn.wait(
+                    self._changed, rivals, "other environment variables or settings, or another directory"
+                )
             finally:
-                self._queue.remove(task)
+                self._queue.remove(claim)
                 self._changed.notify_all()
-            if task not in self._wanted:
-                return  # a thread of the task has outlived it
-            self._running.add(task)
+            if task not in self._claims:
+                raise RuntimeEnvSetupError(
+                    f"{claim.turn.name} was cancelled while it waited for its Dask worker."
+                )
             try:
-                self._use(wanted)
+                self._use(claim)
             except Exception as error:
                 raise RuntimeEnvSetupError(
                     f"A worker on {os.uname().nodename} cannot use the working directory or the settings of the "
                     f"program: {error!r}. Keep the directory, and install the same versions of your libraries there."
                 ) from None
+            self._running.add(claim)
 
-    def pause(self, task: int) -> bool:
-        """Return whether the task has had its turn."""
+    def _rivals(self, claim: _Claim) -> list[Turn]:
+        if self._running and not self._fits(claim.shared):
+            return [other.turn for other in self._running]
+        if any(other.turn.may_wait for other in self._running):
+            return []
+        ahead = self._queue[: self._queue.index(claim)]
+        if all(other.shared == claim.shared for other in ahead):
+            return []
+        return [other.turn for other in (*self._running, *ahead)]
+
+    def _fits(self, wanted: Environment) -> bool:
+        """Return whether this process has the environment. A nested task wants it with the changes of its parent."""
+        applied = self._applied
+        if applied is None or wanted == applied:
+            return applied is not None
+        variables = self._own_variables | dict(wanted.variables)
+        return (
+            all(os.environ.get(name) == value for name, value in variables.items())
+            and wanted.folder in (applied.folder, working_directory())
+            and wanted.settings in (applied.settings, _of_process(call_settings.current()))
+        )
+
+    def pause(self, task: int) -> None:
+        """In the thread of a task, end its turn. It will continue with the changes that it has made."""
         with self._changed:
-            was_running = task in self._running
-            self._running.discard(task)
+            claim = self._claims.get(task)
+            if claim is None or claim not in self._running:
+                return
+            claim.settings = _present_settings(claim.settings)
+            claim.shared = Environment(
+                folder=claim.shared.folder and working_directory(),
+                variables=tuple((name, os.environ.get(name)) for name, _value in claim.shared.variables),
+                settings=_of_process(claim.settings),
+            )
+            self._applied = claim.shared
+            self._running.remove(claim)
             self._changed.notify_all()
-            return was_running
 
     def remove(self, task: int) -> None:
         with self._changed:
-            self.pause(task)
-            self._wanted.pop(task, None)
-            self.use_if_free()
+            if (claim := self._claims.pop(task, None)) is not None:
+                self._running.discard(claim)
+                self._changed.notify_all()
+            if claim is not None and not self._claims:
+                with contextlib.suppress(Exception):  # the next task tries again, and raises the error
+                    self._apply(Environment())
+                    task_settings.enter("")
 
-    def use_if_free(self) -> None:
-        """If no task has its turn, apply the environment of the newest paused task. It may run without `resume`."""
-        with self._changed:
-            wanted = next(reversed(self._wanted.values()), Environment())
-            if not self._running and wanted != self._applied:
-                with contextlib.suppress(Exception):  # `resume` raises it in the task that it belongs to
-                    self._use(wanted)
-
-    def _use(self, environment: Environment) -> None:
-        if environment != self._applied:
-            self._applied = None  # it stays after an error
-            self._apply(environment)
-            self._applied = environment
-        task_settings.enter(
-            environment.settings
-        )  # always, because some libraries have settings for each thread
+    def _use(self, claim: _Claim) -> None:
+        is_other = not self._running and claim.shared != self._applied
+        if is_other:
+            self._apply(claim.shared)
+        if self._has_threads and not claim.has_begun:
+            _import_thread_libraries(claim.settings)
+        if is_other or not claim.has_begun:
+            task_settings.enter(claim.settings)
+        claim.has_begun = True
 
     def _apply(self, environment: Environment) -> None:
+        self._applied = None  # it stays after an error
         wanted = self._own_variables | dict(environment.variables)
         self._own_variables = {
             name: self._own_variables.get(name, os.environ.get(name))
@@ -188,3 +260,4 @@ class WorkerEnvironment:
         elif (folder := self._own_folder) is not None:
             self._own_folder = None
             os.chdir(folder)
+        self._applied = environment

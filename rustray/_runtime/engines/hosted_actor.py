@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import NoReturn
 
-from rustray._base.errors import ActorDiedError, error_packing
+from rustray._base.errors import ActorDiedError, RuntimeEnvSetupError, error_packing
 from rustray._base.wire.messages.client_node import ActorConstructed, ActorFailed
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._base.wire.messages.tasks import Failure, TaskAnswer
@@ -31,7 +31,9 @@ class HostedActor:
         self.spec = spec
         self.failure: bytes | None = None
         self._started = threading.Event()
-        self._turn = Turn()
+        self._turn = Turn(spec["name"])
+        self._calls: set[EngineChannel] = set()
+        self._is_abandoned = False
         self._owner = worker.open(request)
         self._host = ActorHost(
             actor,
@@ -40,7 +42,7 @@ class HostedActor:
             executor=worker.executor,
             output=worker.output,
             owner=self._owner,
-            enter=lambda: worker.enter(self._owner),
+            enter=lambda: worker.enter(self._owner, self._turn),
             leave=self._leave,
             exit_soon=lambda _code: None,
         )
@@ -56,6 +58,8 @@ class HostedActor:
             worker.environment.remove(self._owner.lease)
 
     def _create(self) -> None:
+        if not self._worker.engine.runs_one_task:
+            self._owner.thread = threading.get_ident()
         token = running.set(self._host.background)
         try:
             with self._worker.taking(self._turn):
@@ -69,24 +73,31 @@ class HostedActor:
         if isinstance(message, ActorFailed):
             self.failure = message.error
         if isinstance(message, ActorFailed | ActorConstructed):
-            if self.is_concurrent:  # its calls may run for ever
-                self._turn.give_way()
+            self._owner.thread = 0
+            self._turn.pause()
+            self._turn.is_concurrent = self.is_concurrent
+            self._turn.may_wait = self.is_concurrent  # a call may wait for a later call
             self._started.set()
 
     def _leave(self, _code: int) -> NoReturn:
         raise _ConstructorFailed
 
     def submit(self, request: Request) -> EngineChannel:
-        """Start a call. Pass its channel to `finish` when the status is ready."""
+        """Start a call. On Dask, this blocks until its turn. Pass its channel to `finish` when the status is ready."""
         worker = self._worker
         host = self._host
         channel = worker.open(request)
         channel.environment = self._owner.environment
-        if self.is_concurrent and not worker.engine.runs_one_task:
-            # Such calls may run for ever, and this thread must not wait. So they take no turn.
-            channel.status.add_done_callback(lambda _status: worker.environment.remove(channel.lease))
-            worker.environment.add(channel.lease, channel.environment)
-            worker.environment.use_if_free()
+        self._calls.add(channel)
+        if self._is_abandoned:
+            channel.fail(self._killed())
+            return channel
+        if self.is_concurrent and not worker.engine.runs_one_task and not self._is_queue():
+            try:
+                self._take_turn(channel)
+            except RuntimeEnvSetupError as blocked:
+                channel.fail(blocked)
+                return channel
         if self.failure is not None:
             text = (
                 f"Actor {host.name} is dead: its constructor failed. {error_packing.error_text(self.failure)}"
@@ -100,7 +111,32 @@ class HostedActor:
                 worker.run_in_turn(channel, request, host.find, self._turn)
         return channel
 
+    def _is_queue(self) -> bool:
+        """The calls of RustRay's own queue need no environment, and must not hold up the tasks that they wait for."""
+        return type(self._host.instance).__module__ == "rustray.util.queue"
+
+    def _take_turn(self, channel: EngineChannel) -> None:
+        """Keep the environment and the local modules of this actor until a concurrent call has ended."""
+        environment = self._worker.environment
+        environment.add(channel.lease, channel.environment, self._turn, has_begun=True)
+        channel.status.add_done_callback(lambda _status: environment.remove(channel.lease))
+        self._worker.resume(channel)
+        channel.status.add_done_callback(lambda _status: self._turn.end_call())
+        self._turn.begin_call()
+
+    def abandon(self) -> None:
+        """Let no task wait for the calls of a killed actor, which Dask cannot stop."""
+        self._is_abandoned = True
+        for channel in list(self._calls):
+            channel.fail(self._killed())
+            self._worker.environment.remove(channel.lease)
+        self._turn.abandon()
+
+    def _killed(self) -> ActorDiedError:
+        return ActorDiedError(f"Actor {self._host.name} is dead: it was killed.", actor_id=self.id)
+
     def finish(self, channel: EngineChannel) -> Status:
+        self._calls.discard(channel)
         return self._worker.close(channel)
 
     def cancel(self, channel: EngineChannel, request: Request) -> None:

@@ -24,6 +24,7 @@ from rustray._runtime.engines.records import (
     Sources,
     Status,
 )
+from rustray._runtime.engines.views import SharedBuffers
 from rustray._storage.store.copy_on_write import OnRelease
 
 
@@ -44,6 +45,8 @@ class EngineStore:
     _when_done: Callable[[Native, Callable[[object], object]], None]
     _job_of: Callable[[Task], EngineJob | None]
     sources: dict[bytes, Source] = field(default_factory=dict)
+    shared: SharedBuffers | None = None
+    """None in the driver, which reads most values once, or only compares them."""
 
     # -- large values ----------------------------------------------------------------------------------
 
@@ -73,6 +76,10 @@ class EngineStore:
         self.add_sources(value.sources)
         # Other tasks may use the same memory, so `deserialize` must copy it.
         data, *buffers = (memoryview(part.raw).toreadonly() for part in value.parts)
+        if self.shared is not None:
+            buffers = [
+                self.shared.view(location, position, buffer) for position, buffer in enumerate(buffers)
+            ]
         return data, buffers
 
     # -- sources ---------------------------------------------------------------------------------------

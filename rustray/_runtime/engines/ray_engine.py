@@ -275,6 +275,9 @@ class RayEngine:
         found: list[EngineNode] = ray.get(self.event_queue.nodes.remote()) if self._is_client else _nodes()
         return found
 
+    def announce(self, seconds: float) -> None:
+        """Do nothing. Ray adds nodes as long as tasks wait, however short they are."""
+
     def versions(self) -> dict[str, str]:
         found: dict[str, str] = ray.get(self.event_queue.versions.remote())
         return found

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from typing import Any, cast
 
-from rustray._base.errors import RuntimeEnvSetupError, error_packing
+from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.system.processes import create_process_file
 from rustray._base.wire.clock_file import ClockFile
 from rustray._base.wire.messages.queries import ReadLine
@@ -35,6 +35,7 @@ from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.environment import Environments, WorkerEnvironment
 from rustray._runtime.engines.files import UnsyncedFiles
 from rustray._runtime.engines.records import LargeValue, Native, Note, Promised, Request, Status, Timed
+from rustray._runtime.engines.views import SharedBuffers
 from rustray._runtime.worker.channel import IDLE_SHARE, running
 from rustray._runtime.worker.executor import Executor, Exit, Find
 from rustray._runtime.worker.interruption import Interruption
@@ -44,7 +45,7 @@ from rustray._runtime.worker.time_limits import Clocks
 OTHER_ENVIRONMENT = Note(
     "environments",
     "A task waits, because its Dask worker runs a task with other environment variables or settings, or in another "
-    "directory. Workers with --nthreads 1 avoid this.",
+    "directory.",
 )
 
 
@@ -54,9 +55,11 @@ class EngineWorker:
     def __init__(self, engine: Engine, namespace: str) -> None:
         self.engine = engine
         self._channels: dict[int, EngineChannel] = {}
-        self.environment = WorkerEnvironment()
+        self.environment = WorkerEnvironment(has_threads=not engine.runs_one_task)
         self._turns: dict[int, Turn] = {}
         """By the threads that run tasks, if there are several."""
+        self._waiting_helpers: set[int] = set()
+        """The other threads that wait in RustRay. Any task may be waiting for them."""
         self._leases = itertools.count(1)
         self._last_tick: tuple[set[int], float, float] = set(), 0.0, 0.0
         """The leases of the running tasks at the last `_tick`, the time, and the CPU time of this process."""
@@ -75,6 +78,7 @@ class EngineWorker:
         }
         self._backend = EngineBackend(engine, info, Environments())
         session = self.session = Session(self._backend, Output(self.output.forward), hooks)
+        self._backend.store.shared = SharedBuffers()
         self.interruption: Interruption = Interruption(threading.RLock(), session.objects.lock)
         self._clocks = Clocks(self.interruption, _open_clock_file, self._on_stuck)
         hooks.clock = self._clocks.of
@@ -112,25 +116,29 @@ class EngineWorker:
         with contextlib.ExitStack() as afterwards:
             task = running.get()
             turn = self._turns.get(threading.get_ident())
-            if task is not None and turn is not None:
+            if task is not None and turn is not None and not turn.is_concurrent:
                 turn.pause()
                 afterwards.callback(turn.resume)  # last: see `taking`
-                if self.environment.pause(task.channel.lease):
-                    afterwards.callback(self._resume, cast(EngineChannel, task.channel))
+                self.environment.pause(task.channel.lease)
+                afterwards.callback(self.resume, cast(EngineChannel, task.channel))
+            elif turn is None:
+                self._waiting_helpers.add(threading.get_ident())
+                afterwards.callback(self._waiting_helpers.discard, threading.get_ident())
             with self.engine.lend():
                 yield
 
-    def _release(self, channel: EngineChannel, refs: Sequence[Native]) -> None:
+    def _abandon(self, channel: EngineChannel) -> None:
+        """Let no task wait for one that cannot be stopped, and whose result nobody will receive."""
         if (turn := self._turns.get(channel.thread)) is not None:
-            turn.give_way()
-        self.environment.pause(channel.lease)
-        self.engine.release(channel.thread, refs)
+            turn.abandon()
+        self.environment.remove(channel.lease)
+        self.engine.release(channel.thread, ())
 
     def _on_stuck(self, task: Running, position: Position) -> None:
         """Without a process that could kill this worker, the task fails while its thread continues."""
         if not self.engine.this_node() and isinstance(channel := task.channel, EngineChannel):
             channel.send_now(position)
-            self._release(channel, ())
+            self._abandon(channel)
 
     def _tick(self) -> None:
         self.interruption.tick()
@@ -139,8 +147,9 @@ class EngineWorker:
         for channel in list(self._channels.values()):
             channel.send_events()
             if self.engine.is_abandoned(channel.thread):
-                self._release(channel, ())
+                self._abandon(channel)
         self._release_slots()
+        self._find_waiting_turns()
 
     def _release_slots(self) -> None:
         """Let other tasks run while tasks wait without `Engine.lend`, for example for a future or in asyncio.
@@ -154,13 +163,20 @@ class EngineWorker:
         waiting = [channel for lease, channel in list(self._channels.items()) if lease in before]
         idle = used - used_before < IDLE_SHARE * (now - since)
         if waiting and idle and (refs := self._backend.calls.awaited()):
-            has_unknown_parent = self._backend.calls.has_unknown_parent()
             for channel in waiting:
-                if channel.has_futures or has_unknown_parent:
-                    self._release(channel, refs)
-                else:
-                    # The task may only sleep. It keeps its turn, or it would continue in another task's environment.
-                    self.engine.release(channel.thread, refs)
+                self.engine.release(channel.thread, refs)
+
+    def _find_waiting_turns(self) -> None:
+        """Set `Turn.may_wait`. It only decides whether a rival waits without a time limit."""
+        if not self._turns:
+            return
+        calls = self._backend.calls
+        has_open_tasks = bool(calls.awaited())
+        has_helper_thread = calls.has_unknown_parent() or bool(self._waiting_helpers)
+        for channel in list(self._channels.values()):
+            if (turn := self._turns.get(channel.thread)) is not None:
+                waits_unseen = has_open_tasks and (channel.has_futures or has_helper_thread)
+                turn.may_wait = waits_unseen or turn.is_concurrent
 
     def _note_future(self) -> None:
         if (task := running.get()) is not None:
@@ -178,14 +194,14 @@ class EngineWorker:
             channel.send_now(Timed(node, self._clocks.file.path))
         return channel
 
-    def enter(self, channel: EngineChannel) -> None:
+    def enter(self, channel: EngineChannel, turn: Turn) -> None:
         """Apply the environment of a task. Raises RuntimeEnvSetupError."""
-        self.environment.add(channel.lease, channel.environment)
+        self.environment.add(channel.lease, channel.environment, turn)
         worker_steps.restore_context()  # first, because the settings of the task may be newer
-        self._resume(channel)
+        self.resume(channel)
         self._files.before_task(channel)
 
-    def _resume(self, channel: EngineChannel) -> None:
+    def resume(self, channel: EngineChannel) -> None:
         self.environment.resume(channel.lease, on_long_wait=lambda: channel.note(OTHER_ENVIRONMENT))
         self._backend.environments.start = channel.environment
 
@@ -201,7 +217,6 @@ class EngineWorker:
     def _run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
         channel = self.open(request)
         store = self._backend.store
-        channel.thread = threading.get_ident()
         for oid, status in zip(request.awaited, ready, strict=False):
             promise = request.sources[oid]
             assert isinstance(promise, Promised)
@@ -212,7 +227,7 @@ class EngineWorker:
             with self.session.objects.lock:
                 self.session.sharing.entry_of(oid)
                 store.deliver(oid, known)
-        with contextlib.closing(Turn()) as turn:
+        with contextlib.closing(Turn(f"{request.name}()")) as turn:
             self.run_in_turn(channel, request, lambda _call: _loaded.function(code, request), turn)
         if opened_files.checks:
             snapshots.release()
@@ -220,14 +235,14 @@ class EngineWorker:
         return self.close(channel)
 
     def run_in_turn(self, channel: EngineChannel, request: Request, find: Find, turn: Turn) -> None:
+        channel.thread = threading.get_ident()
+        turn.on_blocked = channel.fail
         try:
-            self.enter(channel)
+            self.enter(channel, turn)
             with self.taking(turn):
                 self.run(channel, request, find, self.engine.runs_one_task)
         except RuntimeEnvSetupError as error:
-            channel.answer(
-                TaskAnswer(request.call.number, Failure(error_packing.pack_system_error(error))), 0.0
-            )
+            channel.fail(error)
         finally:
             self.environment.remove(channel.lease)
 

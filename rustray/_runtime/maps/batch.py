@@ -168,7 +168,7 @@ class BatchRunner:
         elif self.kind.shows_elements:
             task.only_element = elements.indices[0]
         copy.drawn = run.outcome.drawn
-        with use_settings(settings):
+        with use_settings(settings, elements.map):
             call = self._caller(task, copy, elements)
             if self.has_rate:
                 run.report_begun(after_s=warm_up_s)

@@ -17,6 +17,7 @@ from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps import events
 from rustray._runtime.maps.async_tasks import AsyncTasks
+from rustray._runtime.maps.batch import STALL_S
 from rustray._runtime.maps.core import MapCore, Phase
 from rustray._runtime.maps.plan import Plan
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Rows, Status
@@ -92,6 +93,7 @@ class MapJob:
         self._id = request.id
         self._keeps = keeps
         self._core = _new_core(request)
+        self._can_use_more_workers = not (request.options.max_concurrency or request.rules.max_rate)
         self._events: queue.SimpleQueue[PendingEvent] = queue.SimpleQueue()
         task_class = AsyncTasks if request.rules.is_async else BatchTasks
         self._tasks = task_class(session, request, output, self._events.put, keeps)
@@ -181,6 +183,9 @@ class MapJob:
         self._step(events.Tick(activity.workers))
         if core.phase is not Phase.RUNNING:
             return
+        if self._can_use_more_workers:
+            # The run time is unknown while elements take long.
+            self._tasks.set_backlog(plan.waiting, plan.element_s or STALL_S)
         self._publish(self._progress(activity), activity)
         if batches_before > MANY_BATCHES:
             self._collect(activity.workers)

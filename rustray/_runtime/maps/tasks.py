@@ -208,6 +208,7 @@ class BatchTasks:
         del self._request
 
     def _release_workers(self) -> None:
+        self.set_backlog(0, 0.0)
         del self._target
 
     # -- running tasks ---------------------------------------------------------------------------------
@@ -237,6 +238,9 @@ class BatchTasks:
         in_slots = min(offered, self._slots())
         activity.workers = max(activity.batches.total(), len(runners), in_slots)
         return activity
+
+    def set_backlog(self, calls: int, call_s: float) -> None:
+        self._session.backend.set_backlog(self._target, calls, call_s)
 
     def _slots(self) -> int:
         return self._session.backend.slots(self._target)

@@ -173,6 +173,8 @@ LIBRARIES: dict[str, Callable[[ModuleType], Access]] = {
     "sklearn": _sklearn,
     "torch": _torch,
 }
+OF_THREAD = frozenset({"decimal", "numpy", "sklearn"})
+"""Each thread has its own settings of these libraries."""
 Watch = tuple[int, Callable[[], object], object]
 """`count, mark, seen`. The settings are unchanged while `count == len(sys.modules) and mark() == seen`."""
 EXPIRED: Watch = -1, tuple, ()

@@ -73,6 +73,8 @@ _lock = threading.RLock()
 _users = 0
 """The number of threads in `use_settings`. Dask has several in a process, and the last one restores the settings."""
 _wanted: dict[str, Settings] = {}
+_logging_of = ""
+"""The map whose loggers a thread in `use_settings` has set up. They take the longest, and all threads share them."""
 _earlier: dict[str, Settings] = {}
 """The worker's settings before the present batch."""
 _own: dict[str, OwnSettings] = {}
@@ -114,21 +116,26 @@ def with_own_changes(name: str, settings: Settings) -> Settings:
 
 
 @contextlib.contextmanager
-def use_settings(settings: dict[str, Settings]) -> Iterator[None]:
+def use_settings(settings: dict[str, Settings], map_id: str = "") -> Iterator[None]:
     """Use the result of `read_settings` in a block. Load the variables first, because an import may change settings.
 
     If the block changes a setting, the change is written into `settings`. So it holds for the next batch of this map.
     """
-    global _users, _wanted
+    global _users, _wanted, _logging_of
     with _lock:
         if settings is not _wanted:
             forget_shown_warnings()
             _noted.clear()
+        has_loggers = bool(_users and map_id and map_id == _logging_of)
+        if not has_loggers:
+            _logging_of = ""
         _users += 1
         _wanted = settings
     try:
         for name in filter(imported, MODULES):
-            on_import(name)
+            if not (has_loggers and name == "logging"):
+                on_import(name)
+        _logging_of = map_id
         yield
     finally:
         with _lock:

@@ -18,6 +18,7 @@ from rustray._pickling.integrations import Settings
 from rustray._pickling.integrations.settings.call_settings import (
     EXPIRED,
     LIBRARIES,
+    OF_THREAD,
     access,
     access_of,
     current,
@@ -32,6 +33,8 @@ class TaskSettings:
         self.watch = EXPIRED
         self._expected = ""
         """The result of `current` while no task has changed a setting."""
+        self._in_thread = threading.local()
+        """Its attribute `expected` is the last `_expected` of each thread."""
         self._module_count = 0
         self._modules = set(sys.modules.copy())
         self._of_program: dict[str, Settings] = {}
@@ -57,6 +60,7 @@ class TaskSettings:
                 if wanted != library.defaults | library.read():
                     library.apply(**wanted)
         self._expected = current()
+        self._in_thread.expected = self._expected
         self.watch = watch()
 
     def forget_imports(self) -> None:
@@ -86,6 +90,7 @@ class TaskSettings:
         if library and (own := self._of_program.get(name)):
             library.apply(**library.read() | own)
             self._expected = json.dumps(json.loads(self._expected or "{}") | {name: own})
+            self._in_thread.expected = self._expected
 
     def _note_imports(self) -> None:
         if self._has_new_imports():
@@ -107,6 +112,9 @@ class TaskSettings:
 
     def _keep_changes(self) -> None:
         old = json.loads(self._expected or "{}")
+        # The last task of a Dask worker may have run in another thread.
+        in_thread = json.loads(getattr(self._in_thread, "expected", self._expected) or "{}")
+        old |= {name: in_thread.get(name, {}) for name in OF_THREAD}
         new = json.loads(current() or "{}")
         for name in old.keys() | new.keys():
             if library := access(name):

@@ -54,6 +54,8 @@ class PackedModules:
         Whether the code changes the modules, so that no other task may use them at the same time.
     driver
         On engines, the `process_name` of the driver. A Dask worker may be a thread of this process.
+    inherited
+        For a nested task on Dask, the snapshots whose modules it has unchanged. See `turns.inherited`.
     """
 
     imports: Imports
@@ -65,6 +67,7 @@ class PackedModules:
     task_names: frozenset[str]
     is_exclusive: bool
     driver: str | None
+    inherited: frozenset[bytes] = frozenset()
 
 
 def process_name() -> str:
@@ -119,6 +122,8 @@ class Layer:
         The versions of the notebook's classes in the edits.
     context
         The working directory and the environment. The caches of a module may depend on them.
+    base
+        The layers with the modules in `below`.
     """
 
     digest: bytes
@@ -130,6 +135,7 @@ class Layer:
     context: object = None
     holds_resources: bool = False
     is_removed: bool = False
+    base: Sequence[Layer] = ()
 
     @property
     def scope(self) -> Scope:
@@ -188,7 +194,8 @@ def use(packed: PackedModules, active: Sequence[Layer], *, is_fresh: bool = Fals
                     layer.names |= wanted - layer.below
                 return layer
     _remove([layer for layer in overlapping if layer not in active], protected)
-    return _add(packed, Layer(packed.digest, wanted - below, below))
+    base = [layer for layer in overlapping if layer in active]
+    return _add(packed, Layer(packed.digest, wanted - below, below, base=base))
 
 
 def _add(packed: PackedModules, layer: Layer) -> Layer:

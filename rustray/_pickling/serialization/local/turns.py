@@ -1,14 +1,22 @@
-"""Lets the threads of a Dask worker take turns, if their tasks need different states of the same local modules."""
+"""Lets the threads of a Dask worker take turns, if their tasks need different states of the same local modules.
+
+1. A task keeps its turn while its code can run. It is paused only in a wait whose end RustRay controls, such as `get`.
+2. So a task may keep its turn while it waits in another way for a rival. The rival then fails after `BLOCKED_S`.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
+import sys
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
+from rustray._base.errors import RuntimeEnvSetupError
 from rustray._pickling.serialization.local import layers
 from rustray._pickling.serialization.local.layers import Layer, PackedModules
 from rustray._pickling.serialization.local.nodes import Node, State
@@ -16,32 +24,97 @@ from rustray._pickling.serialization.local.nodes import Node, State
 if TYPE_CHECKING:
     from rustray._pickling.serialization.copies import Copy
 
+BLOCKED_S = 60.0
+CHECK_S = 0.2
+
 lock = threading.Condition(threading.RLock())
 current: ContextVar[Turn | None] = ContextVar("turn", default=None)
 """None in a worker that runs one task at a time."""
 _holders: list[Turn] = []
 _paused: WeakSet[Turn] = WeakSet()
-_yielding: WeakSet[Turn] = WeakSet()
 
 
 def _conflict(first: PackedModules, second: PackedModules) -> bool:
     if set(first.imports.names).isdisjoint(second.imports.names):
         return False
-    is_same = first.digest == second.digest and bytes(first.sources) == bytes(second.sources)
-    return first.is_exclusive or second.is_exclusive or not is_same
+    if first.is_exclusive or second.is_exclusive:
+        return True
+    if first.digest == second.digest and bytes(first.sources) == bytes(second.sources):
+        return False
+    is_nested = _identity(first) in second.inherited or _identity(second) in first.inherited
+    # An import would undo the edits for a moment.
+    is_imported = all(name in sys.modules for name in (*first.imports.names, *second.imports.names))
+    return not (is_nested and is_imported)
+
+
+def _identity(modules: PackedModules) -> bytes:
+    return hashlib.sha1(modules.digest + bytes(modules.sources), usedforsecurity=False).digest()
+
+
+def inherited(names: Sequence[str]) -> frozenset[bytes]:
+    """Return the snapshots of the running tasks, unless a task has changed the modules.
+
+    A new snapshot of the modules `names` has the same edits in another pickle. So its tasks can run beside these tasks.
+    """
+    holders = _holders.copy()
+    if not all(layer.is_intact() for layer in set(_layers_of(holders))):
+        return frozenset()
+    claims = [modules for turn in holders for modules in turn._claims]
+    # What a nested task has inherited says nothing about the modules that it does not use.
+    ancestors = [modules.inherited for modules in claims if set(names).issubset(modules.imports.names)]
+    return frozenset(map(_identity, claims)).union(*ancestors)
+
+
+def _layers_of(turns: Iterable[Turn]) -> list[Layer]:
+    own = [copy.layer for turn in turns for copy in turn.copies if copy.layer]
+    return [*own, *(base for layer in own for base in layer.base)]
 
 
 def layers_in_use() -> list[Layer]:
-    return [copy.layer for turn in (*_holders, *_paused) for copy in turn.copies if copy.layer]
+    return _layers_of([*_holders, *_paused])
 
 
 class Turn:
-    """The use of local modules by one task or actor. `copies` are its active snapshots."""
+    """The use of the worker process by one task or actor.
 
-    def __init__(self) -> None:
+    Attributes
+    ----------
+    copies
+        Its active snapshots.
+    is_concurrent
+        Whether it is a concurrent actor. It is not paused while any of its calls runs.
+    may_wait
+        Whether it may be waiting for another task, although it is not paused.
+    on_blocked
+        Receives the error of `wait` before it is raised.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name = name
         self.copies: list[Copy] = []
+        self.is_concurrent = False
+        self.may_wait = False
+        self.on_blocked: Callable[[RuntimeEnvSetupError], object] = lambda _error: None
+        self._calls = 0
         self._claims: list[PackedModules] = []
         self._saved: dict[Node, State] | None = None
+
+    def wait(self, changed: threading.Condition, rivals: Callable[[], Sequence[Turn]], need: str) -> None:
+        """Wait until there are no `rivals`. Raises RuntimeEnvSetupError if they may be waiting for this task."""
+        since = time.monotonic()
+        while ahead := rivals():
+            if not all(rival.may_wait for rival in ahead):
+                since = time.monotonic()
+            elif time.monotonic() - since > BLOCKED_S:
+                error = RuntimeEnvSetupError(
+                    f"{self.name} cannot run in the same Dask worker as {ahead[0].name}, because it needs {need}. It "
+                    f"has waited for {BLOCKED_S:g} seconds, but {ahead[0].name} may be waiting for it in turn. Make "
+                    "such changes before you start both, or pass the values as arguments. In a task, wait with "
+                    "rustray.get(), and not for futures or threads."
+                )
+                self.on_blocked(error)
+                raise error
+            changed.wait(CHECK_S)
 
     def claim(self, modules: PackedModules) -> None:
         """Wait until no other task needs another state of these modules."""
@@ -49,11 +122,9 @@ class Turn:
             if not any(claimed is modules for claimed in self._claims):
                 self._claims.append(modules)
             if self not in _holders or self._rivals(_holders):
-                is_yielding = self in _yielding
-                self.pause()
-                self.resume()
-                if is_yielding:
-                    self._give_way()
+                if not self.is_concurrent:
+                    self.pause()
+                self._hold()
 
     def _rivals(self, turns: list[Turn]) -> list[Turn]:
         def is_rival(other: Turn) -> bool:
@@ -63,7 +134,7 @@ class Turn:
 
     def layers_of_others(self) -> list[Layer]:
         """Return the layers that other threads are using now."""
-        return [copy.layer for other in _holders if other is not self for copy in other.copies if copy.layer]
+        return _layers_of(other for other in _holders if other is not self)
 
     def pause(self) -> None:
         """Let other tasks use the modules, because this task waits, perhaps for one of them."""
@@ -73,49 +144,51 @@ class Turn:
             if self in _holders:
                 _holders.remove(self)
                 _paused.add(self)
-                self._pass_on()
-
-    def give_way(self) -> None:
-        """Pause a task that will continue without a call of `resume`. It gets its modules back after each rival."""
-        # The caller must not wait for the lock, which a thread holds while it fetches a snapshot.
-        if self in _holders:
-            threading.Thread(target=self._give_way, name="rustray-turn", daemon=True).start()
-
-    def _give_way(self) -> None:
-        with lock:
-            self.pause()
-            if self in _paused:
-                _yielding.add(self)
+                lock.notify_all()
 
     def resume(self) -> None:
         if not self._claims:
             return
         with lock:
             if self not in _holders:
-                lock.wait_for(lambda: not self._rivals(_holders))
-                self._take_modules()
-                _paused.discard(self)
-                _yielding.discard(self)
-                _holders.append(self)
+                self._hold()
+
+    def _hold(self) -> None:
+        self.wait(lock, lambda: self._rivals(_holders), "other values in the variables of a local module")
+        self._take_modules()
+        _paused.discard(self)
+        if self not in _holders:
+            _holders.append(self)
+
+    def begin_call(self) -> None:
+        """Hold the modules of a concurrent actor until `end_call`. Call that also if this method raises."""
+        with lock:
+            self._calls += 1
+            self.resume()
+
+    def end_call(self) -> None:
+        with lock:
+            self._calls -= 1
+            if not self._calls:
+                self.pause()
+
+    def abandon(self) -> None:
+        """End the turn of a task that cannot be stopped, and whose result nobody will receive."""
+        # The caller must not wait for the lock, which a thread holds while it fetches a snapshot.
+        if self in _holders:
+            threading.Thread(target=self.pause, name="rustray-turn", daemon=True).start()
 
     def close(self) -> None:
         with lock:
-            _yielding.discard(self)
             self.pause()
             _paused.discard(self)
-
-    def _pass_on(self) -> None:
-        for other in list(_yielding):
-            if other._saved is not None and not other._rivals(_holders):
-                other._take_modules()
-        lock.notify_all()
 
     def _take_modules(self) -> None:
         """Give the modules the state that this task has left them in."""
         for other in self._rivals(list(_paused)):
             if other._saved is None:
                 other._saved = layers.read_states([copy.layer for copy in other.copies if copy.layer])
-        if any(copy.layer and copy.layer.is_removed for copy in self.copies) or self._saved is not None:
+        if any(layer.is_removed for layer in _layers_of([self])) or self._saved is not None:
             others = self.layers_of_others()
             own: list[Layer] = []
             for copy in self.copies:
