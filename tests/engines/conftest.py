@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import secrets
 import signal
 import socket
 import subprocess
@@ -90,6 +91,13 @@ def ray_cluster(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Ite
         yield cluster
 
 
+@pytest.fixture
+def ray_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A head requires the user's token if one exists. Further nodes and `ray job` send it only with these variables."""
+    monkeypatch.setenv("RAY_AUTH_MODE", "token")
+    monkeypatch.setenv("RAY_AUTH_TOKEN", secrets.token_hex())
+
+
 @contextlib.contextmanager
 def ray_head(python: Python, log: Path, cpus: int, *, takes_jobs: bool = False) -> Iterator[RayCluster]:
     """Start a Ray cluster. Jobs need Ray's dashboard, which has about ten further processes."""
@@ -110,8 +118,10 @@ def ray_head(python: Python, log: Path, cpus: int, *, takes_jobs: bool = False) 
 
 
 @contextlib.contextmanager
-def ray_node(python: Python, log: Path, options: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
-    command = ["ray.scripts.scripts", "start", "--block", "--node-ip-address=127.0.0.1", *options]
+def ray_node(
+    python: Python, log: Path, options: Sequence[str], module: str = "ray.scripts.scripts"
+) -> Iterator[subprocess.Popen[bytes]]:
+    command = [module, "start", "--block", "--node-ip-address=127.0.0.1", *options]
     command += ["--object-store-memory=200000000", "--min-worker-port=0", "--max-worker-port=0"]
     command += [f"--dashboard-agent-listen-port={free_ports(1)[0]}"]
     # Ray gives up if an agent needs more than 15 s to report a port. No option raises this limit, and fixed

@@ -66,13 +66,21 @@ def test_ray_uses_the_address_in_the_environment(address: str, tmp_path: Path) -
 
 
 @pytest.mark.parametrize(
-    "text", ["Starting Ray client server failed.", "Proxy failed to Connect to backend!", "it's a zombie"]
+    "failure",
+    [
+        ConnectionAbortedError("Starting Ray client server failed."),
+        ConnectionAbortedError("Proxy failed to Connect to backend!"),
+        ConnectionAbortedError("it's a zombie"),
+        ConnectionError("Request can't be sent because the Ray client has already been disconnected"),
+    ],
 )
-def test_a_server_that_ray_cannot_start_is_tried_again(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_that_ray_cannot_start_is_tried_again(
+    failure: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ray = pytest.importorskip("ray")
     from rustray._runtime.engines import ray_connect
 
-    answers = [ConnectionAbortedError(f"RuntimeError: {text}"), None]
+    answers = [failure, None]
 
     def init(_address: str, **_options: object) -> None:
         if (error := answers.pop(0)) is not None:

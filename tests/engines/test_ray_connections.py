@@ -44,7 +44,7 @@ def test_the_connection_outlives_rustray_and_its_tasks(
     assert "the end" in run_program(BORROWS, target, folder=tmp_path, timeout=START_S)
 
 
-def test_a_submitted_job_uses_its_cluster(python: Python, tmp_path: Path) -> None:
+def test_a_submitted_job_uses_its_cluster(python: Python, ray_token: None, tmp_path: Path) -> None:
     program = tmp_path / "job.py"
     program.write_text(
         "import ray, rustray\n"

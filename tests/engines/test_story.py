@@ -48,6 +48,13 @@ cluster = SLURMCluster(
 cluster.adapt(minimum=0, maximum=1, wait_count=15)
 %rustray init cluster
 """
+# Ray has one setting that both keeps a cluster on 127.0.0.1 and forbids a second node.
+RAY_ON_LOOPBACK = """
+from ray.scripts import scripts
+scripts.ray_constants.ENABLE_RAY_CLUSTER = True
+scripts.services.get_node_ip_address = lambda address=None: "127.0.0.1"
+scripts.main()
+"""
 MAP = """%%remote --map 'path in files' -o fits --timeout 600 {options}
 import calibration
 print("computing")
@@ -108,17 +115,18 @@ def dask_on_slurm(request: pytest.FixtureRequest, workers: Python, tmp_path: Pat
 
 
 @pytest.fixture
-def ray_client(workers: Python, tmp_path: Path) -> Iterator[Backend]:
+def ray_client(workers: Python, ray_token: None, tmp_path: Path) -> Iterator[Backend]:
+    (tmp_path / "packages/on_loopback.py").write_text(RAY_ON_LOOPBACK)
     with contextlib.ExitStack() as started:
         cluster = started.enter_context(ray_head(workers, tmp_path / "head.log", cpus=0))
         options = [f"--address={cluster.head}", "--num-cpus=1"]
-        first = started.enter_context(ray_node(workers, tmp_path / "first.log", options))
+        first = started.enter_context(ray_node(workers, tmp_path / "first.log", options, "on_loopback"))
 
         def lose() -> None:
             for process in psutil.Process(first.pid).children(recursive=True):
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.kill()
-            started.enter_context(ray_node(workers, tmp_path / "second.log", options))
+            started.enter_context(ray_node(workers, tmp_path / "second.log", options, "on_loopback"))
 
         yield Backend(f"%rustray init {cluster.address}", lose)
 

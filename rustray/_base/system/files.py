@@ -41,16 +41,27 @@ def io_counters() -> IoCounters | None:
     return IoCounters(read=int(words[1]), written=int(words[3]))
 
 
+_tcp_sockets: dict[str, str] = {}
+"""The last connection that was found, by its link in /proc. Listing all connections takes milliseconds."""
+
+
 def has_open_stream() -> bool:
     """Return whether this process has a TCP connection or an open font. It needs /proc."""
-    targets = set()
+    global _tcp_sockets
+    with contextlib.suppress(OSError):
+        if any(os.readlink(link) == target for link, target in _tcp_sockets.items()):
+            return True
+    targets = {}
     for descriptor in os.listdir("/proc/self/fd"):
+        link = f"/proc/self/fd/{descriptor}"
         with contextlib.suppress(OSError):
-            targets.add(os.readlink(f"/proc/self/fd/{descriptor}"))
+            targets[os.readlink(link)] = link
     for protocol in "tcp", "tcp6":
         with contextlib.suppress(OSError), open(f"/proc/self/net/{protocol}") as connections:
-            if any(f"socket:[{line.split()[9]}]" in targets for line in connections):
-                return True
+            for line in connections:
+                if (target := f"socket:[{line.split()[9]}]") in targets:
+                    _tcp_sockets = {targets[target]: target}
+                    return True
     return any(target.endswith((".otf", ".ttf")) for target in targets)
 
 

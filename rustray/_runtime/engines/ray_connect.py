@@ -35,7 +35,14 @@ def connect(address: str, options: Mapping[str, Any]) -> RayEngine:
             'Ray is already initialised. Call rustray.init("ray") to use this connection. Pass an address, resources '
             "and a runtime_env to ray.init() instead."
         )
-    ray_package.upload()
+    try:
+        ray_package.upload()
+    except ConnectionError as error:
+        if not is_borrowed:
+            ray.shutdown()
+        raise errors.ClusterStartError(
+            f"The connection to Ray at {address!r} was lost. Connect again."
+        ) from error
     return RayEngine(is_borrowed=is_borrowed)
 
 
@@ -93,15 +100,17 @@ def _start(given: Mapping[str, object]) -> None:
 def _join(address: str, given: Mapping[str, object]) -> None:
     """Connect to a running cluster. Ray starts a server for each client, which may crash or start too slowly.
 
-    Ray 2.60 reports this with various texts, depending on the moment of the crash (Ray's issue 63202). The type of the
-    error is always the same. A lasting cause, such as a wrong `runtime_env`, is raised after the last attempt.
+    Ray 2.60 reports this with various texts, depending on the moment of the crash (Ray's issue 63202). A lasting
+    cause, such as a wrong `runtime_env`, is raised after the last attempt.
     """
     for attempt in range(1, START_ATTEMPTS + 1):
         try:
             ray.init(address, **given)
             return
-        except ConnectionAbortedError:
-            if attempt == START_ATTEMPTS:
+        except ConnectionError as error:
+            # Ray has already made several attempts to reach a cluster that does not answer.
+            has_answered = address.startswith("ray://") and "connection timeout" not in str(error)
+            if attempt == START_ATTEMPTS or not has_answered:
                 raise
 
 

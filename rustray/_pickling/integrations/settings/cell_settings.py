@@ -126,16 +126,19 @@ def use_settings(settings: dict[str, Settings], map_id: str = "") -> Iterator[No
         if settings is not _wanted:
             forget_shown_warnings()
             _noted.clear()
-        has_loggers = bool(_users and map_id and map_id == _logging_of)
-        if not has_loggers:
+        if not _users:
             _logging_of = ""
         _users += 1
         _wanted = settings
     try:
         for name in filter(imported, MODULES):
-            if not (has_loggers and name == "logging"):
+            if name != "logging":
                 on_import(name)
-        _logging_of = map_id
+                continue
+            with _lock:
+                if not map_id or map_id != _logging_of:
+                    on_import(name)
+                    _logging_of = map_id
         yield
     finally:
         with _lock:

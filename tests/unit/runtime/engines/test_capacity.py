@@ -11,9 +11,19 @@ TRAIN = Demand("train", {"CPU": 1, "GPU": 1})
 
 
 def capacity_of(nodes: list[dict[str, float]], notes: list[str]) -> Capacity:
-    engine: Any = SimpleNamespace(name="Dask", how_to_offer="Add one.")
+    engine: Any = SimpleNamespace(name="Dask", how_to_offer="Add one.", announce=lambda _seconds: None)
     engine.nodes = lambda: [{"alive": True, "resources": resources} for resources in nodes]
     return Capacity(engine, notes.append)
+
+
+def test_only_a_lasting_backlog_is_announced_and_it_at_most_doubles_the_cluster() -> None:
+    announced: list[float] = []
+    engine: Any = SimpleNamespace(announce=announced.append)
+    engine.nodes = lambda: [{"alive": True, "resources": {"CPU": 4}}]
+    capacity = Capacity(engine, print)
+    for backlog_s in (1000, 900, 7, 0):
+        capacity.ask(0.0, [Demand("fit", {"CPU": 1}, backlog_s)])
+    assert announced == [0, 40, 7, 0]
 
 
 def test_a_task_must_fit_on_one_node() -> None:

@@ -35,10 +35,9 @@ def test_the_packages_of_global_variables_are_compared(monkeypatch: pytest.Monke
 
 
 @pytest.mark.slow
-def test_dask_refuses_a_task_of_another_build(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dask_refuses_a_task_of_another_build() -> None:
     pytest.importorskip("distributed")
-    from rustray._runtime.engines import dask_engine
+    from rustray._runtime.engines import dask_worker
 
-    monkeypatch.setattr(dask_engine, "BUILD", "0badc0de")  # as after the plugin of another program
     with pytest.raises(VersionMismatchError, match="another build"):
-        dask_engine._RUN(b"")
+        dask_worker.execute("the package of another program", b"", [])
