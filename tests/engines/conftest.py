@@ -125,16 +125,26 @@ def ray_node(
     command += ["--object-store-memory=200000000", "--min-worker-port=0", "--max-worker-port=0"]
     command += [f"--dashboard-agent-listen-port={free_ports(1)[0]}"]
     # Ray gives up if an agent needs more than 15 s to report a port. No option raises this limit, and fixed
-    # ports do not avoid it. The next attempt is faster.
+    # ports do not avoid it. So it starts with a high priority. The next attempt is faster, too.
     for _attempt in range(5):
         with running(python, command, log, RAY_SETTINGS) as ray:
+            _set_niceness(ray, -15)
             eventually(
                 lambda: ray.poll() is not None or "Ray runtime started" in log.read_text(), START_S, pause=0.2
             )
+            _set_niceness(ray, 0)
             if ray.poll() is None:
                 yield ray
                 return
     pytest.fail(log.read_text())
+
+
+def _set_niceness(leader: subprocess.Popen[bytes], niceness: int) -> None:
+    with contextlib.suppress(OSError):  # only root may do this
+        os.setpriority(os.PRIO_PGRP, leader.pid, niceness)
+        Path(f"/proc/{leader.pid}/autogroup").write_text(
+            str(niceness)
+        )  # Linux may schedule a session as a whole
 
 
 @pytest.fixture(scope="session")

@@ -24,6 +24,8 @@ from tests.support import eventually
 from tests.support.notebook import Notebook, Shown
 
 NOT_ON_WORKERS = ("rustray", "ipython", "msgspec", "pathspec", "pysyncobj", "setproctitle", "xxhash")
+# Ray is then a minimal installation, which starts faster.
+NOT_ON_WORKERS += ("aiohttp_cors", "opencensus")
 WORKER_PYTHON = """#!/bin/sh
 export PYTHONPATH={top}/packages
 cd {top}/home

@@ -1,4 +1,4 @@
-"""Lets all tasks and maps of a worker share one copy of a large buffer. A write copies only the page that it touches."""
+"""Lets all tasks of a worker share one copy of a large buffer. A write copies only the page that it touches."""
 
 from __future__ import annotations
 
