@@ -20,6 +20,7 @@ from rustray._base.errors import (
     SessionError,
     error_packing,
 )
+from rustray._base.metrics.runs import LoggedRun, RunLog
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages import client_node, queries
@@ -32,7 +33,7 @@ from rustray._runtime.client.records import QUEUED, SENT, WAITING, Entry, Target
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, check_scheduling, unsupported
-from rustray._runtime.engines.activity import Activity
+from rustray._runtime.engines.activity import Activity, usages_of
 from rustray._runtime.engines.calls import Calls, EngineActor, EngineFunction
 from rustray._runtime.engines.capacity import WORK_OF_SLOT_S, Capacity, Demand
 from rustray._runtime.engines.environment import Environments
@@ -53,9 +54,10 @@ class EngineBackend:
         self._info = info
         self._listens = False
         self._functions: WeakValueDictionary[bytes, EngineFunction] = WeakValueDictionary()
-        self._activity = Activity(
-            lambda: {node["name"]: node["usage"] for node in engine.nodes() if node["alive"]}, self.functions
-        )
+        self._activity = Activity(lambda: usages_of(engine.nodes()), self.functions)
+        self.capacity.on_nodes.append(lambda nodes: self._activity.add_sample(usages_of(nodes)))
+        self._runs = RunLog()
+        """Without a head, only the runs of this process are known. The lock guards them."""
         self._freed: deque[bytes] = deque()
         """Objects without references in this process, until the next tick releases their tasks."""
         self._uncreated: dict[bytes, ActorSpec] = {}
@@ -294,6 +296,19 @@ class EngineBackend:
                         total.update(node["resources"])
                         available.update(node["available"])
                 return queries.ClusterResources(dict(total), dict(available))
+            case queries.ReportRuns():
+                with self._session.objects.lock:
+                    self._runs.add(LoggedRun(report, self._session.client) for report in query.reports)
+                return None
+            case queries.ListRuns():
+                with self._session.objects.lock:
+                    return self._runs.runs()
+            case queries.DescribeRuns():
+                with self._session.objects.lock:
+                    return self._runs.details(query.ids)
+            case queries.StopRun():
+                self._session.runs.stop(query.id)
+                return None
             case queries.IsMissing():
                 return False
             case queries.ListLaunches():
@@ -333,7 +348,9 @@ class EngineBackend:
             for function in self.functions()
             if function.waiting
         ]
-        self.capacity.tick(now, [*demands, *self._unconstructed.values()])
+        self.capacity.tick(
+            now, [*demands, *self._unconstructed.values()], is_working=self._activity.is_working
+        )
 
     def _check_connection(self) -> bool:
         """End the session if its connection has ended. Return whether the session continues."""
