@@ -89,7 +89,7 @@ def _large_values(engine: str) -> list[Row]:
         Row(f"{engine}_reads_own_cpu", f"{reads}: the program's CPU", "s", group, engine, reason=reason),
         Row(f"{engine}_reads_cpu", f"{reads}: CPU of all processes", "s", group, engine, reason=reason),
         Row(f"{engine}_reads_traffic", f"{reads}: traffic", "MB", group, engine),
-        Row(f"{engine}_results_seconds", results, "s", group, engine),
+        Row(f"{engine}_results_seconds", results, "s", group, engine, reason="RustRay copies each result."),
         Row(f"{engine}_results_traffic", f"{results}: traffic", "MB", group, engine),
     ]
 
@@ -178,7 +178,8 @@ SECTIONS = {
     ],
     "Maps on Dask, on Ray and over SSH": [
         *_large_values("dask"),
-        Row("dask_threads_seconds", "on 64 Dask threads, 256 elements of 0.2 s", "s", "on_threads", "dask"),
+        Row("dask_threads_seconds", "on 64 Dask threads, 256 elements of 0.2 s", "s", "on_threads", "dask",
+            reason="Each batch applies settings, observes files and reports its progress."),
         *_large_values("ray"),
         Row("ssh_paths_seconds", "over SSH, 150 elements that read a file", "s", "over_ssh", "numbers"),
         Row("ssh_results_seconds", "over SSH, 150 results of 200 kB", "s", "over_ssh", "numbers"),

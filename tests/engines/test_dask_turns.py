@@ -6,7 +6,9 @@ import asyncio
 import decimal
 import importlib
 import os
+import random
 import sys
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -162,6 +164,15 @@ def test_a_task_keeps_its_changes_and_passes_them_on(
     monkeypatch.setenv("MODE", "a")
     assert rustray.get(change.remote(), timeout=WAIT_S) == [("own", 50)] * 2
     assert by_future(read) == ("a", 28)
+
+
+def test_a_map_with_a_seed_is_repeatable() -> None:
+    def draw(_input: int) -> float:
+        time.sleep(0.05)
+        return random.random()
+
+    in_order = rustray.map(draw, range(12), seed=0, max_concurrency=1)
+    assert list(rustray.map(draw, range(12), seed=0)) == list(in_order)
 
 
 def test_a_queue_holds_up_no_task(monkeypatch: pytest.MonkeyPatch) -> None:

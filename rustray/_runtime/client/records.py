@@ -546,6 +546,8 @@ class WorkerHooks:
     """Returns the task that was interrupted last, because it was cancelled, or None."""
     function_name: Callable[[], str | None] = lambda: None
     """Returns the module and the name of the running function, such as "module.Class.method"."""
+    run_alone: Callable[[], None] | None = None
+    """If tasks share this process, waits until the running task has it for itself."""
     clock: Callable[[Running], TaskClock] | None = None
     """Returns the clock of a running task, for `Clock.run_element`."""
     lend: Callable[[], AbstractContextManager[None]] | None = None

@@ -14,6 +14,7 @@ from typing import Any
 import distributed
 
 from rustray._base import errors
+from rustray._base.advice import advise
 from rustray._base.runtime_env.versions import PYTHON, differences, installed
 from rustray._base.system.programs import kill_family
 from rustray._runtime.engines import package, unsupported
@@ -22,6 +23,10 @@ from rustray._runtime.engines.dask_engine import DaskEngine
 CONNECT_S = 30.0
 START_S = 120.0
 """Time limit for the start of the workers on a busy machine."""
+_SHARED_PROCESS = (
+    "These Dask workers run several tasks in one process. If your tasks change global state, as np.random.seed, "
+    "os.chdir and pyplot do, they disturb each other. Then use workers with threads_per_worker=1 or --nthreads 1."
+)
 _IN_DRIVER = (
     "The workers of this Dask cluster are threads of your program, but RustRay needs separate processes. Create the "
     "cluster with processes=True."
@@ -92,6 +97,8 @@ def _prepare(client: distributed.Client) -> None:
             install(worker.local_directory, lambda: archive)
 
     client.register_plugin(Package(), name="rustray")  # replaces the plugin of an earlier driver
+    if any(threads > 1 for threads in client.nthreads().values()):
+        advise(_SHARED_PROCESS)
 
 
 @contextlib.contextmanager

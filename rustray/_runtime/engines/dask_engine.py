@@ -24,6 +24,7 @@ from distributed.worker_state_machine import SecedeEvent
 from rustray._base import errors
 from rustray._base.runtime_env.versions import installed
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
+from rustray._pickling.integrations import dask_random
 from rustray._runtime.engines import dask_values, package, unsupported
 from rustray._runtime.engines.dask_graphs import COLLECT_S, GraphSender
 from rustray._runtime.engines.dask_values import DaskValue
@@ -108,6 +109,8 @@ class DaskEngine:
         self._turns = defaultdict[str, Callable[[], int]](lambda: itertools.count().__next__)
         """For each actor, the number of the next call of this process."""
         self._worker: Native = None if client else distributed.get_worker()
+        if self._worker:
+            dask_random.use_own_generator()
         self._graphs = GraphSender(self._client)
         self._events = deque[tuple[str, Events]]()
         self._placeholders: list[distributed.Future] = []

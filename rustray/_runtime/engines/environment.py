@@ -117,6 +117,7 @@ class _Claim:
     shared: Environment
     settings: str
     has_begun: bool = False
+    is_alone: bool = False
 
 
 class WorkerEnvironment:
@@ -164,7 +165,9 @@ class WorkerEnvironment:
             self._queue.append(claim)
             try:
                 claim.turn.wait(
-                    self._changed, rivals, "other environment variables or settings, or another directory"
+                    self._changed,
+                    rivals,
+                    "other environment variables, settings or seeds, or another directory",
                 )
             finally:
                 self._queue.remove(claim)
@@ -183,12 +186,13 @@ class WorkerEnvironment:
             self._running.add(claim)
 
     def _rivals(self, claim: _Claim) -> list[Turn]:
-        if self._running and not self._fits(claim.shared):
+        is_exclusive = claim.is_alone or any(other.is_alone for other in self._running)
+        if self._running and (is_exclusive or not self._fits(claim.shared)):
             return [other.turn for other in self._running]
         if any(other.turn.may_wait for other in self._running):
             return []
         ahead = self._queue[: self._queue.index(claim)]
-        if all(other.shared == claim.shared for other in ahead):
+        if all(other.shared == claim.shared and not other.is_alone for other in ahead):
             return []
         return [other.turn for other in (*self._running, *ahead)]
 
@@ -204,12 +208,13 @@ class WorkerEnvironment:
             and wanted.settings in (applied.settings, _of_process(call_settings.current()))
         )
 
-    def pause(self, task: int) -> None:
+    def pause(self, task: int, *, continues_alone: bool = False) -> None:
         """In the thread of a task, end its turn. It will continue with the changes that it has made."""
         with self._changed:
             claim = self._claims.get(task)
             if claim is None or claim not in self._running:
                 return
+            claim.is_alone |= continues_alone
             claim.settings = _present_settings(claim.settings)
             claim.shared = Environment(
                 folder=claim.shared.folder and working_directory(),

@@ -45,7 +45,7 @@ from rustray._runtime.worker.time_limits import Clocks
 OTHER_ENVIRONMENT = Note(
     "environments",
     "A task waits, because its Dask worker runs a task with other environment variables or settings, or in another "
-    "directory.",
+    "directory. The elements of a map with a seed also take turns.",
 )
 
 
@@ -81,6 +81,8 @@ class EngineWorker:
         self._backend.store.shared = SharedBuffers()
         self.interruption: Interruption = Interruption(threading.RLock(), session.objects.lock)
         self._clocks = Clocks(self.interruption, _open_clock_file, self._on_stuck)
+        if not engine.runs_one_task:
+            hooks.run_alone = self._run_alone
         hooks.clock = self._clocks.of
         self.executor = Executor(session, self.interruption, self.output, clocks=self._clocks)
         session.on_tick.append(self._tick)
@@ -126,6 +128,15 @@ class EngineWorker:
                 afterwards.callback(self._waiting_helpers.discard, threading.get_ident())
             with self.engine.lend():
                 yield
+
+    def _run_alone(self) -> None:
+        task = running.get()
+        assert task is not None
+        turn = self._turns[threading.get_ident()]
+        turn.pause()
+        self.environment.pause(task.channel.lease, continues_alone=True)
+        self.resume(cast(EngineChannel, task.channel))
+        turn.resume()
 
     def _abandon(self, channel: EngineChannel) -> None:
         """Let no task wait for one that cannot be stopped, and whose result nobody will receive."""

@@ -151,6 +151,8 @@ class BatchRunner:
         assert task is not None
         if task.clock is not None:
             task.clock.stop()  # the limit is for each element
+        if self.seed is not None and (run_alone := current().hooks.run_alone) is not None:
+            run_alone()  # all threads share the global random generators
         files = opened_files.count
         send_s = SEND_S
         loaded = self._copies.pop(threading.get_ident(), None)

@@ -30,7 +30,9 @@ if __name__ == "__main__":
 
 
 def test_a_map_runs_on_the_cluster_of_a_dask_client(tmp_path: Path) -> None:
-    assert "the client still works: 1" in run_program(PROGRAM, folder=tmp_path)
+    output = run_program(PROGRAM, folder=tmp_path)
+    assert "the client still works: 1" in output
+    assert "run several tasks in one process" in output
 
 
 def test_a_notebook_connects_through_its_client() -> None:

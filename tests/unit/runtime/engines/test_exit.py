@@ -22,6 +22,7 @@ class Engine:
 
     def is_connected(self): return True
     def runtime_env(self): return {}
+    def announce(self, seconds): pass
     def nodes(self): return []
     def listen(self, take): ...
     def close(self):

@@ -1,0 +1,24 @@
+"""Keeps a Dask worker from drawing the global random numbers of its tasks."""
+
+from __future__ import annotations
+
+import random
+import sys
+
+_MODULES = (
+    "dask.sizeof",
+    "distributed.comm.core",
+    "distributed.protocol.compression",
+    "distributed.utils_comm",
+)
+"""They draw samples of each message, and delays. This happens in other threads, while a seeded task runs."""
+
+
+def use_own_generator() -> None:
+    generator = random.Random()
+    for module in filter(None, map(sys.modules.get, _MODULES)):
+        variables = vars(module)
+        if variables.get("random") is random:
+            variables["random"] = generator
+        if variables.get("randint") is random.randint:
+            variables["randint"] = generator.randint
