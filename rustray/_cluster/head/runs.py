@@ -154,6 +154,10 @@ class Runs(Part):
             for key in result.get("keys", ()):
                 self._commits.submit(commands.kv_delete(group.namespace, key))
 
+        # Otherwise its running cells would fail with the death of their ranks.
+        for entry in self._cells_in(group):
+            if entry.run.is_active:
+                self._nodes.to_client(entry.owner, CancelRun(entry.run.id))
         self._handlers(queries.RemoveGroup(group.id), answer)
         self._commits.submit(commands.kv_keys(group.namespace, f"{group.name}/".encode()), delete_keys)
 

@@ -9,9 +9,12 @@ from typing import Protocol
 from rustray._base.metrics.runs import MAX_ENDED, MAX_QUICK
 from rustray._base.model.runs import RunReport
 from rustray._base.wire.messages.queries import ReportRuns
+from rustray._runtime.client import clock
 from rustray._runtime.client.node_link import NodeLink, Requests
 
 REPORT_EVERY_S = 0.5
+REPEAT_S = 10.0
+"""The end of a run is reported again after this time. A leader may die before the other heads have its copy."""
 
 
 class OwnedRun(Protocol):
@@ -35,6 +38,7 @@ class RunReporter:
         # The head would not keep more than these.
         self._ended: deque[OwnedRun] = deque(maxlen=MAX_ENDED)
         self._quick: deque[OwnedRun] = deque(maxlen=MAX_QUICK)
+        self._repeats: deque[tuple[float, OwnedRun]] = deque(maxlen=MAX_ENDED)
         self._due = 0.0
 
     def begin(self, run: OwnedRun) -> None:
@@ -51,6 +55,7 @@ class RunReporter:
             # If this process ended before the next tick, the head would take the run for lost.
             self._reported.discard(run.id)
             self._ended.append(run)
+            self._repeats.append((clock.now() + REPEAT_S, run))
             self.send()
 
     def stop(self, id: str) -> None:
@@ -58,6 +63,10 @@ class RunReporter:
             run.request_stop()
 
     def tick(self, now: float) -> None:
+        with self._lock:
+            while self._repeats and self._repeats[0][0] <= now:
+                _due, run = self._repeats.popleft()
+                self._ended.append(run)
         if now >= self._due and (self._active or self._ended or self._quick):
             self._due = now + REPORT_EVERY_S
             self.send()

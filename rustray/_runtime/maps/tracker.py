@@ -21,10 +21,15 @@ from rustray._runtime.maps.records import MapRequest, Status
 from rustray._runtime.maps.state import MAX_NOTES, MapState
 
 OUTPUT_CHARS = 8000
+LINE_CHARS = 1000
 TIMED_OUT = "The cell has reached its time limit."
 _NO_PROGRESS = MapRow(
     done=0, failed=0, cancelled=0, running=0, waiting=0, total=None, rate=0.0, remaining_s=None
 )
+
+
+def _shortened(failure: Failure) -> Failure:
+    return failure._replace(source=failure.source[:LINE_CHARS], error=failure.error[:LINE_CHARS])
 
 
 class Conclusion(NamedTuple):
@@ -151,7 +156,9 @@ class RunTracker:
         is_active = state in ("waiting", "running")
         progress = self.progress
         details = RunDetails(
-            list(self._failures), self._output, [str(note) for note in self._notes[:MAX_NOTES]]
+            [_shortened(failure) for failure in self._failures],
+            self._output,
+            [str(note)[:LINE_CHARS] for note in self._notes[:MAX_NOTES]],
         )
         error = ""
         if self._status is Status.TIMED_OUT:
@@ -161,7 +168,7 @@ class RunTracker:
         run = Run(
             id=self.id,
             kind="map" if self._layout.kind.shows_elements else "cell",
-            name=self._layout.name,
+            name=self._layout.name[:MAX_MESSAGE],
             notebook=self._program,
             state=state,
             started=self._started,

@@ -102,3 +102,12 @@ def test_an_actor_has_the_errors_of_its_class_and_can_be_closed():
     assert "closed in the list of runs" in run_named("Listed", "ended").error
     with pytest.raises(ActorDiedError):
         eventually(lambda: rustray.get(actor.divide.remote(1)) is None)
+
+
+def test_surrogates_arrive_and_long_names_are_shortened():
+    def read(file):
+        raise OSError(file)
+
+    rustray.map(read, ["bad\udcff.csv"], name="n" * 4000, errors="keep")
+    (failure,) = details_of(run_named("n" * 200, "failed")).failures
+    assert failure.source == "bad\udcff.csv" and "OSError: bad" in failure.error

@@ -53,7 +53,9 @@ def test_the_magic_lists_shows_and_stops_runs(kernel: Notebook, tmp_path: Path) 
         stop_run(run_named(name, "running"))
         assert kernel.finish(cell).error
         run_named(name, "stopped")
+    kernel.run("%%remote -b --name inside -w space\ngate.wait()")
     assert "Closed the workspace" in kernel.run("%rustray runs space --stop").text["stdout"]
+    run_named("inside", "stopped")
 
 
 def test_runs_end_after_the_death_of_their_kernel(kernel: Notebook, tmp_path: Path) -> None:
