@@ -126,10 +126,12 @@ class Monitor:
 
     def _is_busy(self, worker: WorkerProcess, now: float) -> bool:
         """Return whether a worker runs the user's code. All counts of busy workers come from here."""
-        if worker.suspended or not worker.leases:
+        if worker.suspended:
             return False
         if now - worker.task_since < BUSY_S or self._node.task_metrics.running_on(worker.client):
             return True
+        if not worker.leases:
+            return False
         # An actor does not report its constructor, its own threads, or a call that holds the GIL.
         return 100 * self._processes.latest.get(f"{worker.pid}_per_s", 0.0) >= COMPUTES_PERCENT
 

@@ -167,9 +167,10 @@ def runs_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "runs", and from "function_metrics" for tasks outside cells and maps."""
     runs = answers["runs"]
     errors = answers["errors"]
-    names = {run.name for run in runs if run.has_elements}
+    # The calls of a workspace count as tasks with the name of their cell.
+    names = {run.name for run in runs if run.kind == "cell"}
     functions = [row for row in answers["function_metrics"] if row.total and not row.is_map]
-    functions = [row for row in functions if row.active or row.name not in names]
+    functions = [row for row in functions if row.name not in names]
     # Work in progress comes first, then ended work with the newest first, then workspaces and actors.
     active = [_run_row(run, now) for run in runs if run.has_elements and run.is_active]
     active += [
@@ -201,13 +202,12 @@ def _run_row(run: Run, now: float) -> ListRow:
         if not run.is_active:
             times.append(_ago(now - _end_of(run)))
     parts = ((run.done, DONE), (run.failed, FAILED), (run.running, RUNNING))
-    total = run.total or sum(count for count, _color in parts)
     return ListRow(
         state=run.state,
         color=STATE_COLOURS[run.state],
         name=run.name,
         origin=" · ".join(filter(None, (run.kind, run.notebook))),
-        bar=stacked_bar(total, parts) if run.has_elements else [],
+        bar=stacked_bar(run.total, parts) if run.total else [],
         details=summary(run),
         time=" · ".join(filter(None, times)),
         text=run.error,

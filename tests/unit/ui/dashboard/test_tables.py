@@ -144,6 +144,14 @@ def test_runs_and_plain_tasks_share_a_list_with_active_work_first() -> None:
     assert (rows["text"], rows["target"]) == (["KeyError: 'x'"], [ANSWERS["errors"][0].key])
 
 
+def test_a_cell_of_a_workspace_is_listed_once_and_an_unknown_total_has_no_bar() -> None:
+    (run,) = ANSWERS["runs"]
+    runs = [run._replace(kind="cell", name="slow", state="running", workspace="ws"), run._replace(total=None)]
+    table = tables("runs", runs=runs)["runs"]
+    assert table["rows"]["name"] == ["slow", "quick", "fit"]
+    assert set(table["parts"]["y"]) == {0, 1}
+
+
 def test_single_node_has_no_line_of_its_own() -> None:
     table = tables("resources", node_metrics={"node-1": [node_sample()]})["resources"]
     assert table["nodes"]["name"] == []
