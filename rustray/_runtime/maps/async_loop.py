@@ -17,7 +17,7 @@ from rustray._pickling.integrations.event_loop import report_wakeups
 
 T = TypeVar("T")
 
-BUSY_SHARE = 0.6
+BUSY_SHARE = 0.8
 """A worker is busy if it uses this share of one CPU for `BUSY_S` seconds."""
 BUSY_S = 1.0
 
