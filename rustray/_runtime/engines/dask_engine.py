@@ -24,6 +24,7 @@ from distributed.worker_state_machine import SecedeEvent
 from rustray._base import errors
 from rustray._base.runtime_env.versions import installed
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
+from rustray._pickling.integrations import dask_random
 from rustray._runtime.engines import dask_values, package, unsupported
 from rustray._runtime.engines.dask_graphs import COLLECT_S, GraphSender
 from rustray._runtime.engines.dask_values import DaskValue
@@ -35,6 +36,13 @@ from rustray._runtime.engines.records import (
     Native,
     Request,
 )
+
+MANY_DOWNLOADS = 16
+DOWNLOAD_EVERY_S = 0.03
+"""With many unfinished tasks, their results are downloaded together. A request costs Dask as much as a task."""
+UNKNOWN_TASK_S = 0.5
+"""By default, Dask expects this run time of a function that has never run."""
+MAX_PLACEHOLDERS = 10_000
 
 
 class _Ref:
@@ -101,8 +109,12 @@ class DaskEngine:
         self._turns = defaultdict[str, Callable[[], int]](lambda: itertools.count().__next__)
         """For each actor, the number of the next call of this process."""
         self._worker: Native = None if client else distributed.get_worker()
+        if self._worker:
+            dask_random.use_own_generator()
         self._graphs = GraphSender(self._client)
         self._events = deque[tuple[str, Events]]()
+        self._placeholders: list[distributed.Future] = []
+        self._downloads = 0
         self._id = uuid.uuid4().hex
         self._registered: list[str] = []
         """The names of actors that end with this program."""
@@ -141,7 +153,7 @@ class DaskEngine:
         key = f"{function.name}-{uuid.uuid4().hex}"
         awaited = [need.future for need in needs if isinstance(need, _Ref)]
         statuses = [TaskRef(future.key) for future in awaited]
-        buffers = TaskList(*(TaskRef(future.key) for future in values))
+        buffers = TaskList(*(TaskRef(future.key) for future in values)) if values else ()
         # Dask would queue all tasks of a map at the one worker that has its large variable, while the others are idle.
         # It gives a "data producer" to any worker with a free thread.
         task = Task(
@@ -245,10 +257,15 @@ class DaskEngine:
     def when_done(self, ref: Native, call: Callable[[object], object]) -> None:
         async def download() -> None:
             # Dask joins simultaneous downloads into one request. If the result is lost, this waits for the next run.
+            self._downloads += 1
             try:
+                await ref.future._state.wait()
+                if self._downloads > MANY_DOWNLOADS:
+                    await asyncio.sleep(-time.monotonic() % DOWNLOAD_EVERY_S)
                 outcome = await ref.future
             except BaseException as error:  # also CancelledError, and the SystemExit of a task
                 outcome = error
+            self._downloads -= 1
             call(outcome)
 
         if isinstance(ref, _CallResult):
@@ -376,6 +393,16 @@ class DaskEngine:
             )
         return rows
 
+    def announce(self, seconds: float) -> None:
+        """Dask scales by the expected run time of its tasks. So tasks that no worker can run stand for the work."""
+        count = min(int(seconds / UNKNOWN_TASK_S), MAX_PLACEHOLDERS)
+        del self._placeholders[count:]
+        while len(self._placeholders) < count:
+            task = Task(f"rustray-backlog-{uuid.uuid4().hex}", int)
+            self._placeholders.append(
+                self._graphs.add(task, [], priority=0, resources={"rustray-backlog": 1})
+            )
+
     def versions(self) -> dict[str, str]:
         # The cluster may have no worker yet, and a worker may leave at any time.
         answers = self._client.run(installed, on_error="ignore")
@@ -389,6 +416,7 @@ class DaskEngine:
 
     def close(self) -> None:
         dask_values.release_all()
+        self._placeholders.clear()
         with contextlib.suppress(Exception):  # the connection has ended; Dask has no common class for this
             if self.event_address is not None:
                 self._client.unsubscribe_topic(self.event_address)

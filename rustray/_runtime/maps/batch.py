@@ -151,6 +151,8 @@ class BatchRunner:
         assert task is not None
         if task.clock is not None:
             task.clock.stop()  # the limit is for each element
+        if self.seed is not None and (run_alone := current().hooks.run_alone) is not None:
+            run_alone()  # all threads share the global random generators
         files = opened_files.count
         send_s = SEND_S
         loaded = self._copies.pop(threading.get_ident(), None)
@@ -168,7 +170,7 @@ class BatchRunner:
         elif self.kind.shows_elements:
             task.only_element = elements.indices[0]
         copy.drawn = run.outcome.drawn
-        with use_settings(settings):
+        with use_settings(settings, elements.map):
             call = self._caller(task, copy, elements)
             if self.has_rate:
                 run.report_begun(after_s=send_s)
