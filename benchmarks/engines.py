@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import secrets
 import subprocess
 import sys
 import tempfile
@@ -142,9 +143,10 @@ def on_dask(pairs: int, threads: int) -> None:
 
 
 def on_ray(pairs: int) -> None:
-    import ray
-
     os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"  # otherwise Ray does not stay on 127.0.0.1
+    os.environ.update(RAY_AUTH_MODE="token", RAY_AUTH_TOKEN=secrets.token_hex())
+    import ray  # it reads these variables
+
     options = [
         "--head",
         "--block",

@@ -198,7 +198,10 @@ const OUTAGE_MS = 3000;
 
 // Asks the Jupyter server for the dead heads and nodes of its machine. Resolves to null if it reports none.
 async function outageOf(cluster, headers) {
-  const row = await fetchJson(cluster, { headers }).catch(() => null);
+  // Only the list of clusters is answered without a head.
+  const [, list, name] = cluster.match(/(.*)\/(.*)/);
+  const rows = await fetchJson(list, { headers }).catch(() => []);
+  const row = rows.find((row) => encodeURIComponent(row.name) === name);
   if (!row?.down.length) return null;
   return {
     title: `Cluster '${row.name}'${row.state === "broken" ? " cannot start new work" : ""}: ${row.remark}.`,
