@@ -93,9 +93,9 @@ def _on_audit_event(event: str, args: tuple[Any, ...]) -> None:
 def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
     if not _running:
         return
-    if event == "open" and type(args[0]) is str and _is_installed(args[0]):
-        for observation in observations():
-            observation.library_files[args[0]] += 1
+    if event == "open" and type(args[0]) is str and args[2] & os.O_ACCMODE == os.O_RDONLY:
+        for observation in _running.copy():  # the system counts the bytes of the whole process
+            observation.opened[args[0]] += 1
     if _is_machinery(event, caller):
         return
     try:

@@ -167,8 +167,8 @@ class BatchFiles:
         self._refused: dict[int, str] = {}
         self._counters = io_counters()
         self._modules = len(sys.modules)
-        self.library_files: Counter[str] = Counter()
-        """How often Python has opened each installed file. These are no inputs, but they explain read bytes."""
+        self.opened: Counter[str] = Counter()
+        """How often Python has opened each file for reading, also for a library, a traceback or `per_worker`."""
 
     def element(self, position: Callable[[], int]) -> contextlib.AbstractContextManager[None]:
         """Observe this thread or coroutine. `position` gives the element that it runs at the moment."""
@@ -229,10 +229,11 @@ class BatchFiles:
         read = counters.read - self._counters.read - _READ_SLACK
         for files in elements:
             if read > 0:
-                read -= 2 * files.size_of(Use.READ)  # a reader may go back
-        for path, count in self.library_files.copy().items():
-            with contextlib.suppress(OSError, ValueError):
-                read -= count * os.stat(path).st_size
+                read -= files.size_of(Use.READ)  # inputs count twice, because a reader may go back
+        for path, count in self.opened.copy().items():
+            if read > 0 and os.path.isfile(path):
+                with contextlib.suppress(OSError):
+                    read -= count * os.path.getsize(path)
         # Imports, fonts and TLS connections are read too.
         has_unseen_reads = read > 0 and len(sys.modules) == self._modules and not has_open_stream()
         if 0 < written <= _WRITE_SLACK:
@@ -245,7 +246,7 @@ class Observation:
 
     def __init__(self, batch: BatchFiles, position: Callable[[], int]) -> None:
         self.observer = batch.observer
-        self.library_files = batch.library_files
+        self.opened = batch.opened
         self._elements = batch.elements
         self._position = position
 

@@ -382,3 +382,10 @@ def test_a_tiny_output_of_compiled_code() -> None:
 def test_the_data_of_an_installed_package_causes_no_note() -> None:
     """scikit-learn reads the entry points of all packages in its first fit."""
     assert not sweep("def f(x): return len(open(os.__file__).read())")._state.sentences()
+
+
+def test_the_files_of_a_loading_cause_no_note() -> None:
+    source = "import rustray\nmodel = rustray.per_worker(lambda: len(open('weights').read()))\ndef f(x): return model()"
+    for size in range(10_000, 10_004):  # the first loading in each worker also imports modules
+        Path("weights").write_text("1" * size)
+        assert not sweep(source, [0])._state.sentences()
