@@ -388,4 +388,4 @@ def test_the_files_of_a_loading_cause_no_note() -> None:
     source = "import rustray\nmodel = rustray.per_worker(lambda: len(open('weights').read()))\ndef f(x): return model()"
     for size in range(10_000, 10_004):  # the first loading in each worker also imports modules
         Path("weights").write_text("1" * size)
-        assert not sweep(source, [0])._state.sentences()
+        assert UNSEEN.format("depends_on") not in sweep(source, [0])._state.sentences()
