@@ -336,3 +336,15 @@ def test_a_value_of_the_import_stays_when_its_source_changes(
     assert everywhere(module.run) == ["1", "1"]
     importlib.reload(module)
     assert everywhere(module.run) == ["22", "22"]
+
+
+def test_edits_arrive_in_a_module_that_an_f_string_names(load: Load, folder: Path) -> None:
+    package = f"own_{next(module_numbers)}"
+    (folder / package).mkdir()
+    (folder / package / "__init__.py").touch()
+    (folder / package / "linear.py").write_text("RATE = 1")
+    module = load(
+        f"from importlib import import_module\ndef find(name): return import_module(f'{package}.{{name}}')"
+    )
+    module.find("linear").RATE = 2
+    assert rustray.map(lambda name: module.find(name).RATE, ["linear"]) == [2]

@@ -17,7 +17,9 @@ from rustray._pickling.serialization.modules import Source
 # Parsing a large package would take seconds. A match in a string only adds a module.
 _IMPORT = re.compile(rb"import\b[ \t]*(\((?:#.*|[^)#])*+\)|(?:\\\r?\n|[^\n;#])*)")
 _BEFORE_IMPORT = re.compile(rb"(?:^|[:;])\s*(?:from\b\s*([^\s\\]+)[\s\\]*)?$")
-_BUILT_NAME = re.compile(rb"""import(?:_module|__)\((?!["'][\w][\w.]*["']\))|import lazy_loader""")
+_BUILT_NAME = re.compile(rb"""import(?:_module|__)\((?!["'][\w][\w.]*["']\)|f["']\w+\.)|import lazy_loader""")
+_BUILT_IN_PACKAGE = re.compile(rb"""import(?:_module|__)\(f["'](\w+)\.""")
+"""Finds the package in `import_module(f"plugins.{name}")`. `_BUILT_NAME` finds the other computed names."""
 _QUOTED_NAME = re.compile(rb"""["']([\w.]+)["']""")
 
 
@@ -108,9 +110,11 @@ def closure(roots: Iterable[str], *, with_unimported: bool = True) -> dict[str, 
             following |= used_by(name, found[name])
             strings = _dynamic_names(found[name].text)
             following |= strings & present.keys()
+            packages = {package.decode() for package in _BUILT_IN_PACKAGE.findall(found[name].text)}
             if _BUILT_NAME.search(found[name].text):
                 # The code may build any name in its own package, or in a package that it names.
-                packages = {name.partition(".")[0], *(string.partition(".")[0] for string in strings)}
+                packages |= {name.partition(".")[0], *(string.partition(".")[0] for string in strings)}
+            if packages:
                 following.update(
                     other.name for other in present.values() if other.package in packages and other.is_plain
                 )
