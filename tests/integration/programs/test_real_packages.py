@@ -45,7 +45,9 @@ where = ["{folder}"]
 
 def install_editable(source: Path, layout: str, top: Path) -> Path:
     """Install a copy of a package in a new environment that also has our packages, and return its Python."""
-    pytest.importorskip("setuptools", minversion="70.1")  # older versions need the package `wheel`
+    # Its import would fail in a process that has imported pip.
+    if importlib.util.find_spec("setuptools") is None:
+        pytest.skip("setuptools is not installed")
     project = top / "project"
     folder = "src" if layout == "src" else "."
     shutil.copytree(source, project / folder / source.name, ignore=shutil.ignore_patterns("tests"))
