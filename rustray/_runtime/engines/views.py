@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import sys
 import threading
 import weakref
 
+from rustray._base.system.memory import memory_file, memory_folder
 from rustray._runtime.engines.records import Native
 from rustray._storage.store.copy_on_write import private_view
 
@@ -24,7 +24,7 @@ class SharedBuffers:
 
     def view(self, ref: Native, position: int, buffer: memoryview) -> memoryview:
         """Return a private, writable view of a buffer of the value `ref`, or else the read-only `buffer` itself."""
-        if sys.platform != "linux" or buffer.nbytes < MIN_BYTES or not hasattr(os, "memfd_create"):
+        if buffer.nbytes < MIN_BYTES or memory_folder() is not None:  # a file on a disk would be too slow
             return buffer
         key = id(ref), position
         with self._lock:
@@ -32,7 +32,7 @@ class SharedBuffers:
                 if len(self._files) >= MAX_FILES:
                     return buffer
                 try:
-                    with open(os.memfd_create("rustray-value"), "wb") as file:
+                    with open(memory_file("rustray-value", buffer.nbytes), "wb") as file:
                         file.write(buffer)
                         file.flush()
                         self._files[key] = os.dup(file.fileno())

@@ -271,7 +271,8 @@ def test_explanations_across_nodes(tmp_path: Path) -> None:
             explanation = rustray.explain(ref)
             text, value = rustray.get(on(explain, here).remote(ref.task_id()))
             open(path, "w").close()
-            print(explanation.node == there.name, explanation.pid == rustray.get(ref), there.name in text, value)
+            place = f"{{explanation.pid}} on {{os.uname().nodename}}"
+            print(explanation.node == there.name, explanation.pid == rustray.get(ref), place in text, value)
             # The driver's node receives the run times that were measured on the other node.
             again = on(wait_for_file, there)
             eventually(lambda: rustray.explain(again.remote(path + "no")).predicted_run_s is not None)

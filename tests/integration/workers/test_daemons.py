@@ -57,6 +57,12 @@ def start(*kinds: Callable[[], int]) -> list[int]:
     return rustray.get([rustray.remote(kind).remote() for kind in kinds], timeout=60)
 
 
+def server() -> psutil.Process:
+    """Return the process of the cluster. Earlier tests may have left other children, such as a resource tracker."""
+    worker = psutil.Process(rustray.get(rustray.remote(lambda: os.getpid()).remote()))
+    return next(parent for parent in worker.parents() if parent.ppid() == os.getpid())
+
+
 def test_daemons_end_with_the_cluster(own_cluster):
     pids = start(new_session, left_by_a_shell, forked_twice)
     assert all(map(is_running, pids))
@@ -67,15 +73,14 @@ def test_daemons_end_with_the_cluster(own_cluster):
 @pytest.mark.slow
 def test_daemons_end_when_the_cluster_is_killed(own_cluster):
     pids = start(new_session, left_by_a_shell, forked_twice)
-    server = psutil.Process().children()[0]
-    server.kill()
+    server().kill()
     eventually(lambda: not any(map(is_running, pids)))
 
 
 @pytest.mark.slow
 def test_daemons_end_when_the_zygote_is_killed(own_cluster):
     pids = start(new_session, left_by_a_shell, forked_twice)
-    (zygote,) = psutil.Process().children()[0].children()
+    (zygote,) = server().children()
     zygote.kill()
     eventually(lambda: not any(map(is_running, pids)))
     assert all(map(is_running, start(new_session)))
