@@ -55,9 +55,8 @@ def slurm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     folder = tmp_path_factory.mktemp("slurm")
     for name in ("state", "run", "log"):
         (folder / name).mkdir()
-    ports = [port + extra for port in free_ports(2) for extra in (0, 1)]
     configuration = (HERE / "slurm.conf").read_text()
-    settings = {"folder": folder, "host": socket.gethostname().partition(".")[0], "ports": ports}
+    settings = {"folder": folder, "host": socket.gethostname().partition(".")[0], "ports": free_ports(3)}
     (folder / "slurm.conf").write_text(configuration.format(**settings))
     previous = os.environ.get("SLURM_CONF")
     os.environ["SLURM_CONF"] = str(folder / "slurm.conf")
@@ -69,8 +68,10 @@ def slurm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         idle = ["sinfo", "--noheader", "--states=idle", "--format=%D"]
         eventually(lambda: subprocess.run(idle, capture_output=True, text=True).stdout.strip() == "2")
         yield folder
-    finally:
+        # scancel returns before the jobs have received its signal. Without the daemons, they would never receive it.
         subprocess.run(["scancel", "--user=root"], timeout=30)
+        eventually(lambda: not subprocess.check_output(["squeue", "--noheader"]), 60)
+    finally:
         end([int(path.read_text()) for path in (folder / "run").glob("*.pid")])
         if previous is None:
             del os.environ["SLURM_CONF"]
