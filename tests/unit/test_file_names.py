@@ -6,7 +6,7 @@ from types import ModuleType
 
 import pytest
 
-from rustray._base.text.file_names import short_file
+from rustray._base.errors.file_names import short_file
 
 
 def test_ipython_is_not_called_while_it_is_imported(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,6 +22,7 @@ from types import TracebackType
 from typing import Any, NamedTuple
 
 from rustray._base.errors.exception_state import create_exception, read_state
+from rustray._base.errors.file_names import with_cell_names
 
 
 class RustRayError(Exception):
@@ -114,14 +115,15 @@ class TaskError(RustRayError):
         headline = f"{self.function_name}({self._trace.arguments}) failed in {worker_text(self.pid)}"
         inner = self.traceback_str.removeprefix("Traceback (most recent call last):\n").rstrip()
         if not self.callers:
-            return f"{headline}\n{inner}"
+            return with_cell_names(f"{headline}\n{inner}")
         chain = ", ".join(f"called by {caller.function_name}()" for caller in self.callers)
         tracebacks = [
             f" in {caller.function_name}(), {worker_text(caller.pid)}:\n"
             + "".join(traceback.format_list([frame[:4] for frame in caller.frames])).rstrip()
             for caller in reversed(self.callers)
         ]
-        return "\n".join([f"{headline}, {chain}", *tracebacks, f" in {self.function_name}():", inner])
+        parts = [f"{headline}, {chain}", *tracebacks, f" in {self.function_name}():", inner]
+        return with_cell_names("\n".join(parts))
 
     def as_instanceof_cause(self) -> TaskError:
         """Return this error as an instance of the cause's class too, or `self` if that is not possible."""

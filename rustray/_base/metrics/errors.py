@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import islice
 from typing import NamedTuple
 
+from rustray._base.metrics.change_queue import ChangeQueue
 from rustray._base.model.descriptions import Description
 
 MAX_GROUPS = 50
@@ -32,22 +32,50 @@ class ErrorGroup(NamedTuple):
         return f"{self.function} {self.type} {self.line}"
 
 
+class LoggedGroup(NamedTuple):
+    """A group with its latest example. `time` is when that example arrived, in seconds since the epoch."""
+
+    group: ErrorGroup
+    time: float
+
+
 class ErrorLog:
     """`examples` has the latest failed tasks by their ids."""
 
     def __init__(self) -> None:
-        self._groups: dict[str, tuple[ErrorGroup, float]] = {}
+        self._entries: dict[str, LoggedGroup] = {}
         self.examples: dict[str, Description] = {}
+        self.unsent = ChangeQueue(self._entries)
 
     def add(self, groups: Iterable[ErrorGroup], now: float) -> None:
+        """Count the errors that an owner has reported."""
         for group in groups:
-            earlier = self._groups.pop(group.key, None)
-            tasks = group.tasks + (earlier[0].tasks if earlier else 0)
-            self._groups[group.key] = group._replace(tasks=tasks, examples=group.examples[-1:]), now
+            tasks = group.tasks
+            if earlier := self._entries.pop(group.key, None):
+                tasks += earlier.group.tasks
+            total = group._replace(tasks=tasks, examples=group.examples[-1:])
+            self._entries[group.key] = LoggedGroup(total, now)
+            self.unsent.add(group.key)
             self.examples |= {example["task"]: example for example in group.examples if "task" in example}
-        for table, most in ((self._groups, MAX_GROUPS), (self.examples, MAX_EXAMPLES)):
-            for key in list(islice(table, max(0, len(table) - most))):
-                del table[key]
+        self._remove_old()
+
+    def apply(self, entries: Iterable[LoggedGroup]) -> None:
+        """Take the totals of the leader. They may be repeated, and arrive in any order."""
+        for entry in entries:
+            self._entries[entry.group.key] = entry
+        self._remove_old()
 
     def groups(self, now: float) -> list[ErrorGroup]:
-        return [group._replace(age_s=now - time) for group, time in reversed(self._groups.values())]
+        """Return the groups, with the newest first."""
+        # The clock of an earlier leader may have been ahead.
+        return [group._replace(age_s=max(0.0, now - time)) for group, time in reversed(self._oldest_first())]
+
+    def _oldest_first(self) -> list[LoggedGroup]:
+        return sorted(self._entries.values(), key=lambda entry: entry.time)
+
+    def _remove_old(self) -> None:
+        for group, _time in self._oldest_first()[:-MAX_GROUPS]:
+            del self._entries[group.key]
+            self.unsent.discard(group.key)
+        for task in list(self.examples)[:-MAX_EXAMPLES]:
+            del self.examples[task]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from rustray._base.metrics.change_queue import ChangeQueue
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.runs import Run, RunDetails, RunReport
 
@@ -12,8 +13,6 @@ MAX_ENDED = 100
 MAX_QUICK = 20
 QUICK_S = 10.0
 """Successful runs below this duration have their own limit. So a loop over small maps cannot push out a failed run."""
-SENT_CHARS = 50_000
-"""A message to the other heads gets no further runs after this many characters."""
 LOST = "Its kernel, program or node has ended before the run."
 
 
@@ -37,8 +36,7 @@ class RunLog:
 
     def __init__(self) -> None:
         self.entries: dict[str, LoggedRun] = {}
-        self._unsent: dict[str, None] = {}
-        self._messages = 0
+        self.unsent = ChangeQueue(self.entries)
 
     def add(self, entries: Iterable[LoggedRun]) -> None:
         for entry in entries:
@@ -49,7 +47,7 @@ class RunLog:
             if entry != earlier:
                 self.entries.pop(id, None)
                 self.entries[id] = entry
-                self._unsent[id] = None
+                self.unsent.add(id)
         self._remove_old()
 
     def _remove_old(self) -> None:
@@ -59,7 +57,7 @@ class RunLog:
         others = [run for run in ended if not _is_quick_success(run)]
         for run in quick[:-MAX_QUICK] + others[:-MAX_ENDED]:
             del self.entries[run.id]
-            self._unsent.pop(run.id, None)
+            self.unsent.discard(run.id)
 
     def mark_lost(self, is_lost: Callable[[LoggedRun], bool]) -> None:
         """End the runs that cannot continue. Their owners may be unable to report that."""
@@ -80,23 +78,6 @@ class RunLog:
 
     def details(self, ids: Iterable[str]) -> dict[str, RunDetails]:
         return {id: self.entries[id].details for id in ids if id in self.entries}
-
-    def changes(self) -> list[LoggedRun]:
-        """Return the next changed runs for the other heads.
-
-        Each call also repeats one old run, for a head that has just started or has missed a message.
-        """
-        if self.entries:
-            self._messages += 1
-            self._unsent[list(self.entries)[self._messages % len(self.entries)]] = None
-        changes = []
-        chars = 0
-        while self._unsent and chars < SENT_CHARS:
-            id = next(iter(self._unsent))
-            del self._unsent[id]
-            changes.append(self.entries[id])
-            chars += len(repr(self.entries[id]))
-        return changes
 
 
 def _end_time(run: Run) -> float:

@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from rustray._base.errors.error_packing import read_summary
+from rustray._base.errors.file_names import short_file
 from rustray._base.errors.task_error import is_rustray_file, is_standard_file
-from rustray._base.text.file_names import short_file
+
+TRACEBACK_CHARS = 16_000
 
 
 class Kind(NamedTuple):
@@ -38,3 +40,13 @@ def line_of(frames: Sequence[Sequence[Any]]) -> str:
 def kind_of(error: bytes) -> Kind:
     summary = read_summary(error)
     return Kind(summary.type_name.rpartition(".")[2], line_of(summary.frames))
+
+
+def short_traceback(text: str) -> str:
+    """Limit a traceback for cards and panels. Its start has the user's code, and its end has the error."""
+    excess = len(text) - TRACEBACK_CHARS
+    if excess <= 0:
+        return text
+    half = TRACEBACK_CHARS // 2
+    gap = f"… {excess:,} characters are left out. For the whole text, print the exception. …"
+    return f"{text[:half]}\n{gap}\n{text[-half:]}"

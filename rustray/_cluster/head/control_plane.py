@@ -102,7 +102,7 @@ class Head:
             shared, metrics, jobs, leases, actors, starts, accepts_connections, disconnect
         )
         launches = Launches(shared, leases)
-        remote = self._remote = RemoteQueries(shared, classes, actors, run_times, metrics.events, launches)
+        remote = self._remote = RemoteQueries(shared, classes, actors, run_times, metrics, launches)
         named = self._named_objects = NamedObjectPlacement(shared)
         durable = self._durable = DurableStores(shared)
         self._versions = VersionQueries(shared, named, durable)

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, cast
 
+from rustray._base.metrics.errors import ErrorLog, LoggedGroup
 from rustray._base.metrics.functions import Functions, PackedMetrics
 from rustray._base.metrics.runs import LoggedRun, RunLog
 from rustray._base.metrics.task_events import Event, RunningTask, TaskEvents
@@ -183,6 +184,7 @@ class NodeMetrics(Part):
         self.functions = history.functions
         self.events = history.events
         self.runs = history.runs
+        self.errors = history.errors
         self._received: dict[str, float] = {}
         """When the latest sample of each node was received, by the clock of this machine."""
         self.running: dict[str, list[RunningTask]] = {}
@@ -234,6 +236,7 @@ class HistoryChanges(Message):
     functions: dict[str, PackedMetrics]
     events: list[Event]
     runs: list[LoggedRun]
+    errors: list[LoggedGroup]
     usage: Buckets | None
 
 
@@ -248,6 +251,7 @@ class History:
         self.functions = Functions()
         self.events = TaskEvents()
         self.runs = RunLog()
+        self.errors = ErrorLog()
         self._epoch = 0
         self._sent_until = 0.0
         self._messages = 0
@@ -273,7 +277,8 @@ class History:
             nodes,
             functions,
             events=self.events.changes(),
-            runs=self.runs.changes(),
+            runs=self.runs.unsent.take(),
+            errors=self.errors.unsent.take(),
             usage=self.samples.history.buckets() if everything else None,
         )
         packed = encode([changes])
@@ -290,3 +295,4 @@ class History:
             self.functions.apply(changes.functions)
             self.events.add(changes.events)
             self.runs.add(changes.runs)
+            self.errors.apply(changes.errors)

@@ -10,8 +10,8 @@ from typing import cast
 from msgspec.structs import astuple
 
 from rustray._base.errors import ActorNotFoundError, OptionError, SessionError
-from rustray._base.metrics.errors import ErrorGroup, ErrorLog
-from rustray._base.metrics.task_events import OK, Event, EventPage, TaskEvents
+from rustray._base.metrics.errors import ErrorGroup
+from rustray._base.metrics.task_events import OK, Event, EventPage
 from rustray._base.model import ids
 from rustray._base.model.descriptions import DemandFacts, Description, Holder
 from rustray._base.model.ids import ClientNumber, is_internal_name
@@ -296,13 +296,13 @@ class RemoteQueries(Part):
         classes: TaskClasses,
         actors: ActorRegistry,
         run_times: FunctionEstimates,
-        events: TaskEvents,
+        metrics: NodeMetrics,
         launches: Launches,
     ) -> None:
         super().__init__(shared)
-        self._events = events
+        self._events = metrics.events
         self._launches = launches
-        self._errors = ErrorLog()
+        self._errors = metrics.errors
         self._classes = classes
         self._actors = actors
         self._run_times = run_times
@@ -321,7 +321,7 @@ class RemoteQueries(Part):
             queries.ListWorkerLoads,
             lambda _, answer: self._begin(GatherLoads(next(self._tokens)), is_complete=False, answer=answer),
         )
-        handlers.on(queries.ReportErrors, lambda query, _: self._errors.add(query.groups, self._now()))
+        handlers.on(queries.ReportErrors, lambda query, _: self._errors.add(query.groups, self._wall()))
         handlers.on(queries.ListErrors, lambda _, answer: answer(self.errors()))
         handlers.on(
             queries.CompleteDescription, lambda query, answer: answer(self.complete(query.description))
@@ -332,7 +332,7 @@ class RemoteQueries(Part):
         handlers.on(queries.ExplainTask, self._explain_task)
 
     def errors(self) -> list[ErrorGroup]:
-        return self._errors.groups(self._now())
+        return self._errors.groups(self._wall())
 
     def tick(self, now: float) -> None:
         """Answer the queries whose nodes or owner did not respond in time."""

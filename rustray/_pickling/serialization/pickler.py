@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 import cloudpickle
 
 from rustray._base.errors.exception_state import create_exception, read_state
-from rustray._base.text.file_names import cell_names, short_file
+from rustray._base.errors.file_names import cell_names, short_file
 from rustray._pickling.integrations import Reduced, Reducer, class_name, pickles_like, set_attributes
 from rustray._pickling.integrations.cloudpickle import (
     REDUCERS,

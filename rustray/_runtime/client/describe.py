@@ -31,7 +31,7 @@ from rustray._base.model import ids
 from rustray._base.model.descriptions import Description
 from rustray._base.model.inspection import Inspection
 from rustray._base.text import text_of
-from rustray._base.text.code import Kind, kind_of, line_of
+from rustray._base.text.code import Kind, kind_of, line_of, short_traceback
 from rustray._base.wire.messages.client_node import TaskDescribed
 from rustray._base.wire.messages.queries import CompleteDescription, InspectWorker, ReportErrors
 from rustray._runtime.client import clock
@@ -52,7 +52,6 @@ from rustray._runtime.client.tasks import Tasks
 
 ERROR_CHARACTERS = 1000
 OUTPUT_CHARACTERS = 1000
-TRACEBACK_CHARACTERS = 4000
 EXAMPLES = 5
 """Maximum number of failed tasks of one group that are described in a report."""
 LINE_EVERY_S = 3.0
@@ -215,10 +214,13 @@ def _failed(packed: bytes) -> Description:
     error = read_summary(packed)
     if error.cancelled:
         return {"state": "cancelled"}
+    message = error.message
+    if len(message) > ERROR_CHARACTERS:  # the traceback has the rest
+        message = message[: ERROR_CHARACTERS - 1] + "…"
     details: Description = {
         "state": "failed",
         "error_type": error.type_name,
-        "error": error.message[:ERROR_CHARACTERS],
-        "traceback": error_text(packed)[-TRACEBACK_CHARACTERS:],
+        "error": message,
+        "traceback": short_traceback(error_text(packed)),
     }
     return details | {"function": error.function_name} if error.function_name else details

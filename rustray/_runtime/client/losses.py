@@ -22,9 +22,9 @@ from rustray._base.errors import (
     error_packing,
 )
 from rustray._base.errors.error_packing import ErrorSummary, read_summary
+from rustray._base.errors.file_names import with_cell_names
 from rustray._base.text import duration, short_duration
 from rustray._base.text.code import line_text
-from rustray._base.text.file_names import with_cell_names
 from rustray._base.wire.messages.specs import JobTime, Position
 from rustray._base.wire.messages.tasks import Failure
 from rustray._base.wire.page import LeasePage

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from html import escape
 from typing import NamedTuple
 
+from rustray._base.errors.file_names import short_file
 from rustray._base.errors.task_error import SourceLine, is_own_file
 from rustray._base.text import colours, counted, duration
 from rustray._base.text.code import line_text
-from rustray._base.text.file_names import short_file
 from rustray._base.text.table import html_table
 from rustray._base.wire.messages.tasks import Samples
 

@@ -153,7 +153,8 @@ class DaskEngine:
         key = f"{function.name}-{uuid.uuid4().hex}"
         awaited = [need.future for need in needs if isinstance(need, _Ref)]
         statuses = [TaskRef(future.key) for future in awaited]
-        buffers = TaskList(*(TaskRef(future.key) for future in values)) if values else ()
+        value_refs = [TaskRef(future.key) for future in values]
+        buffers = TaskList(*value_refs) if value_refs else ()
         # Dask would queue all tasks of a map at the one worker that has its large variable, while the others are idle.
         # It gives a "data producer" to any worker with a free thread.
         task = Task(

@@ -9,8 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from rustray._base.errors.error_packing import error_text, read_summary
-from rustray._base.text.code import Kind, kind_of
-from rustray._base.text.file_names import with_cell_names
+from rustray._base.text.code import Kind, kind_of, short_traceback
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.maps.records import Point
 
@@ -19,7 +18,6 @@ MAX_NAMED = 3
 """How many inputs of a group are named."""
 MAX_LABEL = 60
 MAX_MESSAGE = 200
-TRACEBACK_CHARS = 4000
 
 _short = reprlib.Repr()
 _short.maxother = _short.maxstring = MAX_LABEL
@@ -54,9 +52,7 @@ def describe(error: bytes) -> str:
 
 
 def traceback_text(error: bytes) -> str:
-    """Return the traceback of an error, or the end of a long one."""
-    text = with_cell_names(error_text(error))
-    return text if len(text) <= TRACEBACK_CHARS else "…" + text[-TRACEBACK_CHARS:]
+    return short_traceback(error_text(error))
 
 
 class Row(NamedTuple):

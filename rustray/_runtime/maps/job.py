@@ -260,7 +260,11 @@ class MapJob:
 
     def _input_text(self, chunk: Chunk, index: int) -> str:
         position = chunk.indices.index(index)
-        return self._tasks.input_text(chunk, position, position + 1)
+        text = self._tasks.input_text(chunk, position, position + 1)
+        is_number = text and chunk.source is None and isinstance(chunk.items[position], int | float)
+        if is_number:  # alone, it would look like a count
+            return f"{self.layout.inputs[0]}={text}"
+        return text
 
     def _progress(self, activity: Activity) -> Report:
         plan = self._core.plan

@@ -280,7 +280,7 @@ class MapRequest:
     cache, host
         Where a cell server saves results while its kernel is disconnected, and the machine of this cache.
     cell_names
-        See `text.file_names`. A cell server names the lines of errors, but does not unpickle their functions.
+        See `errors.file_names`. A cell server names the lines of errors, but does not unpickle their functions.
     program
         The notebook or script in the list of runs. It is "" for a map inside a task, which is not listed.
     """

@@ -18,10 +18,10 @@ from typing import Protocol
 from weakref import WeakSet
 
 from rustray._base.errors import OptionError, RustRayError
+from rustray._base.errors.file_names import cell_names
 from rustray._base.model.options import TaskOptions
 from rustray._base.system.signals import signal_handlers
 from rustray._base.text import counted
-from rustray._base.text.file_names import cell_names
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.ipykernel import is_restart, kernel_shell

@@ -8,15 +8,15 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from rustray._base.errors.file_names import with_cell_names
 from rustray._base.model.rows import MapRow
 from rustray._base.model.runs import MAX_FAILURES, Failure, Run, RunDetails, RunReport, RunState
-from rustray._base.text.code import Kind, kind_of
-from rustray._base.text.file_names import with_cell_names
+from rustray._base.text.code import Kind, kind_of, short_traceback
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._runtime.client.records import Sink, Task
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import plain_text
-from rustray._runtime.maps.failures import MAX_MESSAGE, MAX_NAMED, TRACEBACK_CHARS, describe, traceback_text
+from rustray._runtime.maps.failures import MAX_MESSAGE, MAX_NAMED, describe, traceback_text
 from rustray._runtime.maps.records import MapRequest, Status
 from rustray._runtime.maps.state import MAX_NOTES, MapState
 
@@ -50,7 +50,7 @@ class Conclusion(NamedTuple):
         if isinstance(problem, Exception):  # an interrupt is not a failure
             line = f"{type(problem).__name__}: {problem}".partition("\n")[0]
             text = with_cell_names("".join(traceback.format_exception(problem)))
-            failures.append(Failure("", line[:MAX_MESSAGE], text[-TRACEBACK_CHARS:]))
+            failures.append(Failure("", line[:MAX_MESSAGE], short_traceback(text)))
         for row in state.failures.rows(state.name_of):
             for index in row.failed:
                 text = traceback_text(state.errors[index])

@@ -13,10 +13,10 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from types import FrameType
 
+from rustray._base.errors.file_names import cell_names
 from rustray._base.errors.task_error import is_rustray_file, is_standard_file
 from rustray._base.model import ids
 from rustray._base.model.inspection import StackLine, TaskView, ThreadStack, user_lines
-from rustray._base.text.file_names import cell_names
 from rustray._base.wire.messages.client_node import Stacks
 from rustray._runtime.client.objects import ObjectRef, is_ready
 from rustray._runtime.client.records import Running

@@ -24,8 +24,8 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from rustray._base.errors import RustRayError, TaskCancelledError
+from rustray._base.errors.file_names import cell_names
 from rustray._base.model import ids
-from rustray._base.text.file_names import cell_names
 from rustray._base.wire.messages.queries import GetIdleState
 from rustray._base.wire.messages.tasks import Printed
 from rustray._pickling.serialization import Packed

@@ -31,6 +31,18 @@ def test_a_failed_map_has_its_inputs_errors_and_output():
     assert "reading a.csv" in details_of(run).output
 
 
+def test_long_errors_are_complete_and_huge_ones_keep_both_ends():
+    def solve(steps):
+        raise ValueError("\n".join(f"step {step} diverged" for step in range(steps)))
+
+    rustray.map(solve, [500, 5000], name="listed solve", errors="keep")
+    failures = details_of(run_named("listed solve", "failed")).failures
+    long, huge = sorted((failure.traceback for failure in failures), key=len)
+    assert all(f"step {step} diverged" in long for step in range(500))
+    assert "in solve" in huge and "ValueError: step 0" in huge and huge.endswith("step 4999 diverged")
+    assert "characters are left out" in huge
+
+
 def test_an_error_of_the_iterator_is_a_failure():
     def inputs():
         yield 1
@@ -47,7 +59,7 @@ def test_a_running_map_shows_its_errors_and_can_be_stopped(tmp_path):
     results = rustray.map(lambda n: (1 / n, gate.wait()), [0, 1], name="listed stop", block=False)
     eventually(lambda: run_named("listed stop", "running").failed)
     run = run_named("listed stop", "running")
-    assert details_of(run).failures[0].source == "0"
+    assert details_of(run).failures[0].source == "n=0"
     stop_run(run)
     with pytest.raises(MapError):
         results.wait()

@@ -141,6 +141,12 @@ def test_the_dashboard_names_the_cell_of_an_error(notebook: Notebook, source: st
     assert re.match(r"Cell In\[\d+\]:\d", line)
 
 
+def test_a_printed_error_names_its_cell(notebook: Notebook) -> None:
+    notebook.run("ref = rustray.remote(lambda: 1 / 0).remote()")
+    shown = notebook.run("try:\n    rustray.get(ref)\nexcept ZeroDivisionError as error:\n    print(error)")
+    assert re.search(r"Cell In\[\d+\], line 1", shown.text["stdout"])
+
+
 @pytest.mark.slow
 def test_a_worker_names_a_line_as_the_kernel_does(notebook: Notebook) -> None:
     notebook.run("def hang(i):\n    time.sleep(3600)")
