@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import builtins
 
-from rustray._cluster.deploy import cluster, registry
+from rustray._base import config
+from rustray._base.errors import ClusterStartError
+from rustray._cluster.deploy import cluster, discovery, registry
 from rustray._cluster.deploy.cluster import Cluster, Clusters
 from rustray._cluster.deploy.connection import Contact
 
@@ -64,11 +66,25 @@ def find(name: str | None = None) -> Cluster:
 
     Raises ClusterStartError if there is no such cluster, and OptionError if the name is not valid.
     """
-    title = registry.default_cluster() if name is None else registry.check_name(name)
+    title = _default_title() if name is None else registry.check_name(name)
     group = registry.clusters().get(title)
     if group is None or not registry.is_name(title):
         raise registry.no_cluster(name)
     return Cluster(title, group)
+
+
+def _default_title() -> str:
+    address = config.ADDRESS.get()
+    if ":" not in address:
+        return registry.default_cluster()
+    # With the newest cluster in its place, `rustray scale` would change another cluster than `rustray status` shows.
+    for process in discovery.find_processes(address):
+        if registry.is_name(title := registry.cluster_of(process.folder)):
+            return title
+    raise ClusterStartError(
+        f"RUSTRAY_ADDRESS is {address}, which is not a named cluster on this machine. Give the name of a cluster "
+        "from 'rustray list', or unset the variable."
+    )
 
 
 def contact(name: str | None = None) -> Contact:

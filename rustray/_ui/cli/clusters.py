@@ -71,7 +71,9 @@ def add_commands(parser: Parser) -> None:
         "rustray scale 4 --on slurm -- --partition=gpu --time=1:00:00",
     )
     scale.add_argument("nodes", type=int, nargs="?", metavar="NODES", help="the new number of nodes")
-    scale.add_argument("--name", metavar="NAME", help="the cluster's name (default: the newest cluster)")
+    scale.add_argument(
+        "--name", metavar="NAME", help="the cluster's name (default: RUSTRAY_ADDRESS, or the newest cluster)"
+    )
     scale.add_argument(
         "--force", action="store_true", help="allow 0 nodes, which disconnects programs on this machine"
     )
@@ -133,7 +135,9 @@ def run_scale(options: argparse.Namespace) -> int:
     if options.show_script:
         print(cluster.script(options.on, options.passed_on))
         return 0
-    if (options.nodes is None) == (options.max is None):
+    is_fixed = options.nodes is not None and limits == (None, None)
+    is_adaptive = options.nodes is None and options.max is not None
+    if not (is_fixed or is_adaptive):
         raise OptionError("Give either NODES, or --max with an optional --min.")
     if not options.on:
         cluster.scale(options.nodes, options.force)

@@ -24,7 +24,9 @@ LEADER_TIMEOUT_S = 4.0  # How long to wait for a leader, in seconds. An election
 CONNECT_TIMEOUT_S = 1.0
 
 
-def add_name(command: Parser, default: str = "the newest cluster") -> _MutuallyExclusiveGroup:
+def add_name(
+    command: Parser, default: str = "RUSTRAY_ADDRESS, or the newest cluster"
+) -> _MutuallyExclusiveGroup:
     """Add the argument NAME, which can also be written as --name NAME. Return the group for exclusive alternatives."""
     command.set_defaults(name=None)
     group = command.add_mutually_exclusive_group()

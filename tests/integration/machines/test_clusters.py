@@ -236,6 +236,7 @@ class TestPlainCommands:
         rustray_command("start", "--address", cluster.address, "--num-cpus", "2")
         assert (cluster.name, cluster.heads, cluster.nodes) == ("work", 1, 2)
         assert "3 nodes" in rustray_command("scale", "3")
+        assert "either NODES" in rustray_command("scale", "4", "--on", "slurm", "--min", "2", status=None)
         rustray.init("work")
         assert rustray.cluster_resources()["CPU"] == 4
         rustray.shutdown()

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rustray._base.system.processes import create_time, this_machine
-from rustray._cluster.deploy import registry
+from rustray._cluster.deploy import named_clusters, registry
 from rustray._cluster.deploy.registry import NameTakenError, check_name, is_name
 from rustray.errors import ClusterStartError, OptionError
 from tests.support import eventually, is_running
@@ -114,6 +114,17 @@ class TestClusters:
             register("head", heads=[f"h:{number}"], cluster=name)
         register("embedded")
         assert registry.default_cluster() == default
+
+    def test_commands_use_no_other_cluster_than_the_address_in_the_variable(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        register("head", heads=["h:1"], cluster="old")
+        register("head", heads=["h:2"], cluster="new")
+        monkeypatch.setenv("RUSTRAY_ADDRESS", "h:1")
+        assert named_clusters.find().name == "old"
+        monkeypatch.setenv("RUSTRAY_ADDRESS", "elsewhere:1")
+        with pytest.raises(ClusterStartError, match="elsewhere:1, which is not a named cluster"):
+            named_clusters.find()
 
 
 class TestNames:
