@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import multiprocessing
 import operator
-import pickle
 import queue
 import sys
 import threading
@@ -21,6 +20,7 @@ from typing import Any
 
 from rustray._base import errors
 from rustray._base.model.options import ActorOptions, TaskOptions
+from rustray._base.system.buffers import pickle_buffer
 from rustray._base.system.modules import imported
 from rustray._pickling import serialization
 from rustray._pickling.integrations.registry import integration
@@ -58,7 +58,7 @@ def _freeze(value: object, name: str, pickler: Any = ByValuePickler) -> object:
         bytes(multiprocessing.current_process().authkey) if imported("multiprocessing.managers") else None
     )
     if len(pickled) + sum(map(len, buffers)) >= STORED_BYTES:
-        load = partial(_load, pickled, list(map(pickle.PickleBuffer, buffers)), refs, context, authkey)
+        load = partial(_load, pickled, list(map(pickle_buffer, buffers)), refs, context, authkey)
         return session.tasks.arguments.put(load)
     return partial(_load, pickled, list(map(bytes, buffers)), refs, context, authkey)
 

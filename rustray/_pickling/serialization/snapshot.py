@@ -19,6 +19,7 @@ from io import BytesIO
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from rustray._base.system.buffers import pickle_buffer
 from rustray._pickling import serialization
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.registry import integration
@@ -280,7 +281,7 @@ class _Pickler(ByValuePickler):
 
     def pieces(self) -> list[pickle.PickleBuffer]:
         view = memoryview(self._file.getvalue())
-        return [pickle.PickleBuffer(view[at : at + PIECE_BYTES]) for at in range(0, len(view), PIECE_BYTES)]
+        return [pickle_buffer(view[at : at + PIECE_BYTES]) for at in range(0, len(view), PIECE_BYTES)]
 
     def reducer_override(self, value: Any) -> object:
         if value is os.environ:

@@ -14,11 +14,13 @@ import threading
 import uuid
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
-from typing import Any
+from typing import Any, SupportsIndex
 from weakref import WeakValueDictionary
 
 import distributed
 
+from rustray._base.system.buffers import pickle_buffer
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.engines.dask_graphs import large_graphs
 from rustray._runtime.engines.records import Buffer, LargeValue, Sources
 
@@ -41,9 +43,7 @@ class DaskValue:
     def copy_of(value: LargeValue) -> DaskValue:
         """Dask sends the bytes later, when the user's code may have changed the original."""
         parts = [memoryview(part.raw) for part in value.parts]
-        return _value(
-            uuid.uuid4().hex, Buffer(b"".join(parts)), [part.nbytes for part in parts], value.sources
-        )
+        return _value(uuid.uuid4().hex, b"".join(parts), [part.nbytes for part in parts], value.sources)
 
     def read(self) -> LargeValue:
         bounds = pairwise(accumulate(self._sizes, initial=0))
@@ -56,25 +56,23 @@ class DaskValue:
             if self._future is None or self._future.status in ("cancelled", "error"):
                 with large_graphs():
                     key = f"rustray-value-{uuid.uuid4().hex}"
-                    self._future = client.submit(memoryview, _Upload(self._data), key=key)
+                    self._future = client.submit(memoryview, _for_scheduler(self._data), key=key)
             return self._future
 
-    def __reduce__(self) -> tuple[object, tuple[str, Buffer, Sequence[int], Sources]]:
-        return _value, (self._id, Buffer(self._data), self._sizes, self._sources)
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[object, ...]:
+        data = pickle_buffer(self._data) if int(protocol) >= 5 else bytes(self._data)
+        return _value, (self._id, data, self._sizes, self._sources)
 
 
-def _value(id: str, data: Buffer, sizes: Sequence[int], sources: Sources) -> DaskValue:
-    return _values.setdefault(id, DaskValue(id, memoryview(data.raw), sizes, sources))
+def _value(id: str, data: bytes | memoryview, sizes: Sequence[int], sources: Sources) -> DaskValue:
+    return _values.setdefault(id, DaskValue(id, memoryview(data), sizes, sources))
 
 
-class _Upload:
-    """Becomes a `PickleBuffer` in the scheduler, which can pass it on without a copy, and without RustRay."""
-
-    def __init__(self, data: memoryview) -> None:
-        self._data = data
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return pickle.PickleBuffer, (pickle.PickleBuffer(self._data),)
+def _for_scheduler(data: memoryview) -> OnArrival:
+    """Return what becomes a `PickleBuffer` in the scheduler, which passes it to the workers without further copies."""
+    # The scheduler has no RustRay, and so no `pickle_buffer`. One copy makes its buffer safe.
+    copy = OnArrival(bytes, pickle_buffer(data))
+    return OnArrival(pickle.PickleBuffer, copy)
 
 
 def pack(client: distributed.Client, payload: object) -> tuple[bytes, list[distributed.Future]]:
@@ -83,15 +81,16 @@ def pack(client: distributed.Client, payload: object) -> tuple[bytes, list[distr
     The worker passes the results of the futures to `pickle.loads`, as `buffers`.
     """
     futures = []
-    uploaded: set[int] = set()
+    placeholders: set[pickle.PickleBuffer] = set()
 
     def reduce(value: DaskValue) -> Any:
         futures.append(value.upload(client))
-        uploaded.add(id(value._data))
-        return value.__reduce__()
+        placeholder = pickle.PickleBuffer(b"")
+        placeholders.add(placeholder)
+        return _value, (value._id, placeholder, value._sizes, value._sources)
 
     def stays_in_pickle(buffer: pickle.PickleBuffer) -> bool:
-        return id(memoryview(buffer).obj) not in uploaded
+        return buffer not in placeholders
 
     file = io.BytesIO()
     pickler = pickle.Pickler(file, protocol=5, buffer_callback=stays_in_pickle)

@@ -9,10 +9,10 @@ from array import array
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from pickle import PickleBuffer
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray._base.errors.short_values import short
+from rustray._base.system.buffers import pickle_buffer
 from rustray._pickling import serialization
 from rustray._pickling.integrations import class_name, receiving_ranks
 from rustray._pickling.serialization.hooks import reducers
@@ -70,8 +70,8 @@ class Item:
 
     def __reduce__(self) -> tuple[object, ...]:
         # A reader of the object store does not copy a `PickleBuffer`.
-        data = PickleBuffer(self.pickle) if len(self.pickle) >= INLINE_LIMIT else self.pickle
-        buffers = [buffer if type(buffer) is bytes else PickleBuffer(buffer) for buffer in self.buffers]
+        data = pickle_buffer(self.pickle) if len(self.pickle) >= INLINE_LIMIT else self.pickle
+        buffers = [buffer if type(buffer) is bytes else pickle_buffer(buffer) for buffer in self.buffers]
         return Item, (data, buffers, self.refs)
 
 

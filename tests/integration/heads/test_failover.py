@@ -8,8 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 import rustray
+from rustray._base.wire.messages.queries import ListErrors
 from rustray._runtime.api import connect
 from rustray._runtime.client import node_link
+from rustray._runtime.client.session import current
 from rustray.errors import GetTimeoutError, OutcomeUnknownError, SessionError
 from rustray.testing import Cluster
 from tests.support import WAIT_S, Gate, eventually
@@ -192,7 +194,7 @@ def test_requests_that_need_a_head_fail_while_no_head_runs(monkeypatch, capsys):
 
 
 @pytest.mark.slow
-def test_a_new_leader_has_the_runs(cluster, tmp_path):
+def test_a_new_leader_has_the_runs_and_the_errors(cluster, tmp_path):
     gate = Gate(tmp_path / "gate")
     rustray.map(lambda n: 1 / n, [1, 0], name="divide", errors="keep")
     rustray.map(lambda _n: gate.wait(), [1], name="held", block=False)
@@ -200,5 +202,9 @@ def test_a_new_leader_has_the_runs(cluster, tmp_path):
     eventually(lambda: run_named("held", "running").seconds > 5)
     cluster.kill_head(cluster.leader)
     assert "ZeroDivisionError" in details_of(run_named("divide", "failed")).failures[0].traceback
+    errors = current().requests.query(ListErrors())
+    assert ("divide", "ZeroDivisionError", 1) in [
+        (group.function, group.type, group.tasks) for group in errors
+    ]
     stop_run(run_named("held", "running"))
     run_named("held", "stopped")

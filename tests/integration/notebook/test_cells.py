@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from html import unescape
 from pathlib import Path
 
 import pytest
 
+from rustray._base.text.code import TRACEBACK_CHARS
 from rustray._base.text.colours import CANCELLED
 from tests.support import eventually
 from tests.support.notebook import STOPPED, Notebook
@@ -109,7 +111,8 @@ def test_a_failed_input_opens_its_output_and_its_traceback(notebook: Notebook) -
     (html,) = shown.html.values()
     details = html.partition("</summary>")[2]
     assert "&lt;b&gt;1" in details and "&lt;b&gt;2" not in details
-    assert "&lt;no&gt;" in details and "<no>" not in html and len(html) < 15_000
+    assert "&lt;no&gt;" in details and "<no>" not in html
+    assert len(unescape(html)) < TRACEBACK_CHARS + 5_000
     assert re.search(r"i=1 +AssertionError: .*, at Cell In\[\d+\]:3 in fit\(\)", shown.card)
     (html,) = notebook.run("rustray.map(lambda i: 1 / i, range(3))").html.values()
     assert re.search(r"Cell In\[\d+\], line 1, in &lt;lambda", html) and "ipykernel_" not in html

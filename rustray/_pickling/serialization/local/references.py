@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import pickle
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from rustray._base.errors import DeserializationError, SerializationError
+from rustray._base.system.buffers import pickle_buffer
 from rustray._pickling import serialization
 from rustray._pickling.integrations import Reduced
 from rustray._pickling.integrations.cloudpickle import is_importable
@@ -92,7 +92,7 @@ def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
                 packed = serialization.serialize(node.value)
                 if not packed.refs:
                     return ImportedData(
-                        path, signature, packed.pickle, list(map(pickle.PickleBuffer, packed.buffers))
+                        path, signature, packed.pickle, list(map(pickle_buffer, packed.buffers))
                     )
     return Imported(path)
 
