@@ -41,10 +41,12 @@ c.LocalBackend.cluster_start_timeout = c.LocalBackend.worker_start_timeout = {se
 c.ClusterConfig.scheduler_cmd = ["{python}", "-m", "distributed.cli.dask_scheduler"]
 c.ClusterConfig.worker_cmd = ["{python}", "-m", "distributed.cli.dask_worker", "--host=127.0.0.1"]
 """
+# A worker of distributed 2026.8.0 can hang at its exit. The Slurm of the tests has no cgroups, so it can kill only the
+# main process of a job and its children. With `exec`, the worker is this process.
 SLURM = """
 from dask_jobqueue import SLURMCluster
 cluster = SLURMCluster(
-    cores=1, memory="1GB", python="{python}", interface="lo", nanny=False, log_directory="{top}/logs",
+    cores=1, memory="1GB", python="exec {python}", interface="lo", nanny=False, log_directory="{top}/logs",
     scheduler_options={{"dashboard_address": "127.0.0.1:0"}},
 )
 cluster.adapt(minimum=0, maximum=1, wait_count=15)
