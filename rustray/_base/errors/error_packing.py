@@ -39,6 +39,7 @@ from rustray._base.errors.task_error import (
     is_raised_by_rustray,
     plain_error,
 )
+from rustray.stable import stable_name
 
 MAX_STDERR = 2000
 MAX_CAUSE_BYTES = 95 << 20  # The largest pickled exception that is sent. Functions have the same limit.
@@ -221,6 +222,7 @@ def unpack_error(data: bytes) -> RustRayError:
     return _task_error(packed["task"], packed["exception"]).as_instanceof_cause()
 
 
+@stable_name("task_error")
 def unpack_task_error(data: bytes) -> TaskError:
     """Return the TaskError that `pack_task_error` has packed."""
     packed: _PackedError = marshal.loads(data)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import types
 from typing import Any, NamedTuple, TypeVar
+from rustray.stable import stable_name
 
 E = TypeVar("E", bound=BaseException)
 
@@ -14,6 +15,7 @@ _Member = types.MemberDescriptorType | types.GetSetDescriptorType
 _HEAP_TYPE = 1 << 9  # Py_TPFLAGS_HEAPTYPE: the class was created by a class statement
 
 
+@stable_name("ExceptionState")
 class ExceptionState(NamedTuple):
     """The data of an exception, without traceback, cause and context."""
 
@@ -34,6 +36,7 @@ def read_state(error: BaseException) -> ExceptionState:
     return ExceptionState(args, members, dict(getattr(error, "__dict__", ())))
 
 
+@stable_name("exception")
 def create_exception(kind: type[E], state: ExceptionState) -> E:
     """Return an instance of `kind` with this data. Raises TypeError if its built-in base class rejects the args."""
     # The nearest class written in C decides the layout in memory, and only its __new__ can create an instance.

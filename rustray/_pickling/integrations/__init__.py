@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any, NamedTuple
+from rustray.stable import stable_name
 
 Reduced = tuple[object, ...] | str
 """The result of `__reduce__`."""
@@ -59,6 +60,7 @@ def pickles_like(kind: type, base: type) -> bool:
     return all(getattr(kind, name, None) is getattr(base, name, None) for name in methods)
 
 
+@stable_name("set_attributes")
 def set_attributes(value: object, attributes: Mapping[str, object]) -> None:
     """Restore attributes without the `__setstate__` of the class. It is the sixth item of a reducer's result."""
     value.__dict__.update(attributes)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from rustray._pickling.integrations import Reduced, Reducer, class_name
+from rustray.stable import stable_name
 
 if TYPE_CHECKING:
     from anndata import AnnData
@@ -20,5 +21,6 @@ def _reduce_annotated(data: AnnData) -> Reduced:
     return (_itself, (data.copy(),)) if data.is_view else data.__reduce_ex__(5)
 
 
+@stable_name("anndata_copy")
 def _itself(value: object) -> object:
     return value

@@ -9,6 +9,7 @@ import numpy as np
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import Reduced, Reducer, class_name, pickles_like, set_attributes
 from rustray._pickling.integrations.numpy import reduce_subclass
+from rustray.stable import stable_name
 
 if TYPE_CHECKING:
     from astropy.table import Column
@@ -38,5 +39,6 @@ def _reduce_column(column: Column) -> Reduced:
     return _column, arguments, {"indices": column.indices}, None, None, set_attributes
 
 
+@stable_name("astropy_column")
 def _column(kind: type[Column], data: np.ndarray, options: dict[str, object]) -> Column:
     return kind(data, **options, copy=False)

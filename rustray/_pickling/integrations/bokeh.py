@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import Reduced, Reducer, Settings, SettingsAccess
+from rustray.stable import stable_name
 
 if TYPE_CHECKING:
     from bokeh.core.serialization import Serialized
@@ -28,6 +29,7 @@ def _reduce_drawing(model: Model) -> Reduced:
     return _drawing, (Serializer().serialize(model),)
 
 
+@stable_name("bokeh_model")
 def _drawing(serialized: Serialized[object]) -> object:
     from bokeh.core.serialization import Deserializer
 

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from rustray._pickling.integrations import Reduced, Reducer, pickles_like, set_attributes
+from rustray.stable import stable_name
 
 if TYPE_CHECKING:
     from cvxpy import Problem
@@ -117,6 +118,7 @@ def _reduce_node(node: Canonical) -> tuple[object, object, dict[str, object], No
     return _node, (type(node), origins), state, None, None, set_attributes
 
 
+@stable_name("cvxpy_node")
 def _node(kind: type, origins: dict[str, Origin]) -> object:
     node: object = object.__new__(kind)
     numbers = _numbers()
@@ -133,6 +135,7 @@ def _reduce_problem(problem: Problem) -> Reduced:
     return make, arguments, (state, parts), None, None, _fill_problem
 
 
+@stable_name("fill_cvxpy_problem")
 def _fill_problem(problem: Problem, arrived: tuple[dict[str, object], dict[int, Canonical]]) -> None:
     state, parts = arrived
     set_attributes(problem, state)

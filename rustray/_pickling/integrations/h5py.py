@@ -9,6 +9,7 @@ import h5py
 from rustray._base.errors import DeserializationError
 from rustray._pickling.integrations import NotSendable, Reduced, Reducer
 from rustray._pickling.serialization.hooks import opened_files
+from rustray.stable import stable_name
 
 _ADVICE = "Pass the path, and open the file in the task or in an actor."
 
@@ -42,6 +43,7 @@ def _version(status: os.stat_result) -> tuple[int, int]:
     return status.st_size, status.st_mtime_ns
 
 
+@stable_name("h5py_item")
 def _open_item(path: str, version: tuple[int, int], locks: bool, name: str | None) -> h5py.HLObject:
     try:
         problem = (

@@ -8,6 +8,7 @@ from ipywidgets import CallbackDispatcher, Widget
 from traitlets import All
 
 from rustray._pickling.integrations import Reduced, Reducer
+from rustray.stable import stable_name
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -22,6 +23,7 @@ _CREATED_AGAIN = {
 """The traits and attributes of the connection to the page, and those that `__new__` creates."""
 
 
+@stable_name("WidgetState")
 class _State(NamedTuple):
     traits: dict[str, object]
     attributes: dict[str, object]
@@ -56,6 +58,7 @@ def _reduce_widget(widget: Widget) -> Reduced:
     return _open, (type(widget), shown), _State(traits, to_send(vars(widget)), observers), None, None, _fill
 
 
+@stable_name("widget")
 def _open(kind: Any, shown: dict[str, object]) -> Widget:
     """Create a widget with the traits for its page. The rest comes later, because it may refer to a parent."""
     widget = kind.__new__(kind)
@@ -65,6 +68,7 @@ def _open(kind: Any, shown: dict[str, object]) -> Widget:
     return widget
 
 
+@stable_name("fill_widget")
 def _fill(widget: Widget, state: _State) -> None:
     widget._trait_values.update(state.traits)
     vars(widget).update(state.attributes)

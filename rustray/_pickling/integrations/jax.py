@@ -7,6 +7,7 @@ import numpy as np
 
 from rustray._base.errors import DeserializationError
 from rustray._pickling.integrations import Reduced, Reducer, class_name
+from rustray.stable import stable_name
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -19,6 +20,7 @@ def _reduce_jax(array: jax.Array) -> Reduced:
     return _jax, (np.asarray(array),)
 
 
+@stable_name("jax_array")
 def _jax(array: np.ndarray) -> jax.Array:
     restored = jax.device_put(array)
     if restored.dtype != array.dtype:  # JAX's own pickle rounds the values without a warning

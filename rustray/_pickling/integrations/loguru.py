@@ -12,6 +12,7 @@ from typing import Any
 
 from rustray._pickling.integrations import Reduced, Reducer, class_name
 from rustray._pickling.integrations.logging import SentRecord
+from rustray.stable import stable_name
 
 _PLACE = "name", "module", "function", "line"
 
@@ -31,6 +32,7 @@ def _reduce_logger(logger: Any) -> Reduced:
     return _with_options, (logger._options, {level.name: level.no for level in logger._core.levels.values()})
 
 
+@stable_name("loguru_logger")
 def _with_options(options: object, levels: dict[str, int]) -> object:
     logger = copy.copy(_logger())
     logger._options = options

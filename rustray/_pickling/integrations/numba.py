@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rustray._pickling.integrations import Reduced, class_not_sendable
+from rustray.stable import stable_name
 
 
 def check_class(cls: type) -> None:
@@ -22,5 +23,6 @@ def reduce_dispatcher(function: Any, content: bytes) -> Reduced:
     return _rebuild, (type(function), states)
 
 
+@stable_name("numba_function")
 def _rebuild(kind: Any, states: dict[str, Any]) -> object:
     return kind._rebuild(**states)

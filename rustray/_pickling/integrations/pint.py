@@ -15,6 +15,7 @@ import pint
 
 from rustray._pickling.integrations import NotSendable, Reduced, Reducer, class_name, host
 from rustray._pickling.integrations.cloudpickle import by_identity, identity_of, track
+from rustray.stable import stable_name
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -75,6 +76,7 @@ def _units_of_pint() -> frozenset[str | None]:
     return frozenset([None, *(line.partition("#")[0].strip() for line in lines)])
 
 
+@stable_name("pint_registry")
 def _units(identity: str, definitions: frozenset[str], number_format: str) -> pint.UnitRegistry:
     registry = by_identity.get(identity)
     if registry is not None and identity not in _received_units:
@@ -107,6 +109,7 @@ def _reduce_measured(value: pint.Quantity | pint.Unit) -> Reduced:
     return _measured, (value._REGISTRY, type(value).__name__, *arguments)
 
 
+@stable_name("pint_quantity")
 def _measured(registry: pint.UnitRegistry, kind: str, *arguments: Any) -> object:
     for argument in arguments:
         if type(argument).__name__ == "UnitsContainer":

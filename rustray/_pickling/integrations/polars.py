@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import polars
 
 from rustray._pickling.integrations import SMALL_BYTES, Reduced, Reducer
+from rustray.stable import stable_name
 
 if TYPE_CHECKING:
     import pyarrow
@@ -28,6 +29,7 @@ def _reduce_polars(frame: polars.DataFrame | polars.Series) -> Reduced:
     return frame.__reduce_ex__(5)
 
 
+@stable_name("polars_table")
 def _polars(
     table: pyarrow.Table, is_series: bool, flags: dict[str, dict[str, bool]]
 ) -> polars.DataFrame | polars.Series:

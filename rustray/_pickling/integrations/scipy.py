@@ -11,6 +11,7 @@ from typing import Any
 
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import Reduced, Reducer, pickles_like, set_attributes
+from rustray.stable import stable_name
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -24,6 +25,7 @@ def _reduce_distribution(distribution: object) -> Reduced:
     return _distribution, arguments, vars(distribution), None, None, set_attributes
 
 
+@stable_name("scipy_distribution")
 def _distribution(kind: type, parameters: tuple[str, ...]) -> object:
     for name in parameters:
         if not hasattr(kind, name):

@@ -11,6 +11,7 @@ import sys
 from typing import Any
 
 from rustray._pickling.integrations import Reduced, Reducer, class_name
+from rustray.stable import stable_name
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -24,5 +25,6 @@ def _reduce_symbol(symbol: Any) -> Reduced:
     return symbol.__reduce_ex__(5)
 
 
+@stable_name("sympy_dimension")
 def _dimension(name: str) -> object:
     return getattr(importlib.import_module("unyt.dimensions"), name)

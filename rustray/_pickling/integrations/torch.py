@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import torch
 
 from rustray._pickling.integrations import SMALL_BYTES, Reduced, Reducer
+from rustray.stable import stable_name
 
 if TYPE_CHECKING:
     import numpy as np
@@ -26,6 +27,7 @@ def _reduce_with_gradient(tensor: torch.Tensor) -> Reduced:
     return _with_gradient, (*reduced[:2], tensor.grad)
 
 
+@stable_name("tensor_with_gradient")
 def _with_gradient(
     make: Callable[..., torch.Tensor], arguments: tuple[object, ...], gradient: torch.Tensor
 ) -> torch.Tensor:
@@ -66,6 +68,7 @@ def _as_array(values: torch.Tensor) -> object:
     return array if array.flags.writeable else values.numpy()  # old versions of NumPy make it read-only
 
 
+@stable_name("tensor")
 def _tensor(
     array: np.ndarray, axes: list[int] | None, is_bfloat16: bool, requires_grad: bool
 ) -> torch.Tensor:

@@ -13,6 +13,7 @@ from traitlets import BaseDescriptor
 
 from rustray._pickling.integrations import Reduced, Reducer
 from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
+from rustray.stable import stable_name
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -27,5 +28,6 @@ def _reduce_descriptor(descriptor: Any) -> Reduced:
     return descriptor.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
 
 
+@stable_name("trait")
 def _descriptor(owner: type, name: str) -> object:
     return vars(owner)[name]

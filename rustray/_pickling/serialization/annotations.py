@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 
 from rustray._pickling.integrations import Reduced, Reducer
 from rustray._pickling.integrations.cloudpickle import SUBMODULES, identity_of, is_importable, track
+from rustray.stable import stable_name
 
 if sys.version_info >= (3, 14):
     import annotationlib
@@ -32,6 +33,7 @@ if sys.version_info >= (3, 14):
 TypeParameter = typing.TypeVar | typing.TypeVarTuple | typing.ParamSpec
 
 
+@stable_name("AnnotationOutcome")
 class _Outcome(NamedTuple):
     """The value of a lazy expression, or its error."""
 
@@ -62,6 +64,7 @@ def lazy_signature(function: Callable[..., object], follow_wrapped: bool = True)
 
 if sys.version_info >= (3, 14):
 
+    @stable_name("Annotate")
     class Annotate:
         """The `__annotate__` of a function or class that has arrived. It returns what the sender has evaluated."""
 
@@ -182,6 +185,7 @@ if sys.version_info >= (3, 15):
         statement = f"from {source} import {names[0]}" if from_list else f"import {source}"
         return _lazy_import, (f"{statement} as value", "value", [])
 
+    @stable_name("lazy_import")
     def _lazy_import(statement: str, name: str, others: list[str]) -> object:
         return _execute(name, "".join(f"lazy import {other}\n" for other in others) + f"lazy {statement}")
 
@@ -246,6 +250,7 @@ def _execute(name: str, statement: str, module: str | None = None) -> Any:
     return variables[name]
 
 
+@stable_name("set_type_parts")
 def _set_parts(_owner: object, parts: dict[tuple[str, str], _Outcome]) -> None:
     _parts.update(parts)
 
@@ -264,12 +269,14 @@ def _reduce_parameter(value: TypeParameter) -> Reduced:
     return _parameter, (identity_of(value), type(value), arguments, options)
 
 
+@stable_name("called_type_parameter")
 def _parameter(
     identity: str, kind: type, arguments: tuple[object, ...], options: dict[str, object]
 ) -> object:
     return track(identity, kind(*arguments, **options))
 
 
+@stable_name("declared_type_parameter")
 def _declared_parameter(identity: str, source: str) -> object:
     (parameter,) = _execute("generic", f"def generic[{source}](): pass").__type_params__
     return track(identity, parameter)
@@ -292,11 +299,13 @@ if sys.version_info >= (3, 12):
             parts |= its_parts
         return _declared_alias, (identity, name, value.__module__, sources), parts, None, None, _set_parts
 
+    @stable_name("called_alias")
     def _called_alias(
         identity: str, name: str, value: object, parameters: tuple[TypeParameter, ...]
     ) -> object:
         return _intern(identity, typing.TypeAliasType(name, value, type_params=parameters))
 
+    @stable_name("declared_alias")
     def _declared_alias(identity: str, name: str, module: str | None, sources: dict[str, str]) -> object:
         brackets = f"[{', '.join(sources.values())}]" if sources else ""
         alias = _execute(name, f"type {name}{brackets} = _parts[{identity!r}, 'value'].get()", module)
@@ -313,6 +322,7 @@ if sys.version_info >= (3, 15):
             return value.__name__
         return _sentinel, (_identity(value), value.__name__, value.__module__, repr(value))
 
+    @stable_name("sentinel")
     def _sentinel(identity: str, name: str, module: str | None, text: str) -> object:
         made = sentinel(name, repr=text)  # noqa: F821
         made.__module__ = module

@@ -54,11 +54,13 @@ from rustray._pickling.serialization.class_states import (
 )
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.local import homes
+from rustray.stable import stable_name
 
 Versions = dict[str, int]
 """How often the value of each attribute has changed in the process that has defined the class."""
 
 
+@stable_name("ClassState")
 class _Copy(NamedTuple):
     """The attributes of a class at one revision."""
 
@@ -260,6 +262,7 @@ def _digest(value: object) -> bytes:
     return digest.digest()
 
 
+@stable_name("unpack_class")
 def _unpack(identity: str, revision: int, packed: bytes) -> type:
     cls: type | None = by_identity.get(identity)
     if cls is not None:
@@ -273,6 +276,7 @@ def _unpack(identity: str, revision: int, packed: bytes) -> type:
     return cls
 
 
+@stable_name("find_class")
 def _find_or_make(identity: str, make: Callable[..., type], arguments: tuple[object, ...]) -> type:
     cls: type | None = by_identity.get(identity)
     if cls is not None:
@@ -285,6 +289,7 @@ def _find_or_make(identity: str, make: Callable[..., type], arguments: tuple[obj
     return cls
 
 
+@stable_name("update_class")
 def _update(cls: type, arrived: _Copy) -> None:
     revision, versions, state = arrived
     received = _received.get(cls)
@@ -415,6 +420,7 @@ def _without_hooks(kind: type, bases: tuple[type, ...]) -> Iterator[None]:
             type.__setattr__(cls, name, hook)
 
 
+@stable_name("make_class")
 def _make_class(kind: type, name: str, bases: tuple[type, ...], namespace: dict[str, object]) -> type:
     with _lock, _without_hooks(kind, bases):
         return _new_class(kind, name, bases, namespace)
@@ -468,6 +474,7 @@ def _new_member(cls: type[Enum], data: int | float | str | bytes, value: object)
     return member
 
 
+@stable_name("make_enum")
 def _make_enum(
     bases: tuple[type, ...],
     name: str,

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from types import ModuleType
 
 from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
+from rustray.stable import stable_name
 
 _MIN_LIMIT = 1000
 
@@ -82,5 +83,6 @@ def reduce_marker(marker: object) -> tuple[Callable[..., object], tuple[bytes, H
     return _marker, (_markers.identity_of(marker), _markers.home_of(marker))
 
 
+@stable_name("marker")
 def _marker(identity: bytes, home: Home | None = None) -> object:
     return _markers.find(identity, home)

@@ -57,6 +57,7 @@ from rustray._pickling.serialization.local import homes
 from rustray._pickling.serialization.markers import reduce_marker
 from rustray._pickling.serialization.modules import DISPATCHER
 from rustray._pickling.serialization.random_generators import GENERATORS, reduce_generator
+from rustray.stable import stable_name
 
 # -- decorators and annotations ------------------------------------------------------------------------------
 # Decorators and annotations create objects from functions and classes that a worker cannot import. cloudpickle fails
@@ -75,6 +76,7 @@ def reduce_dispatcher(function: FunctionType) -> Reduced:
     return functools.singledispatch, (first,), (implementations, attributes), None, None, _fill_dispatcher
 
 
+@stable_name("fill_dispatcher")
 def _fill_dispatcher(
     function: functools._SingleDispatchCallable[object],
     state: tuple[dict[type, Callable[..., object]], dict[str, object]],
@@ -94,6 +96,7 @@ def _reduce_cached(function: functools._lru_cache_wrapper[object]) -> Reduced:
     return _cached, (parameters["maxsize"], parameters["typed"], function.__wrapped__), attributes
 
 
+@stable_name("cached_function")
 def _cached(maxsize: int | None, typed: bool, function: Callable[..., object]) -> object:
     return functools.lru_cache(maxsize, typed)(function)
 
@@ -116,6 +119,7 @@ def _reduce_new_type(value: Any) -> Reduced:
     return _new_type, (value.__qualname__, value.__supertype__, value.__module__)
 
 
+@stable_name("new_type")
 def _new_type(name: str, supertype: Any, module: str) -> object:
     made = typing.NewType(name, supertype)  # type: ignore[misc]
     made.__module__ = module
@@ -132,6 +136,7 @@ def _reduce_method(method: MethodType) -> Reduced:
 _SHELLS = ("ipykernel.", "IPython.", "rustray._pickling.integrations.ipython")
 
 
+@stable_name("shell_getter")
 def _shell_of_receiver() -> object:
     from rustray._pickling.integrations.worker_setup import get_ipython
 
@@ -403,6 +408,7 @@ received_functions: WeakValueDictionary[int, FunctionType] = WeakValueDictionary
 """The functions of other processes' `__main__`, by their id, in the order of their arrival."""
 
 
+@stable_name("fill_function")
 def _set_state_and_source(
     function: FunctionType,
     state: tuple[Callable[[FunctionType, object], None], object, str, str | None, str | None],

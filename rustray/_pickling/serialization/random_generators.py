@@ -14,6 +14,7 @@ from types import ModuleType
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import is_generator
+from rustray.stable import stable_name
 
 GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
     "Random": ("random", lambda random: random.getstate.__self__),
@@ -35,6 +36,7 @@ def reduce_generator(value: object) -> object:
     return NotImplemented
 
 
+@stable_name("random_generator")
 def _generator(name: str) -> object:
     module, find = GENERATORS[name]
     return find(importlib.import_module(module))

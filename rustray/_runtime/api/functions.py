@@ -37,6 +37,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.client.snapshots import Watched
 from rustray._runtime.client.tasks import TaskTemplate
+from rustray.stable import stable_name
 
 
 class _PickledFunction(NamedTuple):
@@ -218,7 +219,7 @@ class RemoteFunction:
         self._wide = None
 
     def __reduce__(self) -> tuple[object, ...]:
-        return RemoteFunction, (self._function, self._options)
+        return _load_function, (self._function, self._options.chosen())
 
     def __repr__(self) -> str:
         return f"RemoteFunction({', '.join((self._name, *self._options.changed()))})"
@@ -269,3 +270,8 @@ def code_hash(function: Callable[..., object]) -> bytes | None:
         return None
     content = repr((function.__module__, function.__qualname__, code.co_code, code.co_names))
     return key_of(content.encode(errors="surrogateescape"))
+
+
+@stable_name("remote_function")
+def _load_function(function: Callable[..., object], options: dict[str, Any]) -> RemoteFunction:
+    return RemoteFunction(function, TaskOptions(**options))

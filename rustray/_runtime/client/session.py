@@ -34,6 +34,7 @@ from rustray._runtime.client.runs import RunReporter
 from rustray._runtime.client.snapshots import Snapshots
 from rustray._runtime.client.tasks import Tasks
 from rustray._runtime.client.values import Reader, Writer
+from rustray.stable import stable_name
 
 
 class _NoOutput:
@@ -342,5 +343,6 @@ def serialize_with_objects(
     return serialization.serialize_with(partial(pickler.dumps, pickler=Pickler), value, name)
 
 
+@stable_name("put_again")
 def _put_again(value: object) -> ObjectRef:
     return current().writer.put(value)

@@ -24,6 +24,7 @@ from rustray._runtime.maps.failures import describe, label
 from rustray._runtime.maps.plan import FIRST_ELEMENTS
 from rustray._runtime.maps.records import Layout, Origin, Report, Status
 from rustray._runtime.maps.state import MISSING, MapState
+from rustray.stable import stable_name
 
 if TYPE_CHECKING:
     import pandas
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 SHOWN_ROWS = 10
+_STORED_LAYOUT = "name", "total", "inputs", "outputs", "may_skip", "keeps_errors"
 
 
 class Failed(NamedTuple):
@@ -278,9 +280,10 @@ class MapResults(Sequence[T]):
         values = {
             index: state.value(index) for index, value in enumerate(state.values) if value is not MISSING
         }
+        layout = {name: getattr(state.layout, name) for name in _STORED_LAYOUT}
         # The run times are left out, so that equal results have equal keys in the cache.
         return _restored, (
-            state.layout,
+            layout,
             state.inputs,
             values,
             state.errors,
@@ -415,8 +418,9 @@ def _fields(value: Any, name: str) -> Mapping[object, object]:
     return {name: value}
 
 
+@stable_name("map_results")
 def _restored(
-    layout: Layout,
+    layout: dict[str, Any] | Layout,
     inputs: list[object],
     values: dict[int, object],
     errors: dict[int, bytes],
@@ -424,6 +428,8 @@ def _restored(
     is_list: bool = False,
     index: object = None,
 ) -> MapResults[Any]:
+    if not isinstance(layout, Layout):  # version 0.2 has stored the class itself
+        layout = Layout(**layout)
     state = MapState(layout, 0.0)
     state.add_inputs(inputs)
     state.index = index

@@ -12,8 +12,10 @@ from typing import Any, NamedTuple
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local.nodes import ATOMS, Kind, Node
+from rustray.stable import stable_name
 
 
+@stable_name("PathVia")
 class Via(enum.IntEnum):
     ATTRIBUTE = enum.auto()
     KEY = enum.auto()
@@ -22,6 +24,7 @@ class Via(enum.IntEnum):
     VALUE_OF_MEMBER = enum.auto()
 
 
+@stable_name("PathStep")
 class Step(NamedTuple):
     """Leads from an object to a part of it.
 

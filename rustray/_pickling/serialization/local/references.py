@@ -32,6 +32,7 @@ from rustray._pickling.serialization.local.nodes import (
     read_state,
 )
 from rustray._pickling.serialization.local.scopes import Path, Scope
+from rustray.stable import stable_name
 
 # -- in snapshots --------------------------------------------------------------------------------------------
 
@@ -164,10 +165,12 @@ def _attributes_of_marker(node: Node) -> dict[str, object] | None:
     return attributes if ATOMS.issuperset(map(type, attributes.values())) else None
 
 
+@stable_name("imported_class")
 def _load_class(path: Path) -> object:
     return path.resolve().value
 
 
+@stable_name("imported_marker")
 def _load_marker(path: Path, cls: type, attributes: dict[str, object]) -> object:
     with contextlib.suppress(DeserializationError):
         node = path.resolve()

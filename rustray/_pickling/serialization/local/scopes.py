@@ -15,8 +15,10 @@ from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import AttributeEdit, Edit, difference
 from rustray._pickling.serialization.local.labels import Step, Via, label_of, members, named_parts
 from rustray._pickling.serialization.local.nodes import ATOMS, Kind, Node, State, is_internal
+from rustray.stable import stable_name
 
 
+@stable_name("ObjectPath")
 class Path(NamedTuple):
     """The way from a module to an object, as the import has left them. `label` says what the object is."""
 
