@@ -68,6 +68,12 @@ def test_twine_accepts_both_files(dist: Path) -> None:
     assert run(sys.executable, "-m", "twine", "check", "--strict", *files, folder=dist).count("PASSED") == 2
 
 
+def test_messages_lead_to_the_installed_documentation(python: Path, tmp_path: Path) -> None:
+    program = "import rustray\ntry: rustray.data\nexcept AttributeError as error: print(error)"
+    (page,) = re.findall(r"See (\S+)", run(python, "-c", program, folder=tmp_path))
+    assert Path(page).is_file() and Path(page).is_relative_to(python.parents[1])
+
+
 def test_the_first_example_of_the_readme(python: Path, tmp_path: Path) -> None:
     path = tmp_path / "first.ipynb"
     write_notebook(path, *first_example(), "print(rustray.__file__)")

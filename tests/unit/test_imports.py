@@ -27,6 +27,7 @@ BY_NAME = {
         f"rustray._runtime.engines.{name}_connect" for name in ("dask", "ray")
     ],
     "rustray": [f"rustray.{name}" for name in rustray._LOADED_ON_USE],
+    "rustray.stable": [],  # only an unpickler causes its imports, as for any other name in a pickle
     "rustray._pickling.integrations.registry": [
         registry.integration_name(name)
         for name in (
@@ -101,7 +102,8 @@ def test_modules_with_computed_names_are_known() -> None:
 
 def test_the_package_has_only_public_modules() -> None:
     public = (
-        "actor cloudpickle clusters dashboard errors exceptions kv runtime_context runtime_env testing types"
+        "actor cloudpickle clusters dashboard errors exceptions kv runtime_context runtime_env stable testing "
+        "types"
     )
     assert sorted(path.stem for path in PACKAGE.glob("[a-z]*.py")) == public.split()
 

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 
 from rustray._base.errors.exception_state import create_exception, read_state
 from rustray._base.errors.file_names import with_cell_names
+from rustray.stable import stable_name
 
 
 class RustRayError(Exception):
@@ -203,6 +204,7 @@ _STANDARD_LIBRARY = os.path.dirname(os.path.abspath(os.__file__)) + os.sep
 _LAST_FRAMES = 30
 
 
+@stable_name("Frame")
 class Frame(NamedTuple):
     """A line of a stack."""
 

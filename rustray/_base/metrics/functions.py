@@ -240,6 +240,7 @@ class PackedMetrics(NamedTuple):
     sums: dict[str, float]
     numbers: dict[str, int | float]
     before_pause: dict[str, int]
+    elements: dict[str, int]
 
 
 _HISTOGRAMS = ("run", "wait", "memory")
@@ -263,11 +264,13 @@ class FunctionMetrics:
         self.peak = 0
         self.map: MapRow | None = None
         self._before_pause: dict[str, int] = {}
+        self._elements = Counter[str]()
 
     def end_pause(self) -> None:
         """Keep the counters, so that a view that opens later knows where the present count has started."""
         self._before_pause = {
-            name: getattr(self, name) for name in ("finished", "failed", "cancelled", "ahead")
+            name: getattr(self, name) - self._elements[name]
+            for name in ("finished", "failed", "cancelled", "ahead")
         }
 
     def add_owned(self, row: OwnerMetrics) -> None:
@@ -277,15 +280,16 @@ class FunctionMetrics:
         self.failed += row.failed
         self.cancelled += row.cancelled
         self.retried += row.retried
+        if row.map:
+            self._elements.update(finished=row.finished, failed=row.failed, cancelled=row.cancelled)
         # It is shown when the map has no unfinished elements, or when its owner has died.
         self.map = row.map and row.map | {"running": 0, "waiting": 0, "remaining_s": None}
 
     def pack(self) -> PackedMetrics:
         histograms = {name: getattr(self, name).sparse() for name in _HISTOGRAMS}
         sums = {name: getattr(self, name).sum for name in _HISTOGRAMS}
-        return PackedMetrics(
-            histograms, sums, {name: getattr(self, name) for name in (*_COUNTS, *_MOST)}, self._before_pause
-        )
+        numbers = {name: getattr(self, name) for name in (*_COUNTS, *_MOST)}
+        return PackedMetrics(histograms, sums, numbers, self._before_pause, dict(self._elements))
 
     def add(self, packed: PackedMetrics) -> FunctionMetrics:
         """Add the result of `pack` to these metrics."""
@@ -297,6 +301,7 @@ class FunctionMetrics:
             setattr(self, name, max(getattr(self, name), packed.numbers[name]))
         for name, count in packed.before_pause.items():
             self._before_pause[name] = self._before_pause.get(name, 0) + count
+        self._elements.update(packed.elements)
         return self
 
     def row(self, name: str, present: list[OwnerMetrics], histograms: bool) -> FunctionRow:
@@ -329,6 +334,8 @@ class FunctionMetrics:
             "cpu_s": self.cpu,
             "peak_memory": self.peak,
         }
+        if self._elements:
+            row["elements"] = dict(self._elements)
         if self._before_pause:
             row["before_pause"] = self._before_pause
         if histograms:

@@ -160,6 +160,7 @@ class ActorRow(TypedDict):
     name: str
     namespace: str
     class_name: str
+    variable: str
     detached: bool
     max_restarts: int
     complete: bool
@@ -235,7 +236,8 @@ class FunctionRow(TypedDict):
     wait_p95_s: float | None
     cpu_s: float
     peak_memory: int
-    before_pause: NotRequired[dict[str, int]]  # the ended tasks and `ahead` at the end of the latest pause
+    elements: NotRequired[dict[str, int]]  # how many of the ended tasks were elements of maps
+    before_pause: NotRequired[dict[str, int]]  # the other ended tasks and `ahead` after the latest pause
     run_histogram: NotRequired[HistogramRow]
     wait_histogram: NotRequired[HistogramRow]
     memory_histogram: NotRequired[HistogramRow]

@@ -22,7 +22,7 @@ def recently_gone(rows: list[GoneNodeRow], now: float) -> list[GoneNodeRow]:
 
 def removed_line(row: GoneNodeRow, now: float) -> str:
     where = f" on {row['hostname']}" if row["hostname"] else ""
-    return f"{short_duration(now - row['removed'])} ago: {row['name']}, no. {row['number']}{where}: {row['cause']}"
+    return f"{short_duration(now - row['removed'])} ago: node no. {row['number']}{where}: {row['cause']}"
 
 
 def waiting_lines(slots: list[WaitingRow], tasks: list[TaskCountRow]) -> list[str]:
@@ -35,8 +35,8 @@ def waiting_lines(slots: list[WaitingRow], tasks: list[TaskCountRow]) -> list[st
             if row["infeasible"]:
                 state = "no node has the resources"
             else:
-                state = f"{row['held']} of {row['wanted']} slots"
-            requests.setdefault(row["class"], []).append(f"job {row['job']}: {state}")
+                state = f"{counted(row['held'], 'worker')} running, {row['wanted']} wanted"
+            requests.setdefault(row["class"], []).append(state)
     lines = []
     for name in dict.fromkeys((*requests, *counts)):
         if not is_internal_code(name):

@@ -61,6 +61,7 @@ class ActorRegistry(Part):
             disk_format.encode(to_plain(spec)),
             self._wall(),
             name=spec["registered"],
+            variable=spec.get("variable", ""),
             namespace=spec["namespace"],
             detached=spec["detached"],
             max_restarts=spec["max_restarts"],

@@ -275,6 +275,7 @@ def register_actor(
     detached: bool = False,
     max_restarts: int = 0,
     complete: bool = True,
+    variable: str = "",
 ) -> Result:
     """Create an actor in the state PENDING.
 
@@ -305,6 +306,7 @@ def register_actor(
         max_restarts=max_restarts,
         spec=spec,
         complete=complete,
+        variable=variable,
         created=time,
     )
     owner.detached += detached

@@ -98,6 +98,8 @@ class ActorRecord:
         Increases with each restart.
     node, worker, pid
         The process of an ALIVE actor. Otherwise "", 0 and 0.
+    variable
+        The variable of `%%actor`, for lists.
     """
 
     id: bytes
@@ -118,6 +120,7 @@ class ActorRecord:
     worker: ClientNumber = NO_CLIENT
     pid: int = 0
     cause: str = ""
+    variable: str = ""
 
 
 @dataclass(slots=True)

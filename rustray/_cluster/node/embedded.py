@@ -14,7 +14,7 @@ import time
 from typing import TYPE_CHECKING
 
 from rustray._base.errors import RustRayError
-from rustray._base.model.ids import NO_NODE, NodeNumber
+from rustray._base.model.ids import NO_NODE, NodeNumber, new_node_name
 from rustray._base.wire.builds import refuse_changed_modules
 from rustray._base.wire.messages.directions import HeadToNode
 from rustray._base.wire.messages.specs import NodeSpec
@@ -58,7 +58,7 @@ class Server(Daemon[ServerSettings]):
         self.head = Head(time.monotonic, time.time, LocalLog(), wake_at=self._ticks.wake_at)
         self._monitor: Monitor | None = None
         self._alone_since: float | None = None  # when the last driver disconnected
-        name = f"node-{os.urandom(4).hex()}"
+        name = new_node_name()
         self.node = self._host.make_agent(
             name,
             Neighbours(self.loop, NODE_NUMBER),

@@ -25,7 +25,7 @@ from rustray._base.errors import (
     SessionError,
     VersionMismatchError,
 )
-from rustray._base.model.ids import ClientNumber, NodeNumber
+from rustray._base.model.ids import ClientNumber, NodeNumber, new_node_name
 from rustray._base.runtime_env.versions import installed
 from rustray._base.system.processes import file_system_view
 from rustray._base.text import short_duration
@@ -94,7 +94,7 @@ class NodeProcess(Daemon[NodeSettings]):
     def __init__(self, settings: NodeSettings, zygote_pid: int, zygote_socket: socket.socket) -> None:
         super().__init__(settings, "node")
 
-        self._name = f"node-{os.urandom(4).hex()}"
+        self._name = new_node_name()
         self._gateway = settings.gateway
         self._versions = {} if self._gateway else installed()
         self._next_versions = 0.0

@@ -381,6 +381,7 @@ def _class_state(cls: type) -> dict[str, object]:
     }
 
 
+@stable_name("Inherited")
 class _Inherited:
     """Stands for an attribute whose value is the object that the class would also inherit."""
 

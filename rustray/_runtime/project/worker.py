@@ -212,7 +212,7 @@ class WorkerFiles:
             advice = f"{named or 'The working directory'} {note}."
         else:
             advice = (
-                "It has a copy of the program's folder. Hidden files and other folders are not there: see "
-                "docs/other-machines.md."
+                "It has a copy of the program's folder. Hidden files and other folders are not there. Move the "
+                "file into the program's folder, or copy it to that machine."
             )
         error.add_note(f"This task runs on {self._host}. {advice}")

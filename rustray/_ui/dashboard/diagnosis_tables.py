@@ -11,6 +11,7 @@ from rustray._base.model.ids import is_id, is_internal_code
 from rustray._base.model.rows import WorkerLoad
 from rustray._base.text import byte_size, short_duration
 from rustray._base.text.colours import FAILED, GREEN, RUNNING, SUSPENDED, WAITING
+from rustray._base.text.names import Names
 from rustray._base.wire.messages.queries import ListErrors, Querier
 from rustray._runtime.api.explain import Explainer
 from rustray._runtime.api.explanation import Explanation
@@ -32,7 +33,6 @@ from rustray._ui.dashboard.columns import (
     values,
     workers_value,
 )
-from rustray._ui.dashboard.names import Names
 from rustray._ui.dashboard.overview_tables import RUN_TARGET
 from rustray._ui.dashboard.readers import Answers
 

@@ -13,6 +13,7 @@ from typing import Never, cast
 from rustray._base.errors import OptionError, UnsupportedError
 from rustray._base.model.option_checks import unknown_name
 from rustray._base.text.colours import Colours
+from rustray._base.text.names import Names
 from rustray._base.wire.messages.queries import (
     ClusterSamples,
     GetResources,
@@ -43,7 +44,6 @@ from rustray._ui.dashboard.cluster_tables import (
 )
 from rustray._ui.dashboard.columns import SPAN_S, PanelTable
 from rustray._ui.dashboard.diagnosis_tables import errors_table, workers_table
-from rustray._ui.dashboard.names import Names
 from rustray._ui.dashboard.overview_tables import health_table, runs_table
 from rustray._ui.dashboard.readers import (
     AnswerReader,

@@ -33,8 +33,8 @@ from rustray._base.model.rows import (
 from rustray._base.model.runs import Run
 from rustray._base.text import pace_left
 from rustray._base.text.colours import Colours
+from rustray._base.text.names import Names
 from rustray._base.wire.messages.queries import ClusterResources
-from rustray._ui.dashboard.names import Names
 
 A_contra = TypeVar("A_contra", contravariant=True)
 
@@ -386,8 +386,10 @@ class Progress(AnswerReader[Iterable[FunctionRow]]):
             if not is_internal_code(row["name"]):
                 function = known.get(row["name"]) or _first_seen(row, now)
                 self._functions[row["name"]] = function
-                _count(function, numbers(row), now)
+                _count(function, _task_counters(row), now)
                 function.maps = row["maps"]
+                if function.maps:
+                    function.last_active = max(function.last_active, min(now, row["last"]))
 
     def current(self, now: float) -> list[ProgressRow]:
         """Return active functions first, then recently active ones."""
@@ -396,11 +398,19 @@ class Progress(AnswerReader[Iterable[FunctionRow]]):
         return sorted(shown, key=lambda row: (not row.active, -row.last_active, row.name))
 
 
+def _task_counters(row: FunctionRow) -> Mapping[str, float]:
+    """Return the numbers without the ended elements of maps, which have their own rows."""
+    counters = dict(numbers(row))
+    for name, count in row.get("elements", {}).items():
+        counters[name] -= count
+    return counters
+
+
 def _first_seen(row: FunctionRow, now: float) -> _FunctionProgress:
     """Start the count at the function's latest pause, which this reader has not seen."""
     function = _FunctionProgress(last_active=min(now, row["last"]), last_end=now)
     if before := row.get("before_pause"):
-        function.counters = numbers(row)
+        function.counters = _task_counters(row)
         function.start_counters = {name: before[name] for name in ENDS}
         function.start_ahead = before["ahead"]
     return function

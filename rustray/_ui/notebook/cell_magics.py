@@ -60,7 +60,7 @@ def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> obj
     positional, by_name = shell.ev(f"(lambda *positional, **by_name: (positional, by_name))({arguments})")
     actor_class = shell.user_ns[code.classes[0]]
     try:
-        handle = actor_class.options(**options).remote(*positional, **by_name)
+        handle = actor_class.options(**options, _variable=name).remote(*positional, **by_name)
         core.get(handle.__ray_ready__.remote())
     except KeyboardInterrupt as interrupt:
         # IPython keeps the frames of the traceback, and a handle in one of them would keep the actor alive.

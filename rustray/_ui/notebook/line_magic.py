@@ -15,6 +15,7 @@ from rustray._base.errors import MapError, OptionError, RustRayError, TaskError
 from rustray._base.model import ids
 from rustray._base.model.option_checks import suggestion
 from rustray._base.text.command_line import Parser, parse_line
+from rustray._base.text.documentation import docs_folder
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.api.connect import is_initialized
@@ -34,7 +35,8 @@ RUSTRAY = Parser(
     "%rustray",
     argument_default=argparse.SUPPRESS,
     description="Manage the notebook's cluster.",
-    epilog="Help for one command: %rustray COMMAND --help. The cell magics: %%remote --help and %%actor --help",
+    epilog="Help for one command: %rustray COMMAND --help. The cell magics: %%remote --help and %%actor --help"
+    f"\n\nDocumentation:\n  {docs_folder()}",
 )
 
 init = RUSTRAY.add_command(

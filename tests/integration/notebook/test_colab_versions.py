@@ -31,7 +31,7 @@ def notebook() -> Iterator[Notebook]:
     )
     try:
         assert "4 CPUs" in opened.run(OPEN).text["stdout"]
-        for module in ("IPython", "ipykernel", "ipywidgets", "traitlets"):
+        for module in ("IPython", "anywidget", "ipykernel", "ipywidgets", "traitlets"):
             assert opened.run(f"__import__({module!r}).__version__").value == repr(PINS[module.lower()])
         yield opened
     finally:

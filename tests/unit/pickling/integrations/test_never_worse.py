@@ -19,6 +19,8 @@ def check(values: Iterable[Any], *facts: Callable[[Any], Any]) -> None:
     for number, value in enumerate(values):
         plain = pickle.loads(pickle.dumps(value, 5))
         packed = serialize([value])
+        if b"numpy_memmap" not in packed.pickle:  # a writable memory map is never stored
+            assert b"rustray._" not in packed.pickle, "the reducer's function needs a `stable_name`"
         (ours,) = deserialize(packed.pickle, [bytes(buffer) for buffer in packed.buffers])
         for index, fact in enumerate((type, *facts)):
             wanted = outcome(fact, value)

@@ -13,6 +13,7 @@ from tests.support.dashboard_rows import GIB, sample
 NODE = {
     "name": "node-1",
     "hostname": "box<1>",
+    "number": 1,
     "alive": True,
     "resources": {"CPU": 4.0, "memory": 8.0 * GIB},
     "available": {"CPU": 1.5, "memory": 8.0 * GIB},
@@ -25,7 +26,7 @@ def test_status_as_text() -> None:
     text = repr(
         cluster_status([NODE], WORKERS, STORE, [sample(cpu=1.0), sample(workers=2, busy=1, store=3 * 2**20)])
     )
-    assert "node-1    0  box<1>  alive  2.5 of 4 in use" in text
+    assert "box<1>    1  alive  2.5 of 4 in use" in text and "node-1" not in text
     assert "1 busy of 2" in text
     assert "3 MiB of 1.0 GiB" in text
     assert "62 %" in text
@@ -49,7 +50,9 @@ def test_html_status_is_escaped_and_has_a_row_per_node() -> None:
     asked = {**NODE, "name": "node-2", "available": {"CPU": 4.0, "memory": 6.0 * GIB}}
     html = cluster_status([NODE, asked], WORKERS, STORE, [sample()])._repr_html_()
     assert "box&lt;1&gt;" in html
-    assert html.count("<tr>") == 3
+    nodes, facts, _end = html.split("</table>")
+    assert nodes.count("<tr>") == 3
+    assert ">Workers</td>" in facts
     assert "2.0 GiB of 8.0 GiB" in html
     assert ">–</td>" in html
 

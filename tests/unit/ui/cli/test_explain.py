@@ -58,9 +58,9 @@ def test_waiting_tasks_in_status() -> None:
         {"function": "g", "state": "waiting", "node": "", "count": 1},
     ]
     assert waiting_lines(slots, tasks) == [
-        "58 tasks of f; job 3: 2 of 60 slots",
+        "58 tasks of f; 2 workers running, 60 wanted",
         "1 task of g",
     ]
     assert waiting_lines(slots, tasks[1:2]) == []
     never = {**slots[0], "class": "h", "infeasible": True}
-    assert waiting_lines([never], []) == ["h; job 3: no node has the resources"]
+    assert waiting_lines([never], []) == ["h; no node has the resources"]

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from rustray._base.metrics.functions import Functions, OwnerMetrics
+from rustray._base.metrics.functions import Functions, OwnerMetrics, Ran
+from rustray._base.model.rows import MapRow
 from rustray._base.text.colours import FUNCTIONS, Colours
 from rustray._base.wire.codec import decoder_of, encode
 from rustray._base.wire.messages.client_node import Ask
@@ -244,3 +245,33 @@ def test_a_view_that_opens_during_a_run_counts_only_this_run() -> None:
     progress = Progress()
     progress.add(functions.rows(), 50.0)
     assert (row(progress, 50.0).done, row(progress, 50.0).total) == (2, 40)
+
+
+def functions_after_a_map() -> Functions:
+    progress = MapRow(
+        done=3, failed=0, cancelled=0, running=0, waiting=0, total=3, rate=0.0, remaining_s=None
+    )
+    functions = Functions()
+    functions.owned("node", [OwnerMetrics("fit", finished=3, map=progress)], NOW)
+    return functions
+
+
+def totals(functions: Functions) -> list[tuple[int | None, bool]]:
+    reader = Progress()
+    reader.add(functions.rows(), NOW + 2)
+    return [(row.total, row.is_map) for row in reader.current(NOW + 2) if row.total]
+
+
+def test_tasks_do_not_count_the_elements_of_an_earlier_map() -> None:
+    functions = functions_after_a_map()
+    assert totals(functions) == [(3, True)]
+    ran = Ran("fit", runs={0: 2}, seconds=0.0, errors=0, longest=0.0, cpu=0.0, memory=0, stopped=0)
+    functions.ran([ran], NOW + 1)
+    functions.owned("node", [OwnerMetrics("fit", waits={0: 2})], NOW + 1)
+    assert totals(functions) == [(2, False)]
+
+
+def test_a_new_leader_does_not_list_a_map_as_tasks() -> None:
+    next_leader = Functions()
+    next_leader.apply(functions_after_a_map().changes())
+    assert totals(next_leader) == []
