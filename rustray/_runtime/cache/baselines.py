@@ -34,8 +34,10 @@ class Baselines:
         evidence: Sequence[Evidence],
         look: Callable[[Look], Present],
         inputs: Callable[[], Collection[str]],
+        *,
+        with_code: bool = False,
     ) -> list[Verdict]:
-        """Judge saved values with at most one call of `look`. `inputs` is described at `Judge`."""
+        """Judge saved values with at most one call of `look`. The other arguments are described at `Judge`."""
         new = self._load({files.baseline for files in evidence} - self._judges.keys())
         entries = {entry for files in evidence for entry in files.stamps}
         entries.update(*(baseline.entries() for baseline in new.values()))
@@ -54,7 +56,7 @@ class Baselines:
             # Elements without files share one object.
             if files is not previous:
                 previous = files
-                verdict = self._judges[files.baseline].verdict(files, present.stamps)
+                verdict = self._judges[files.baseline].verdict(files, present.stamps, with_code=with_code)
                 if verdict is SAME:
                     self._continued[files.baseline].update(files.folders)
             verdicts.append(verdict)

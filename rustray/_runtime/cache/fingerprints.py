@@ -139,6 +139,10 @@ class Fingerprint:
         self.doubt = hasher.doubt
         self._inputs = _InputHasher(options.cache)
 
+    def compare(self, saved: Mapping[str, bytes]) -> Verdict:
+        """Compare the `variables` of a saved run with the present ones."""
+        return compare_variables(saved, self.variables)
+
     def key(self, value: Any) -> Key:
         """Describe an input. The paths from `depends_on` replace its strings."""
         key = self.key_of_value(value)

@@ -41,6 +41,13 @@ class KeptFiles(NamedTuple):
     undecided: Stamps
 
 
+class ImportedFiles(NamedTuple):
+    """`sources` is described at `Baseline`. `data` has the files that the imports of local modules have read."""
+
+    sources: Stamps
+    data: Stamps
+
+
 class FileReport(NamedTuple):
     """What the elements of a batch have done with files.
 
@@ -58,6 +65,8 @@ class FileReport(NamedTuple):
         The reasons why the values at some positions must not be saved.
     has_unseen_reads, has_unseen_writes
         Whether the process has read or written bytes that the files from Python's `open` do not explain.
+    imported
+        The files of the worker's local modules.
     """
 
     batch: bytes
@@ -68,6 +77,7 @@ class FileReport(NamedTuple):
     kept: KeptFiles | None = None
     has_unseen_reads: bool = False
     has_unseen_writes: bool = False
+    imported: ImportedFiles | None = None
 
 
 class Observer:

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from rustray._runtime.cache.listings import Survey, listings_of
 from rustray._runtime.cache.names import Names, code_names, declared_names, fixed_folder, input_names
-from rustray._runtime.cache.observer import FileReport, KeptFiles
+from rustray._runtime.cache.observer import FileReport, ImportedFiles, KeptFiles
 from rustray._runtime.cache.ownership import ALL, Ownership, kind_of
 from rustray._runtime.cache.stamps import (
     FOLDER,
@@ -84,6 +84,7 @@ class RunFiles:
         self._has_unseen_reads = False
         self._has_unseen_writes = False
         self._loaded: Stamps = {}
+        self._imported = ImportedFiles(sources={}, data={})
         self._kept: dict[bytes, KeptFiles] = {}
         self._names: Names | None = None
         self._folders: dict[Folder, bool] = {}
@@ -94,6 +95,9 @@ class RunFiles:
         self._has_unseen_reads |= report.has_unseen_reads
         self._has_unseen_writes |= report.has_unseen_writes
         _merge(self._loaded, report.loaded)
+        if report.imported is not None:
+            _merge(self._imported.sources, report.imported.sources)
+            _merge(self._imported.data, report.imported.data)
         if (kept := report.kept) is not None:
             stamps = self._kept[kept.observer].newest if kept.observer in self._kept else {}
             stamps |= kept.newest
@@ -205,13 +209,15 @@ class RunFiles:
         baseline.final = self._outdated(baseline)
         if is_last and (unknown := [entry for entry, stamp in baseline.final.items() if stamp == UNKNOWN]):
             baseline.final |= yield partial(Paths.stamps, entries=unknown)
+        baseline.may_miss_files = self._may_miss_files(baseline)
         if baseline != self.baseline:
             self.baseline = dataclasses.replace(baseline, version=baseline.version + 1)
 
     def _contents(self, baseline: Baseline) -> Steps[dict[str, tuple[bytes, bytes]]]:
         ownership = self.ownership
         contents = self.baseline.contents.copy()
-        named = {path for _use, path in baseline.named | baseline.certain if ownership.is_input(path)}
+        shared = baseline.named | baseline.certain | self._imported.data
+        named = {path for _use, path in shared if ownership.is_input(path)}
         paths = ((named | ownership.shared_inputs()) & ownership.watched) - ownership.writers.keys()
         if new := sorted(paths - contents.keys())[: MAX_CONTENTS - len(contents)]:
             # The hash comes first. So after a change in between, the stamp matches no element.
@@ -237,9 +243,10 @@ class RunFiles:
         }
 
     def _shared_files(self, names: Names) -> Baseline:
-        self.ownership.add(ALL, self._loaded, has_run=False)
+        self.ownership.add(ALL, self._loaded | self._imported.data, has_run=False)
         logs = self.ownership.paths[Use.APPENDED]
-        baseline = Baseline(self.baseline.version)
+        baseline = Baseline(self.baseline.version, sources=self._imported.sources.copy())
+        baseline.kept = {entry: stamp for entry, stamp in self._imported.data.items() if entry[1] not in logs}
         baseline.certain = {entry: stamp for entry, stamp in self._loaded.items() if entry[1] not in logs}
         for kept in self._kept.values():
             _merge(baseline.kept, kept.undecided | kept.newest)
@@ -324,17 +331,15 @@ class RunFiles:
                 listings[folder] = listing._replace(files=files)
         return dataclasses.replace(earlier, named=named, listings=listings, final=earlier.final | final)
 
-    @property
-    def may_miss_files(self) -> bool:
-        """Whether compiled code or a program has read something, and no watched file can explain it."""
+    def _may_miss_files(self, baseline: Baseline) -> bool:
         if self._is_declared or not self._has_unseen_reads:
             return False
         if None in self._surveys.values():
             return True
         ownership = self.ownership
         given = ownership.paths[Use.PASSED] | ownership.paths[Use.UPDATED] | ownership.paths[Use.TREE]
-        named = {path for (_use, path), stamp in self.baseline.named.items() if stamp != MISSING}
-        return not (given & ownership.watched or named - ownership.owners.keys() or self.baseline.listings)
+        named = {path for (_use, path), stamp in baseline.named.items() if stamp != MISSING}
+        return not (given & ownership.watched or named - ownership.owners.keys() or baseline.listings)
 
 
 def _files_in(stamps: Stamps) -> set[str]:

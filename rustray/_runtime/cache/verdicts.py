@@ -35,11 +35,15 @@ class State(Enum):
 
 
 class Verdict(NamedTuple):
-    """`cause` is a part of a sentence. `is_inferred`: whether only a name suggests that the file is an input."""
+    """`cause` is a part of a sentence. `is_inferred`: whether only a name suggests that the file is an input.
+
+    With `names` in the option `ignore`, the verdict would be `SAME`.
+    """
 
     state: State
     cause: str = ""
     is_inferred: bool = False
+    names: tuple[str, ...] = ()
 
 
 SAME = Verdict(State.SAME)
@@ -87,6 +91,10 @@ class Baseline:
         The stamp and the hash of some shared inputs. A script may write the same bytes again at each start.
     final
         These stamps replace all others, because the run itself has written the files. They are `UNKNOWN` until its end.
+    sources
+        The local modules that workers have imported, and that the fingerprint does not have. They are code.
+    may_miss_files
+        Whether compiled code or a program has read something, and no watched file can explain it.
     """
 
     version: int = 0
@@ -97,6 +105,8 @@ class Baseline:
     common: list[Folder] = field(default_factory=list)
     contents: dict[str, tuple[bytes, bytes]] = field(default_factory=dict)
     final: Stamps = field(default_factory=dict)
+    sources: Stamps = field(default_factory=dict)
+    may_miss_files: bool = False
 
     def _stamps(self) -> Stamps:
         stamps = self.certain | self.kept | self.named | self.final
@@ -106,7 +116,7 @@ class Baseline:
 
     def entries(self) -> set[Entry]:
         """Return the entries whose present stamps a `Judge` needs."""
-        return {*self._stamps(), *((Use.CONTENT, path) for path in self.contents)}
+        return {*self._stamps(), *self.sources, *((Use.CONTENT, path) for path in self.contents)}
 
     def watched(self) -> set[str]:
         """Return the existing files that count."""
@@ -148,8 +158,12 @@ class Judge:
                 *(self._folders[folder] for folder in baseline.common),
             ]
         )
+        self._code = self._compare(baseline.sources, present.stamps)
 
-    def verdict(self, evidence: Evidence, present: Stamps) -> Verdict:
+    def verdict(self, evidence: Evidence, present: Stamps, *, with_code: bool = False) -> Verdict:
+        """The cache judges `with_code`. For `resume`, code may have changed."""
+        if with_code and self._code is not SAME:
+            return self._code
         if evidence.version > self.baseline.version:
             return Verdict(State.IN_DOUBT, "the record of the run's files is missing")
         own = self._compare(evidence.stamps, present)

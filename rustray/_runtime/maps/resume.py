@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from rustray._runtime.cache import runs
-from rustray._runtime.cache.fingerprints import compare_variables
+from rustray._runtime.cache.fingerprints import Fingerprint
 from rustray._runtime.cache.verdicts import SAME, Evidence, State, Verdict, worst
 from rustray._runtime.maps.saved import Record, Records
 
@@ -39,13 +39,13 @@ class Candidate(NamedTuple):
 class Runs:
     """This run and the earlier runs of one function or cell. The methods raise DurableStoreError and OSError.
 
-    `variables` gives the hashes of the variables. It is slow, so it is called only when they are needed.
+    `fingerprint` is slow, so it is called only when it is needed.
     """
 
-    def __init__(self, store: str, name: str, variables: Callable[[], dict[str, bytes]]) -> None:
+    def __init__(self, store: str, name: str, fingerprint: Callable[[], Fingerprint]) -> None:
         self._store = store
         self._name = name
-        self._variables = variables
+        self._fingerprint = fingerprint
         self._folder = runs.runs_folder(store, name)
         self._own: runs.Run | None = None
         # By address. The last candidate is used first.
@@ -63,7 +63,7 @@ class Runs:
         """Read the records of the earlier runs. Return why the newest unusable run was left out, or `SAME`."""
         refusal = SAME
         for run in reversed(runs.unfinished(self._store, self._folder)):
-            verdict = compare_variables(run.variables, self._variables())
+            verdict = self._fingerprint().compare(run.variables)
             if verdict.state is State.CHANGED:
                 refusal = verdict
                 continue
@@ -103,7 +103,7 @@ class Runs:
         if not encoded:
             return
         if self._own is None:
-            self._own = runs.Run.start(self._store, self._folder, self._name, self._variables())
+            self._own = runs.Run.start(self._store, self._folder, self._name, self._fingerprint().variables)
         self._own.add(encoded)
 
     def finish(self, addresses: Callable[[], Counter[bytes]], *, is_forced: bool) -> None:
@@ -112,7 +112,7 @@ class Runs:
             self._own.finish()
         addresses = functools.cache(addresses)
         for run in runs.unfinished(self._store, self._folder):
-            state = compare_variables(run.variables, self._variables()).state
+            state = self._fingerprint().compare(run.variables).state
             if state is State.SAME or (state is State.IN_DOUBT and is_forced):
                 saved: dict[int, bytes] = {}
                 for (inputs,) in run.read(runs.INPUTS):

@@ -180,7 +180,7 @@ class Reuse:
             repeats = self._repeats[address] = self._repeats.get(address, 0) + 1
             wanted[index] = sha256(b"%s %d %s" % (self.cache.digest, repeats, address)).digest()[:KEY_BYTES]
         records = self.cache.load(wanted)
-        verdicts = self._verdicts(keys, [record.files for record in records.values()])
+        verdicts = self._verdicts(keys, [record.files for record in records.values()], with_code=True)
         for index, verdict in zip(list(records), verdicts, strict=True):
             if verdict is SAME:
                 del wanted[index]
@@ -217,13 +217,13 @@ class Reuse:
                 records[index] = Record(value, seconds, Evidence({}), drawn)
         return records
 
-    def _verdicts(self, keys: list[Key], evidence: list[Evidence]) -> list[Verdict]:
+    def _verdicts(self, keys: list[Key], evidence: list[Evidence], *, with_code: bool = False) -> list[Verdict]:
         def look(function: Look) -> Any:
             started: Any = self._access.start(function)
             # A cluster may have no worker yet. The elements would wait as long.
             return self._access.result(started, timeout=None)
 
-        return self._saver.stamper.baselines.verdicts(evidence, look, lambda: self._paths_in(keys))
+        return self._saver.stamper.baselines.verdicts(evidence, look, lambda: self._paths_in(keys), with_code=with_code)
 
     def _paths_in(self, keys: Iterable[Key]) -> set[str]:
         short = Paths(self._saver.recorder.folder).short
@@ -305,6 +305,6 @@ class Reuse:
         for baseline in files.baseline, *self._saver.stamper.baselines.in_use():
             watched = watched | baseline.watched()
             self._pass_to_outer(baseline.certain | baseline.kept)
+            if baseline.may_miss_files:
+                self._state.notes[UNSEEN.format(self._depends_on_option)] = None
         self._state.watched = watched
-        if files.may_miss_files:
-            self._state.notes[UNSEEN.format(self._depends_on_option)] = None

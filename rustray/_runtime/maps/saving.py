@@ -113,7 +113,7 @@ class Saver:
         self._calls_service = calls_service
         self._store = store_folder()
         self._folder = os.getcwd()
-        self.runs = Runs(self._store, subject.name, lambda: fingerprint().variables)
+        self.runs = Runs(self._store, subject.name, fingerprint)
         self.cache_keys: dict[int, bytes] | None = None
         self.chunks: list[ChunkInputs] = []
         self._unsaved: deque[_Unsaved] = deque()
