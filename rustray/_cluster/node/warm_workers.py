@@ -6,12 +6,10 @@ import asyncio
 import logging
 import socket
 from collections import Counter
-from collections.abc import Iterable
 from math import inf
 
 from rustray._base.model.ids import JobNumber
 from rustray._base.runtime_env import PreparedEnv
-from rustray._base.system.files import file_version
 from rustray._base.system.processes import cpu_time
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import Message
@@ -21,6 +19,7 @@ from rustray._base.wire.messages.specs import ClassSpec, Environment
 from rustray._cluster.node.clients import Peer, Setting, WorkerProcess
 from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.zygote import needs_interpreter
+from rustray._pickling.serialization.modules import installation_state
 
 log = logging.getLogger(__name__)
 
@@ -109,7 +108,7 @@ class JobZygote:
         worker.import_key = self.imports.key
         worker.preloaded_s = self.progress.seconds
         worker.inherited = self.progress.size
-        worker.package_folders = _versions(self.progress.package_folders)
+        worker.package_folders |= installation_state(self.progress.package_folders)
         first, second = socket.socketpair()
         with first, second:
             self.ready.send(fork, fds=[fd, first.fileno()])
@@ -165,10 +164,6 @@ def _seen_by_imports(env: PreparedEnv | None) -> dict[str, object]:
     return {name: value for name, value in (env or {}).items() if value and name != "sys_path"}
 
 
-def _versions(paths: Iterable[str]) -> dict[str, object]:
-    return {path: file_version(path) for path in paths}
-
-
 def suits(worker: WorkerProcess, spec: ClassSpec, zygote: JobZygote | None) -> bool:
     """Return whether an idle worker is a good choice for a class. `zygote` is the result of `WarmZygotes.find`.
 
@@ -177,7 +172,7 @@ def suits(worker: WorkerProcess, spec: ClassSpec, zygote: JobZygote | None) -> b
     """
     if worker.is_spent or worker.import_key not in (b"", spec.get("import_key")):
         return False
-    if worker.package_folders != _versions(worker.package_folders):
-        return False  # it may have an old version of a package that none of its tasks has imported
+    if worker.package_folders != installation_state(worker.package_folders):
+        return False  # it may have an old version of a package
     missing_s = zygote.progress.seconds - worker.preloaded_s if zygote is not None else -inf
     return missing_s <= 0 or (worker.used and cpu_time(worker.pid) > missing_s)

@@ -19,6 +19,7 @@ import os
 import shutil
 import signal
 import socket
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -42,6 +43,7 @@ from rustray._cluster.node.clients import Clients, Setting, WorkerProcess
 from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.warm_workers import JobZygote, WarmZygotes
 from rustray._cluster.node.zygote import JOB_VARIABLE
+from rustray._pickling.serialization.modules import installation_state
 
 log = logging.getLogger(__name__)
 
@@ -115,6 +117,8 @@ class WorkerPool:
         client = self._clients.new_number()
         clock = clock_path(os.path.dirname(self.logs.folder), client)
         worker = WorkerProcess(client, setting, self.logs.path(client), clock)
+        added_folders = (job.environment["runtime_env"] or {}).get("sys_path", [])
+        worker.package_folders = installation_state([*sys.path, *job.environment["sys_path"], *added_folders])
         ours, theirs = socket.socketpair()
         self.workers[client] = worker
         gpus = _gpu_names(setting)

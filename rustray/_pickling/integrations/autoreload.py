@@ -1,4 +1,4 @@
-"""IPython's `%autoreload`, for workspaces. This file imports IPython only when a module was reloaded."""
+"""IPython's `%autoreload`, for workspaces and the cache. This file imports IPython only when a module was reloaded."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ import weakref
 from collections.abc import Iterable, Iterator
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
+
+from rustray._base.system.modules import imported
 
 _CACHED: type = type(functools.cache(len))
 
@@ -21,6 +23,16 @@ def autoreloaded(shell: Any, names: Iterable[str]) -> list[str]:
     reloader = magics._reloader
     chosen = (name for name in names if reloader.check_all or name in reloader.modules)
     return [name for name in chosen if name not in reloader.skip_modules]
+
+
+def last_seen_source(module: str) -> str:
+    """Return the source that `%autoreload` has last read, or "". Since IPython 9, it patches functions in place."""
+    if (ipython := imported("IPython")) is None or (shell := ipython.get_ipython()) is None:
+        return ""
+    with contextlib.suppress(AttributeError, KeyError):
+        reloader = shell.magics_manager.registry["AutoreloadMagics"]._reloader
+        return str(reloader.deduper_reloader.source_by_modname[module])
+    return ""
 
 
 class _Place(NamedTuple):

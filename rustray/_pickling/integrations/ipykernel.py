@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rustray._base.system.modules import imported
 
@@ -22,6 +22,12 @@ def kernel_shell() -> ZMQInteractiveShell | None:
         return None
     shell_class = ipykernel.ZMQInteractiveShell
     return shell_class.instance() if shell_class.initialized() else None
+
+
+def is_interactive() -> bool:
+    """Return whether a person has run the present cell. Batch runners such as papermill allow no `input()`."""
+    shell: Any = kernel_shell()
+    return shell is not None and bool(shell.get_parent().get("content", {}).get("allow_stdin"))
 
 
 def is_ending() -> bool:

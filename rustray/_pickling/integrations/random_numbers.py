@@ -17,8 +17,7 @@ from typing import Any
 
 from rustray._base.system.modules import imported
 
-Seed = int | dict[str, Any]
-"""A number, or the state of a `SeedSequence` of NumPy."""
+Seed = int
 
 _KINDS = {("random", "Random"), ("numpy", "RandomState"), ("numpy", "Generator"), ("torch", "Generator")}
 
@@ -38,17 +37,8 @@ def _sequence(generator: Any) -> Any:
     return sequence if type(sequence).__name__ == "SeedSequence" else None
 
 
-def take_seed(generator: Any, count: int | None) -> Seed:
-    """Return the seed for `count` streams, and move the generator on. None means an unknown number of streams.
-
-    For NumPy, stream `i` is `generator.spawn(count)[i]`, or `generator.spawn(1)[0].spawn(...)[i]`.
-    """
-    if (sequence := _sequence(generator)) is not None:
-        if count is None:
-            return dict(sequence.spawn(1)[0].state)
-        state = dict(sequence.state)
-        sequence.__init__(**state | {"n_children_spawned": state["n_children_spawned"] + count})
-        return state
+def take_seed(generator: Any) -> Seed:
+    """Draw the seed for some streams. `spawn` would not do, because it ignores the state of the generator."""
     match _kind(generator)[0]:
         case "random":
             return int(generator.getrandbits(128))
@@ -59,8 +49,6 @@ def take_seed(generator: Any, count: int | None) -> Seed:
 
 def restorer(generator: Any) -> Callable[[], None]:
     """Return a function that undoes the next `take_seed`."""
-    if (sequence := _sequence(generator)) is not None:
-        return partial(sequence.__init__, **sequence.state)
     match _kind(generator):
         case "random", _:
             return partial(generator.setstate, generator.getstate())
@@ -83,11 +71,7 @@ def start_stream(generator: Any, seed: Seed, index: int) -> None:
         case _:
             sequence = _sequence(generator) or sys.modules["numpy.random"].SeedSequence()
             # The sequence changes too, because the task may call `spawn` itself.
-            if isinstance(seed, dict):
-                key = *seed["spawn_key"], seed["n_children_spawned"] + index
-                sequence.__init__(seed["entropy"], spawn_key=key, pool_size=seed["pool_size"])
-            else:
-                sequence.__init__(seed, spawn_key=(index,))
+            sequence.__init__(seed, spawn_key=(index,))
             generator.bit_generator.state = type(generator.bit_generator)(sequence).state
 
 

@@ -12,7 +12,7 @@ import itertools
 import os
 import sys
 import sysconfig
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from types import ModuleType
@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 import cloudpickle
 
 from rustray._base.errors import sources
+from rustray._base.system.files import file_version
 from rustray._base.system.modules import is_importing
 from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
 
@@ -58,6 +59,22 @@ def has_packages(folder: str) -> bool:
     with contextlib.suppress(OSError):
         return any(entry.endswith(".dist-info") for entry in os.listdir(folder))
     return False
+
+
+def installation_state(search_path: Iterable[str]) -> dict[str, object]:
+    """Return a value for each folder with installed packages, which changes when pip adds, removes or replaces one."""
+    return {
+        folder: _packages_in(folder, file_version(folder)) for folder in filter(has_packages, search_path)
+    }
+
+
+@functools.lru_cache(maxsize=64)
+def _packages_in(folder: str, _version: object) -> int:
+    """The version of the folder alone would also change with a new `__pycache__`."""
+    with contextlib.suppress(OSError):
+        records = sorted(entry for entry in os.listdir(folder) if entry.endswith(".dist-info"))
+        return hash(tuple((entry, file_version(os.path.join(folder, entry))) for entry in records))
+    return 0
 
 
 def is_local_spec(name: str, spec: ModuleSpec | None) -> bool:

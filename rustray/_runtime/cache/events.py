@@ -37,7 +37,17 @@ _USES = {
 }
 _PROGRAMS = frozenset({"os.fork", "os.forkpty", "os.system", "os.posix_spawn", "subprocess.Popen"})
 _EVENTS = frozenset(
-    {*_USES, *_PROGRAMS, "open", "os.link", "os.remove", "os.rename", "os.symlink", "sqlite3.connect"}
+    {
+        *_USES,
+        *_PROGRAMS,
+        "open",
+        "os.link",
+        "os.remove",
+        "os.rename",
+        "os.symlink",
+        "socket.connect",
+        "sqlite3.connect",
+    }
 )
 _STANDARD = os.path.dirname(os.__file__) + os.sep
 _READERS_OF_CODE = frozenset({"inspect", "traceback", "warnings", "_py_warnings", "zipimport"})
@@ -51,6 +61,8 @@ _CALLERS_OF_USER_CODE = (
 
 _current: ContextVar[Observation | None] = ContextVar("observation", default=None)
 _running: set[Observation] = set()
+connections = 0
+"""Counts the network connections of elements. The system counts the bytes of TLS like those of a file."""
 
 
 @contextlib.contextmanager
@@ -91,7 +103,12 @@ def _on_audit_event(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
+    global connections
     if not _running:
+        return
+    if event == "socket.connect":
+        if isinstance(args[1], tuple):  # a Unix socket has a path instead
+            connections += 1
         return
     if event == "open" and type(args[0]) is str and args[2] & os.O_ACCMODE == os.O_RDONLY:
         for observation in _running.copy():  # the system counts the bytes of the whole process

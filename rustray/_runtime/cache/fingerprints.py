@@ -17,24 +17,37 @@ from msgspec.structs import replace
 from rustray._base import runtime_env
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations import Settings, class_name
+from rustray._runtime.cache.comparison import (
+    MAPPED,
+    NOTHING,
+    Ignore,
+    Parts,
+    compare_variables,
+    listed,
+    name_of,
+    names_for,
+)
 from rustray._runtime.cache.dependencies import Dependencies
 from rustray._runtime.cache.parts import PartHasher
 from rustray._runtime.cache.setup_keys import add_setup
 from rustray._runtime.cache.stamps import Paths, Use
-from rustray._runtime.cache.values import NOT_HASHED, OUTSIDE, ValueHasher
-from rustray._runtime.cache.verdicts import SAME, State, Verdict
+from rustray._runtime.cache.values import ValueHasher
+from rustray._runtime.cache.verdicts import Verdict
 from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.client.session import current_or_none
 
 KEY_BYTES = 20
 MAX_NAME = 1000
 """A longer string is hashed."""
-RECORD_FORMAT = 2
+RECORD_FORMAT = 3
 """Increase it between releases if cached pickles no longer load, for example after a class has moved."""
 _WITHOUT_EFFECT = frozenset({"logging", "warnings"})
 """Imports change these settings, and values do not depend on them."""
 _WITHOUT_DEFAULTS = frozenset({"altair", "bokeh.io.state", "plotly.io", "rdkit.Chem", "xarray"})
 """These settings count only for code that uses the library, because they appear with its import."""
+_DISPLAY = "pandas.display.", "pandas.styler."
+"""People change these settings to look at a failure. So they count only for the cache, as code does."""
+IGNORE_PART = "the option ignore"
 
 
 @dataclass(frozen=True)
@@ -57,8 +70,8 @@ class Subject:
         Whether the user has given the name. Then a plain function may be replaced by any other one.
     is_resumable
         Whether the name tells this code from other code.
-    depends_on
-        The option, or None.
+    depends_on, ignore
+        The options.
     """
 
     name: str
@@ -69,6 +82,7 @@ class Subject:
     is_named: bool = False
     is_resumable: bool = True
     depends_on: Dependencies | None = None
+    ignore: Ignore = NOTHING
 
 
 class Key(Struct, frozen=True, gc=False):
@@ -79,7 +93,7 @@ class Key(Struct, frozen=True, gc=False):
     name
         A number or a short string itself, or else a hash in which code has only its name.
     code
-        The hash of that code.
+        The hash of that code, and of `ValueHasher.sharing`.
     strings, identities
         See `ValueHasher`.
     doubt
@@ -101,47 +115,49 @@ class Fingerprint:
 
     Attributes
     ----------
-    parts, variables, strings, identities
-        See `PartHasher`.
-    digest
-        The hash of all parts.
+    variables, strings, identities, ignorable
+        See `PartHasher`. They do not depend on `ignore`, because a later run may ignore other names.
+    parts, digest
+        All that the cache compares, and its hash.
     doubt
         The reason why the cache cannot be used, or "".
+    unhashed
+        The names with which `ignore` removes the doubt, or ().
     """
 
     def __init__(self, subject: Subject, options: TaskOptions, streams: Mapping[int, object]) -> None:
-        hasher = PartHasher(options.cache, streams)
-        code = subject.code
-        if isinstance(code, str):
-            # The compiler drops a constant in the last line, and the value is not returned after a ";".
-            hasher.add_plain(
-                "the cell\nvalue", (ast.dump(ast.parse(code)), code.rstrip().endswith(";")), is_code=True
-            )
-            flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
-            hasher.add_cell(compile(code, "<cell>", "exec", flags, dont_inherit=True), subject.variables)
-        else:
-            hasher.add(
-                f"`{subject.name}`\nmapped", code, is_code=subject.is_named and type(code) is FunctionType
-            )
-        for title, value in subject.values.items():
-            hasher.add_plain(title, value)
+        self.ignore = subject.ignore
         self._declared = subject.depends_on
-        declared_paths = self._declared.paths if self._declared else None
-        hasher.add_plain("the option depends_on", declared_paths, is_code=True)
-        hasher.finish()
-        _add_process_context(hasher, options, subject.settings)
-        add_setup(hasher, with_versions=options.cache)
-        self.digest = hasher.finish()[:KEY_BYTES]
-        self.parts = hasher.parts
-        self.variables = hasher.variables
-        self.strings = hasher.strings if declared_paths is None else declared_paths
-        self.identities = hasher.identities
-        self.doubt = hasher.doubt
-        self._inputs = _InputHasher(options.cache)
+        # An ignored variable leads to further parts, such as its class. So for the cache, it is not even visited.
+        skipped = NOTHING
+        if options.cache:
+            skipped = subject.ignore
+        whole = for_cache = PartHasher(options.cache, streams, skipped)
+        for_cache.add_plain(IGNORE_PART, skipped.names, is_code=True)
+        self.digest = _add_subject(for_cache, subject, options)[:KEY_BYTES]
+        if skipped.names:
+            whole = PartHasher(options.cache, streams)
+            whole.identities = for_cache.identities
+            _add_subject(whole, subject, options)
+        self.parts = for_cache.parts
+        self.doubt = listed(list(for_cache.doubts.values()))
+        self.unhashed: tuple[str, ...] = ()
+        if whole.ignorable.issuperset(map(name_of, for_cache.doubts)):
+            self.unhashed = names_for(for_cache.doubts)
+        self.variables = whole.variables
+        self.ignorable = whole.ignorable
+        self.identities = whole.identities
+        self.strings: Collection[str] = whole.strings
+        if self._declared is not None:
+            self.strings = self._declared.paths
+        self._inputs = _InputHasher(options.cache, skipped)
 
-    def compare(self, saved: Mapping[str, bytes]) -> Verdict:
-        """Compare the `variables` of a saved run with the present ones."""
-        return compare_variables(saved, self.variables)
+    def compare(self, saved: Parts) -> Verdict:
+        """Compare the `variables` of a saved run with the present ones. Their names become `ignorable`."""
+        self.ignorable.update(
+            name_of(part) for part, digest in saved.items() if self.variables.get(part) != digest
+        )
+        return compare_variables(saved, self.variables, self.ignore)
 
     def key(self, value: Any) -> Key:
         """Describe an input. The paths from `depends_on` replace its strings."""
@@ -166,52 +182,54 @@ class Fingerprint:
         return self._inputs.key(value, self.identities)
 
 
-def differences(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[str]:
-    """Return the parts that both have, and that differ, such as ["`load` has changed"]."""
-    return list(dict.fromkeys(f"{_title(name)} has changed" for name in _differing(before, now)))
+def _add_subject(hasher: PartHasher, subject: Subject, options: TaskOptions) -> bytes:
+    """Add all parts of a run, and return their hash."""
+    code = subject.code
+    if isinstance(code, str):
+        # The compiler drops a constant in the last line, and the value is not returned after a ";".
+        hasher.add_plain(
+            "the cell\nvalue", (ast.dump(ast.parse(code)), code.rstrip().endswith(";")), is_code=True
+        )
+        flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+        hasher.add_cell(compile(code, "<cell>", "exec", flags, dont_inherit=True), subject.variables)
+    else:
+        hasher.add_mapped(
+            f"`{subject.name}`{MAPPED}", code, is_code=subject.is_named and type(code) is FunctionType
+        )
+    for title, value in subject.values.items():
+        hasher.add_plain(title, value)
+    hasher.add_plain("the option depends_on", subject.depends_on and subject.depends_on.paths, is_code=True)
+    hasher.finish()
+    _add_settings(hasher, subject.settings)
+    _add_process_context(hasher, options)
+    add_setup(hasher, with_versions=options.cache)
+    return hasher.finish()
 
 
-def compare_variables(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> Verdict:
-    """Compare the variables of an earlier run with the present ones, for `resume`."""
-    changes = []
-    doubts = []
-    for name in _differing(before, now):
-        if NOT_HASHED in (before[name][OUTSIDE], now[name][OUTSIDE]):
-            doubts.append(f"{_title(name)} cannot be compared")
-        elif before[name][OUTSIDE] == now[name][OUTSIDE]:
-            doubts.append(f"{_title(name)} differs inside an object of a library")
-        else:
-            changes.append(f"{_title(name)} has changed")
-    for state, causes in (State.CHANGED, changes), (State.IN_DOUBT, doubts):
-        if causes:
-            return Verdict(state, ", ".join(list(dict.fromkeys(causes))[:3]))
-    return SAME
+def _add_settings(hasher: PartHasher, settings: Mapping[str, Settings]) -> None:
+    unused = _WITHOUT_EFFECT | {
+        name for name in _WITHOUT_DEFAULTS if name.split(".")[0] not in hasher.libraries
+    }
+    for_display = {}
+    others = {}
+    for library in settings.keys() - unused:
+        for key, value in settings[library].items():
+            name = f"{library}.{key}"
+            if name.startswith(_DISPLAY):
+                for_display[f"the setting `{name}`"] = value
+            else:
+                others[f"the setting `{name}`"] = value
+    hasher.add_group("the settings of libraries", others)
+    hasher.add_group("the display settings", for_display, is_code=True)
 
 
-def _differing(before: Mapping[str, bytes], now: Mapping[str, bytes]) -> list[str]:
-    """The names of the user's own functions and variables come first."""
-    names = [name for name in now if before.get(name, now[name]) != now[name]]
-    return sorted(names, key=lambda name: not name.startswith("`"))
-
-
-def _title(name: str) -> str:
-    return name.partition("\n")[0]
-
-
-def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Mapping[str, Settings]) -> None:
+def _add_process_context(hasher: PartHasher, options: TaskOptions) -> None:
     hasher.add_plain("the version of Python", (sys.version, os.uname().machine), is_code=True)
     hasher.add_plain(
         "the version of RustRay", (sys.modules["rustray"].__version__, RECORD_FORMAT), is_code=True
     )
     hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type), is_code=True)
     hasher.add_plain("the working directory", os.getcwd())
-    unused = _WITHOUT_EFFECT | {
-        name for name in _WITHOUT_DEFAULTS if name.split(".")[0] not in hasher.libraries
-    }
-    hasher.add_setting(
-        "a setting of a library",
-        {name: values for name, values in settings.items() if values and name not in unused},
-    )
     session = current_or_none()
     info: Mapping[str, Any] = session.info if session else {}
     job = info.get("runtime_env") or {}
@@ -219,10 +237,14 @@ def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Map
     own = dict(runtime_env.RuntimeEnv(options.runtime_env))
     # Intel's libraries set these variables when they are imported.
     changed = session.process_context.changes().variables if session and session.process_context else ()
-    changed = [(name, value) for name, value in changed if not name.startswith("KMP_")]
-    hasher.add_plain(
-        "an environment variable", (changed, [env.get("env_vars") for env in (job, engine, own)])
-    )
+    variables = {name: value for name, value in changed if not name.startswith("KMP_")}
+    sources = variables, job.get("env_vars"), engine.pop("env_vars", None), own.pop("env_vars", None)
+    for number, source in enumerate(sources):
+        titles = {
+            f"the environment variable `{name}`": ascii(value).encode()
+            for name, value in dict(source or {}).items()
+        }
+        hasher.add_group(f"the environment\n{number}", titles)
     hasher.add_setting("the runtime_env", own, is_code=True)
     # The name of a copied folder is a hash of its content. Its parent is new in each session.
     copies = [
@@ -234,29 +256,30 @@ def _add_process_context(hasher: PartHasher, options: TaskOptions, settings: Map
         stamp = Paths().stamp((Use.TREE, str(path)))
         hasher.add_plain(f"the folder {path}", stamp.value, is_code=True)
         if stamp.changed > info["engine_env"][1]:
-            hasher.doubt = f"{path} has changed since init() sent it to the cluster"
+            hasher.doubts[f"the folder {path}"] = f"{path} has changed since init() sent it to the cluster"
 
 
 class _InputHasher(ValueHasher):
     """Hashes inputs. The code in them, such as their class, is hashed only once."""
 
-    def __init__(self, with_versions: bool) -> None:
+    def __init__(self, with_versions: bool, ignore: Ignore) -> None:
         super().__init__({})
+        self._ignore = ignore
         self._with_versions = with_versions
         self._code: dict[int, tuple[bytes, bytes, PartHasher]] = {}
 
     def key(self, value: object, identities: dict[bytes, bytes]) -> Key:
-        self.strings = set()
+        self._forget_values()
         self.identities = identities
-        self.doubt = ""
-        self._seen = {}
         self._code_digests = b""
         name = self.digest("the input", value)
-        return Key(name, self._code_digests, self.strings, self.identities, self.doubt)
+        return Key(
+            name, self._code_digests + self.sharing.digest()[:8], self.strings, self.identities, self.doubt
+        )
 
     def _add_code(self, value: FunctionType | type | ModuleType) -> None:
         if id(value) not in self._code:
-            hasher = PartHasher(self._with_versions, {})
+            hasher = PartHasher(self._with_versions, {}, self._ignore)
             hasher.add("the input", value)
             whole = hasher.finish()
             variables = sha256(ascii(sorted(hasher.variables.items())).encode()).digest()
@@ -265,4 +288,4 @@ class _InputHasher(ValueHasher):
         self._write("code", variables, *map(self._substitute, hasher.identities))
         self._code_digests = sha256(self._code_digests + whole).digest()
         self.strings |= hasher.strings
-        self.doubt = self.doubt or hasher.doubt
+        self.doubts |= hasher.doubts

@@ -65,7 +65,8 @@ def listings_of(
         files = {path: value for path, stamp in others.items() if (value := value_of(path, stamp)) != IGNORED}
         suffixes: set[str] = set()
         if folder in whole:
-            suffixes = {suffix_of(path) for path, stamp in others.items() if stamp.changed <= since}
+            # If no file of a type was read, a new one is not a part of a dataset either.
+            suffixes = {suffix_of(path) for path in files if others[path].changed <= since}
         if suffixes:
             # Elements use the files of these types one by one.
             suffixes -= {suffix_of(path) for path in survey if path not in others}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib.metadata
 import importlib.util
@@ -11,8 +12,12 @@ import sys
 import warnings
 from hashlib import sha256
 from importlib.machinery import ModuleSpec, PathFinder
+from types import CodeType
 
+from rustray._pickling.integrations.autoreload import last_seen_source
 from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.class_states import method_code
+from rustray._pickling.serialization.local import baseline
 from rustray._runtime.cache import STARTED, Uncacheable
 from rustray._runtime.cache.bytecode import CodeFacts, read_code
 
@@ -92,10 +97,30 @@ def _providers(folder: str, _changed: int) -> dict[str, list[importlib.metadata.
     return providers
 
 
+def source_in_memory(local: modules.LocalModule) -> bytes:
+    """Return the source of the import, or the newer source from which `%autoreload` has patched functions."""
+    seen = last_seen_source(local.name)
+    if not seen or seen == importlib.util.decode_source(local.source.text):
+        return local.source.text
+    # IPython also reads a file without applying it, for example when the extension is loaded.
+    text = seen.encode()
+    values = (value for state in baseline.changed_states().values() for value in state.attributes.values())
+    with contextlib.suppress(SyntaxError):
+        if any(is_code_from(text, value) and not is_code_from(local.source.text, value) for value in values):
+            return text
+    return local.source.text
+
+
+def is_code_from(source: bytes, value: object) -> bool:
+    """Return whether a value is a function, or the code of a function, that this source defines."""
+    code = method_code(value) or value
+    return type(code) is CodeType and read_code(code).digests[0] in _compiled(source).digests
+
+
 def read_module(name: str, file: str) -> CodeFacts:
     """Read the source of a local module. Raises Uncacheable if workers may have another version of it."""
     if (local := modules.find(name)) is not None:
-        return _compiled(local.source.text)
+        return _compiled(source_in_memory(local))
     if os.stat(file).st_ctime > STARTED:
         raise Uncacheable(f"{file} was edited, and only tasks import it. Import it here")
     with open(file, "rb") as source:

@@ -94,6 +94,7 @@ class Observer:
         if waits:
             time.sleep(FINE_TICK_S)
         self.loaded: Stamps = {}
+        self.imported: Callable[[], ImportedFiles | None] = lambda: None
         self.memos: dict[CodeType | None, Memo] = {}
         self._id = os.urandom(8)
         self._holders: set[Holder] = set()
@@ -177,6 +178,7 @@ class BatchFiles:
         self._refused: dict[int, str] = {}
         self._counters = io_counters()
         self._modules = len(sys.modules)
+        self._connections = events.connections
         self.opened: Counter[str] = Counter()
         """How often Python has opened each file for reading, also for a library, a traceback or `per_worker`."""
 
@@ -216,6 +218,7 @@ class BatchFiles:
             kept=self.observer.kept_files(_inputs(stamps.values()), has_changed),
             has_unseen_reads=has_unseen_reads,
             has_unseen_writes=has_unseen_writes,
+            imported=self.observer.imported(),
         )
 
     def _unseen(self, elements: set[ElementFiles]) -> tuple[bool, bool]:
@@ -245,7 +248,8 @@ class BatchFiles:
                 with contextlib.suppress(OSError):
                     read -= count * os.path.getsize(path)
         # Imports, fonts and TLS connections are read too.
-        has_unseen_reads = read > 0 and len(sys.modules) == self._modules and not has_open_stream()
+        has_other_reads = len(sys.modules) != self._modules or events.connections != self._connections
+        has_unseen_reads = read > 0 and not has_other_reads and not has_open_stream()
         if 0 < written <= _WRITE_SLACK:
             return has_unseen_reads, any(files.has_changed_file(most_bytes=written) for files in elements)
         return has_unseen_reads, abs(written) > _WRITE_SLACK

@@ -8,12 +8,15 @@ from __future__ import annotations
 import functools
 import os
 import sys
+from collections import defaultdict
 from hashlib import sha256
 from pathlib import Path
+from types import FunctionType
 from typing import NamedTuple
 
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local import baseline, dependencies, homes
+from rustray._pickling.serialization.local.edits import Edit
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.inputs import READ_VARIABLE
 from rustray._pickling.serialization.local.labels import describe_leaf
@@ -21,7 +24,7 @@ from rustray._pickling.serialization.local.nodes import ATOMS, Kind
 from rustray._pickling.serialization.local.references import signature_of
 from rustray._pickling.serialization.local.selection import select
 from rustray._runtime.cache import STARTED
-from rustray._runtime.cache.modules import find_spec
+from rustray._runtime.cache.modules import find_spec, is_code_from, source_in_memory
 
 LARGE_BYTES = 1 << 20
 """A package is large if the driver has imported this much of its source, or if tasks may import this much."""
@@ -73,7 +76,15 @@ class Imported(NamedTuple):
 
 
 class LargePackage:
-    """`edits` has the place, the kind, the key and the value of each edit that workers get."""
+    """A local package that counts as a whole.
+
+    Attributes
+    ----------
+    edits
+        For each variable: the place, the kind, the key and the value of each edit that workers get.
+    patches
+        The edits that assign code of the script or notebook. `ignore` does not cover them.
+    """
 
     def __init__(self, name: str) -> None:
         self._scope = scope = imports_for(
@@ -82,9 +93,17 @@ class LargePackage:
         changes = scope.find_changes()
         self._replaced = changes.replaced
         sent = select(changes, scope, can_pickle=lambda _edits: True, may_call=lambda _code: False).sent
-        self.edits = [
-            (repr(scope.place_of(edit)), type(edit).__name__, edit.key, edit.value) for edit in sent
-        ]
+        self.edits: dict[str, list[object]] = defaultdict(list)
+        self.patches: list[object] = []
+        for edit in sent:
+            if _is_from_autoreload(edit):
+                continue
+            place = scope.place_of(edit)
+            row = repr(place), type(edit).__name__, edit.key, edit.value
+            if type(edit.value) is FunctionType and edit.value.__globals__.get("__name__") in modules.MAIN:
+                self.patches.append(row)
+            else:
+                self.edits[f"{place.module}.{place.names[0]}"].append(row)
         self.generators = [generator.value for generator in scope.generators.values()]
         self.imported = _describe_import(name, baseline.version)
 
@@ -96,9 +115,19 @@ class LargePackage:
         return repr(self._scope.path_of(node)) if callable(value) else None
 
 
+def _is_from_autoreload(edit: Edit) -> bool:
+    """Return whether an edit only gives a function the code that `source_in_memory` has for it."""
+    if type(edit.owner) is not FunctionType or edit.key != "__code__":
+        return False
+    if (local := modules.with_variables(edit.owner.__globals__)) is None:
+        return False
+    source = source_in_memory(local)
+    return source != local.source.text and is_code_from(source, edit.value)
+
+
 def _describe_import(package: str, version: int) -> Imported:
     members = [local for local in modules.all_local() if local.package == package]
-    texts = {local.source.file: local.source.text for local in members}
+    texts = {local.source.file: source_in_memory(local) for local in members}
     doubt = ""
     used = {name for local in members for name in dependencies.used_by(local.name, local.source)}
     for name, file in _files_of(package).items():

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 from collections import defaultdict
 from collections.abc import Callable
 from hashlib import sha256
 
 from rustray._runtime.cache import modules
+from rustray._runtime.cache.comparison import member_of
 from rustray._runtime.cache.loading import LoadedValue
 from rustray._runtime.cache.parts import PartHasher
 from rustray._runtime.cache.stamps import WRITES, Paths, Use
@@ -47,10 +49,17 @@ def _hash(function: object) -> PartHasher:
 
 def add_setup(hasher: PartHasher, with_versions: bool) -> None:
     """Add the present steps to the parts of a run. They count as data, so a change also affects `resume`."""
-    keys = [step.key for step in current_steps()]
-    hasher.add_plain("the setup", [key.digest for key in keys])
-    for key in keys:
-        hasher.doubt = hasher.doubt or key.doubt
+    hasher.add_plain("the setup", None)
+    for number, step in enumerate(current_steps()):
+        key = step.key
+        name = step.name.removeprefix("__main__.")
+        title = f"the setup\n{number}"
+        if re.fullmatch(r"[\w.<>-]+", name):  # a cell without `--name` has its id or its source here
+            title = f"the setup step `{name}`"
+        if hasher.counts(part := member_of("the setup", title)):
+            hasher.add_plain(part, key.digest)
+            if key.doubt:
+                hasher.doubts[part] = key.doubt
         if with_versions:
             for library in key.libraries:
                 versions = sorted((modules.package_versions(library) or {}).items())

@@ -3,6 +3,9 @@
 A pickle is not stable enough: it depends on the order of sets, on which equal strings are one object, and on random
 identities of classes. So `ValueHasher` visits the parts itself, with the reducers of the pickler. It therefore sees
 exactly the state that a task receives. Subclasses decide what to do with code.
+
+Each object has its own hash, which is computed once. So the hash of a value does not depend on the values before it,
+and `ignore` can leave one of them out. Only `sharing` shows which values have the very same objects.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import functools
 import marshal
 import os
 import pickle
+import re
 import sys
 import uuid
 from abc import ABC, abstractmethod
@@ -20,16 +24,18 @@ from hashlib import sha256
 from io import BytesIO
 from pathlib import PurePath
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.local.nodes import dict_of, layout_of
 from rustray._pickling.serialization.markers import reduce_marker
 from rustray._pickling.serialization.pickler import PER_WORKER, ByValuePickler, dispatch_table
 from rustray._runtime.cache import LIVE_VALUES, Uncacheable, modules
 from rustray._runtime.cache.bytecode import stable_repr
+from rustray._runtime.cache.comparison import NOT_HASHED, OUTSIDE, title_of
 from rustray._runtime.client.session import Session, current_or_none
 
 _ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis)})
@@ -38,10 +44,11 @@ _FEW_STRINGS = 20
 _MAX_PATH = 4096
 _MAX_DEPTH = 30
 """A deeper object waits in a queue. So a long chain of linked objects does not overflow the stack."""
-OUTSIDE = slice(16)
-"""This half of a hash leaves out the inside of libraries' objects, which may change when they are only used."""
-NOT_HASHED = bytes(16)
-"""The outside of a value that cannot be hashed."""
+MAX_MEMBERS = 500
+_MEMBER_NAME = re.compile(r"[\w-]{1,80}")
+_RECORDS = frozenset(
+    {"argparse.Namespace", "collections.OrderedDict", "collections.defaultdict", "types.SimpleNamespace"}
+)
 _DATA = "numpy.", "pandas.", "polars.", "pyarrow.", "scipy.sparse.", "torch.Tensor", "xarray."
 """The inside of these classes is the user's data. After a change in it, resume computes without asking."""
 _WITHOUT_STATE = frozenset(
@@ -64,6 +71,17 @@ class _StatePickler(ByValuePickler):
         return None
 
 
+class _Link(NamedTuple):
+    """Stands for an object without its own hash, because it is in a cycle or very deep. The value `name` has it."""
+
+    name: str
+    number: int
+
+
+_Hashed = tuple[bytes, Sequence[object]]
+"""The hash of an object, and the objects of libraries that it leaves out."""
+
+
 class ValueHasher(ABC):
     """Hashes values, and collects what they refer to. `streams` has the seed of each random generator, by its id.
 
@@ -74,23 +92,37 @@ class ValueHasher(ABC):
     identities
         Pickles contain a random identity for each marker and for each class that is sent with its code. This maps each
         identity to a substitute that is the same in every process. It is replaced, and never changed.
-    doubt
-        The reason why the cache cannot rely on a hash, or "".
+    doubts
+        The reasons why the cache cannot rely on hashes, by the names of their values.
+    sharing
+        A hash of the places in which the same object appears again.
     """
 
     def __init__(self, streams: Mapping[int, object]) -> None:
-        self.strings: set[str] = set()
         self.identities: dict[bytes, bytes] = {}
-        self.doubt = ""
         self._streams = streams
         self._pickler = _StatePickler(BytesIO(), 5)
-        self._seen: dict[int, tuple[object, str, int]] = {}
-        """Each visited object by its id, with its place: the name of the value, and a number."""
+        self._forget_values()
+
+    def _forget_values(self) -> None:
+        self.strings: set[str] = set()
+        self.doubts: dict[str, str] = {}
+        self.sharing = sha256()
+        self._digests: dict[str, bytes] = {}
+        self._places: dict[int, tuple[object, str, int]] = {}
+        """Each visited object by its id, with its first place: the name of the value, and a number."""
+        self._outsides: dict[int, _Hashed | _Link] = {}
+        self._wholes: dict[int, _Hashed | _Link] = {}
+
+    @property
+    def doubt(self) -> str:
+        return ", ".join(dict.fromkeys(self.doubts.values()))
 
     def digest(self, name: str, value: object) -> bytes:
-        """Return the hash of a value. If there is none, return random bytes, and set `doubt` with `name` in it."""
+        """Return the hash of a value. If there is none, return random bytes, and add the reason to `doubts`."""
         self._name = name
         self._count = 0
+        self._links = 0
         self._hash = sha256()
         self._depth = 0
         self._deep: deque[object] = deque()
@@ -99,13 +131,17 @@ class ValueHasher(ABC):
             with collecting():  # otherwise the session would keep a ref forever
                 self._add(value)
                 outside = self._finish()
-                self._deep += self._inside
+                inside = self._inside
                 self._inside = None
-                return outside + self._finish()
+                for part in _unique(inside):
+                    self._add(part)
+                self._digests[name] = outside + self._finish()
         except Exception as error:  # reducers run the code of users and libraries
-            reason = f"{self._title} cannot be hashed ({type(error).__name__}: {error})"
-            self.doubt = str(error) if isinstance(error, Uncacheable) else reason
-            return NOT_HASHED + uuid.uuid4().bytes
+            self.doubts[name] = f"{self._title} cannot be hashed ({type(error).__name__}: {error})"
+            if isinstance(error, Uncacheable):
+                self.doubts[name] = str(error)
+            self._digests[name] = NOT_HASHED + uuid.uuid4().bytes
+        return self._digests[name]
 
     def _finish(self) -> bytes:
         while self._deep:
@@ -115,7 +151,7 @@ class ValueHasher(ABC):
 
     @property
     def _title(self) -> str:
-        return self._name.partition("\n")[0]
+        return title_of(self._name)
 
     @abstractmethod
     def _add_code(self, value: FunctionType | type | ModuleType) -> None: ...
@@ -143,21 +179,73 @@ class ValueHasher(ABC):
         elif kind.__module__.startswith("pathlib") and isinstance(value, PurePath):
             self._write("path", str(value), kind.__name__)
             self._note_string(str(value))
-        elif id(value) in self._seen:
-            self._write("same", *self._seen[id(value)][1:])
         else:
-            self._count += 1
-            self._seen[id(value)] = value, self._name, self._count
+            self._note_place(value)
             if self._inside is not None and _is_opaque(kind) and id(value) not in self._streams:
                 self._write("library", class_name(kind))
                 self._inside.append(value)
-            elif self._depth >= _MAX_DEPTH:
-                self._write("deep", None)
-                self._deep.append(value)
             else:
-                self._depth += 1
-                self._add_object(value, kind)
-                self._depth -= 1
+                self._add_once(value, kind)
+
+    def _note_place(self, value: object) -> None:
+        self._count += 1
+        place = value, self._name, self._count
+        first = self._places.setdefault(id(value), place)
+        if first is not place:
+            self.sharing.update(marshal.dumps(first[1:] + place[1:], _MARSHAL))
+
+    def _add_once(self, value: object, kind: type) -> None:
+        """Add the hash of an object. Compute it only if the object has none yet."""
+        known = self._wholes
+        inside: list[object] = []
+        if self._inside is not None:
+            known = self._outsides
+            inside = self._inside
+        entry = known.get(id(value))
+        if isinstance(entry, _Link):
+            self._add_link(entry)
+        elif entry is not None:
+            self._hash.update(entry[0])
+            inside += entry[1]
+        elif self._depth >= _MAX_DEPTH:
+            known[id(value)] = self._new_link()
+            self._write("deep", None)
+            self._deep.append(value)
+        else:
+            links_before = self._links
+            inside_before = len(inside)
+            known[id(value)] = _Link(self._name, -self._depth)
+            digest = self._digest_of_object(value, kind)
+            self._hash.update(digest)
+            if self._links == links_before:
+                known[id(value)] = digest, _unique(inside[inside_before:])
+            else:
+                known[id(value)] = self._new_link()
+
+    def _digest_of_object(self, value: object, kind: type) -> bytes:
+        outer = self._hash
+        own = self._hash = sha256()
+        self._depth += 1
+        self._add_object(value, kind)
+        self._depth -= 1
+        self._hash = outer
+        return own.digest()
+
+    def _new_link(self) -> _Link:
+        self._links += 1
+        return _Link(self._name, self._links)
+
+    def _add_link(self, link: _Link) -> None:
+        self._links += 1
+        self._write("same", *link)
+        if link.name != self._name:
+            # The other value may be ignored, but the object still counts for this value.
+            digest = self._digests[link.name]
+            if self._inside is None:
+                self._write(digest)
+            else:
+                self._write(digest[OUTSIDE])
+                self._inside.append(digest)
 
     def _add_items(self, label: str, items: list[Any] | tuple[Any, ...]) -> None:
         kinds = set(map(type, items))
@@ -190,9 +278,8 @@ class ValueHasher(ABC):
         elif kind is set:
             self._add_items("set", sorted(value, key=stable_repr))
         elif id(value) in self._streams:  # an element gets a new state, from only the seed and its index
-            self._write(
-                name, type(getattr(value, "bit_generator", None)).__name__, ascii(self._streams[id(value)])
-            )
+            self._write(name, type(getattr(value, "bit_generator", None)).__name__)
+            self._add_seed(self._streams[id(value)])
         elif (state := _stable_state(value, name)) is not None:
             self._add_items(name, (kind, *state))
         elif name in _WITHOUT_STATE:
@@ -203,20 +290,56 @@ class ValueHasher(ABC):
             self._add_items(name, value.to_pylist())
         else:
             self._add_reduced(value, kind)
+            if self._inside is not None and _is_marker(value):
+                self._write(self._places[id(value)][1])
             if issubclass(kind, os.PathLike):
                 self._note_string(os.fsdecode(value))
             for strings in _hidden_strings(value, name):
                 self._add_items("strings", strings)
 
-    def _add_reduced(self, value: Any, kind: type) -> None:
+    def _add_seed(self, seed: object) -> None:
+        self._write(ascii(seed))
+
+    def _reduce(self, value: Any, kind: type) -> Any:
         reduced = self._pickler.reducer_override(value)
-        if reduced is NotImplemented:
-            try:
-                reducer = dispatch_table[kind]
-            except KeyError:
-                reduced = value.__reduce_ex__(5)
-            else:
-                reduced = reducer(value)
+        if reduced is not NotImplemented:
+            return reduced
+        try:
+            reducer = dispatch_table[kind]
+        except KeyError:
+            return value.__reduce_ex__(5)
+        return reducer(value)
+
+    def _split(self, value: Any) -> tuple[object, list[dict[str, object]]] | None:
+        """Return a small object without its attributes and items, and these by name. Return None for other values."""
+        kind = type(value)
+        if kind is dict:
+            if _has_names(value):
+                return "dict", [value]
+            return None
+        is_record = class_name(kind) in _RECORDS or _is_own_name(class_name(kind))
+        if not is_record or isinstance(value, type | ModuleType | str | os.PathLike) or _is_marker(value):
+            return None
+        if isinstance(value, tuple) and hasattr(kind, "_fields"):
+            return (kind, dict_of(value)), [dict(zip(kind._fields, value, strict=True))]
+        if isinstance(reduced := self._reduce(value, kind), str):
+            return None
+        create, arguments, state, elements, items, setter = (*reduced, None, None, None, None)[:6]
+        rest = None
+        if type(state) is tuple and len(state) == 2 and state[0] is None:  # a class with `__slots__`
+            state = state[1]
+        elif type(state) is dict and "__dict__" in state:  # a pydantic model
+            rest = state.copy()
+            state = rest.pop("__dict__")
+        if state is None:
+            state = {}
+        groups = [state, dict(items or ())]
+        if elements is not None or not layout_of(kind).is_readable or not all(map(_has_names, groups)):
+            return None
+        return (create, arguments, rest, setter), groups
+
+    def _add_reduced(self, value: Any, kind: type) -> None:
+        reduced = self._reduce(value, kind)
         if isinstance(reduced, str):  # a variable of a module, such as a compiled or decorated function
             self._write("variable", reduced, kind.__name__)
             module = sys.modules.get(pickle.whichmodule(value, reduced))  # type: ignore[attr-defined]
@@ -224,9 +347,9 @@ class ValueHasher(ABC):
         else:
             for name in (getattr(reduced[0], "__name__", ""), getattr(reduced[0], "__module__", "")):
                 if name in LIVE_VALUES:
-                    self.doubt = f"{self._title} contains {LIVE_VALUES[name]}"
+                    self.doubts[self._name] = f"{self._title} contains {LIVE_VALUES[name]}"
                     if not name.startswith("_load") or (session := current_or_none()) is None:
-                        raise Uncacheable(self.doubt)
+                        raise Uncacheable(self.doubts[self._name])
                     # For `resume`, it is the same as long as its cluster runs.
                     return self._write(_sessions.setdefault(session, uuid.uuid4().hex), repr(value))
             iterators = [None if items is None else list(items) for items in reduced[3:5]]
@@ -246,6 +369,31 @@ class ValueHasher(ABC):
     def _note_string(self, string: str) -> None:
         if len(string) <= _MAX_PATH:
             self.strings.add(string)
+
+
+def _unique(objects: list[object]) -> Sequence[object]:
+    if not objects:
+        return ()
+    return list({id(value): value for value in objects}.values())
+
+
+def _has_names(items: object) -> bool:
+    if type(items) is not dict or len(items) > MAX_MEMBERS:
+        return False
+    return all(type(key) is str and _MEMBER_NAME.fullmatch(key) for key in items)
+
+
+def _is_marker(value: object) -> bool:
+    """Return whether an instance of the user's class has no state, so that only its variable tells it from others."""
+    kind: Any = type(value)
+    if kind.__eq__ is not object.__eq__ or not _is_own_name(class_name(kind)):
+        return False
+    return not (dict_of(value) or layout_of(kind).slots)
+
+
+@functools.cache
+def _is_own_name(name: str) -> bool:
+    return modules.is_own(name.partition(".")[0])
 
 
 def _is_opaque(kind: type) -> bool:

@@ -9,9 +9,11 @@ from rustray._base import runtime_env as runtime_envs
 from rustray._base.errors import OptionError
 from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
+from rustray._base.system.files import module_path
 from rustray._base.wire.messages.specs import ClassSpec, InGroup, PlacingSpec
 from rustray._pickling import serialization
 from rustray._pickling.integrations.settings import call_settings
+from rustray._pickling.serialization.modules import installation_state
 from rustray._runtime.client import process_context
 from rustray._runtime.client.functions import Code
 from rustray._runtime.client.imports import import_key
@@ -56,7 +58,9 @@ def scheduling_class(
     changes = changes or changed_process_context(session)
     folder = process_context.folder_number()  # a worker enters the folder only at the start of a lease
     named = repr((session.info["job"], sorted(resources.items()), placement, changes, folder, limit)).encode()
-    class_key = key_of(key + env_key + named)
+    # After `pip install`, tasks need new leases, for which a node takes new workers.
+    packages = repr(installation_state(module_path())).encode()
+    class_key = key_of(key + env_key + named + packages)
     spec: ClassSpec = {
         "name": name,
         "function": content or key,

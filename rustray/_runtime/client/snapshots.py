@@ -29,6 +29,7 @@ from rustray._pickling.serialization import Packed, copies, snapshot
 from rustray._pickling.serialization.changes import NarrowWatch, Watch
 from rustray._pickling.serialization.copies import Copy
 from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.serialization.local.notes import left_behind_text
 from rustray._pickling.serialization.local.scopes import Path
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._pickling.serialization.snapshot import PackedSnapshot
@@ -44,10 +45,6 @@ ADDITIONS_KEPT = 16
 NARROW_AFTER = 3
 """After this many tasks of one function, a worker compares only the variables that the function can read."""
 NOTABLE_S = 1.0
-LEFT_BEHIND = (
-    "rustray: Workers do not get the change of {}, because it cannot be serialized completely. If tasks need it, "
-    "make it in a function with @rustray.setup."
-)
 SLOW_VARIABLE = (
     "`{}` can change in place, so each call of .remote() reads all of it. This has taken {:.1f} s so far. "
     "Store it once with rustray.put and pass the ref, or use rustray.map."
@@ -130,14 +127,12 @@ class Snapshots:
         """Print one line for each package, once. It is not a warning, because many notebooks hide all warnings."""
         by_package = defaultdict(list)
         for path in left_behind:
-            by_package[path.module.partition(".")[0]].append(f"`{path}`")
-        for package, (first, *others) in by_package.items():
+            by_package[path.module.partition(".")[0]].append(path)
+        for package, paths in by_package.items():
             if package not in self._reported_packages:
                 self._reported_packages.add(package)
-                if len(others) > 2:
-                    others[2:] = [f"{len(others) - 2} more"]
-                names = f"{first} (with {', '.join(others)})" if others else first
-                print(LEFT_BEHIND.format(names), file=sys.stderr)
+                text = left_behind_text(paths, reason="it cannot be serialized completely")
+                print(f"rustray: {text}", file=sys.stderr)
 
     def pack(self, code: object, name: str, max_calls: int | None = None) -> PackedSnapshot:
         """Take the snapshot of a remote function or an actor class. A worker unpickles it as a `ReceivedCode`."""
@@ -178,7 +173,7 @@ class Snapshots:
             if definitions
             else PackedSnapshot(Packed(b"", (), ()), [], frozenset())
         )
-        seeds = [[take_seed(generator, 1) for generator in group] for group in (generators, added.generators)]
+        seeds = [[take_seed(generator) for generator in group] for group in (generators, added.generators)]
         return Packed(pickle.dumps((added.packed.pickle, *seeds), 5), (), added.packed.refs)
 
     def _with_loggers(self, code: Packed) -> Packed:

@@ -12,8 +12,17 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
+from rustray._base.advice import is_hidden
 from rustray._base.model.ids import is_internal_code
-from rustray._base.wire.messages.tasks import FilesWritten, Logged, Notice, Printed, Samples, size_of
+from rustray._base.wire.messages.tasks import (
+    FilesWritten,
+    Logged,
+    ModuleNote,
+    Notice,
+    Printed,
+    Samples,
+    size_of,
+)
 from rustray._pickling.integrations.logging import handle_record
 from rustray._runtime.client.records import Sink, Task
 from rustray._runtime.console import bars
@@ -36,6 +45,7 @@ class Output:
         self.logs = TaskLogs()
         self.bars = bars.OpenBars()
         self.profiles: dict[int, Callable[[Samples], None]] = {}  # by number
+        self._topics: set[str] = set()
         self.has_logs = self._is_driver = has_logs
 
     def take(self, task: Task | None, notice: Notice, name: str | None = None) -> None:
@@ -48,6 +58,12 @@ class Output:
                 return
             case Logged() if self._is_driver:
                 return handle_record(notice.record)
+            case ModuleNote() if self._is_driver:
+                if self._topics.issuperset(notice.topics) or (notice.is_advice and is_hidden(notice.text)):
+                    return
+                self._topics.update(notice.topics)
+                notice = Printed("stderr", f"rustray: {notice.text}\n")
+                name = ""
             case Samples() if add := self.profiles.get(notice.profile):
                 return add(notice)
             case Printed() if task is not None:

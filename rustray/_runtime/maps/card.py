@@ -42,6 +42,7 @@ class MapCard:
         self.id = id
         self._id = f"rustray-{id}"
         self._shown = 0.0
+        self._note_count = 0
         self._is_attached = bool(label)
         self._cell_id: str | None = None
         self._saved: dict[str, str] = {}
@@ -157,7 +158,9 @@ class MapCard:
                 shell.events.register("post_run_cell", self._on_cell_end)
 
     def update(self) -> None:
-        if self._shown and (self.state.has_ended or time.monotonic() - self._shown >= 2 * EVERY_S):
+        is_urgent = self.state.has_ended or len(self.state.notes) > self._note_count
+        self._note_count = len(self.state.notes)
+        if self._shown and (is_urgent or time.monotonic() - self._shown >= 2 * EVERY_S):
             self._publish()
 
     def _publish(self) -> None:
@@ -214,7 +217,8 @@ class MapBar:
 
     def update(self) -> None:
         state = self._state
-        if not state.has_ended and time.monotonic() - self._shown < EVERY_S:
+        has_new_note = not self._printed.issuperset(state.sentences())
+        if not (state.has_ended or has_new_note) and time.monotonic() - self._shown < EVERY_S:
             return
         self._shown = time.monotonic()
         summary = state.summary()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import math
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from rustray._base.errors import OptionError
@@ -14,6 +14,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.api.functions import RemoteFunction, code_hash
+from rustray._runtime.cache.comparison import Ignore
 from rustray._runtime.cache.dependencies import Dependencies, DependsOn
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.functions import signature_of
@@ -50,6 +51,7 @@ def map(  # noqa: A001
     batch_size: int | None = None,
     resume: bool | Literal["force"] | MapResults[Any] = False,
     depends_on: DependsOn | None = None,
+    ignore: Collection[str] | None = None,
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
@@ -69,6 +71,7 @@ def map(  # noqa: A001
     batch_size: int | None = None,
     resume: bool | Literal["force"] | MapResults[Any] = False,
     depends_on: DependsOn | None = None,
+    ignore: Collection[str] | None = None,
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
@@ -87,6 +90,7 @@ def map(  # noqa: A001
     batch_size: int | None = None,
     resume: bool | Literal["force"] | MapResults[Any] = False,
     depends_on: DependsOn | None = None,
+    ignore: Collection[str] | None = None,
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
@@ -125,6 +129,9 @@ def map(  # noqa: A001
     depends_on
         The files on which saved values depend, besides the observed ones: paths, folders, patterns, or a function that
         gets the arguments of one element and returns its paths. Without it, RustRay infers them from strings.
+    ignore
+        The names that `cache` and `resume` do not compare, such as `["args.resume", "API_KEY", "lab._table"]`:
+        variables, their direct attributes or keys, environment variables, settings, or local modules.
     errors
         "keep" returns the results even if elements have failed, and never stops early.
     block
@@ -222,6 +229,7 @@ def map(  # noqa: A001
         settings=read_settings(),
         is_named=bool(task_options.name),
         depends_on=Dependencies.of(depends_on, functools.partial(FunctionCaller, spreads)),
+        ignore=Ignore.of(ignore),
     )
     build = functools.partial(group_caller if batch_size else FunctionCaller, spreads)
     work = Work(subject, function, build, code_hash(function))

@@ -52,14 +52,11 @@ class Splitter:
 
     Parameters
     ----------
-    total
-        The number of elements, or None for an iterator.
     block
         Whether the driver waits for the end. Otherwise its later numbers would depend on the time of the end.
     """
 
-    def __init__(self, total: int | None, block: bool) -> None:
-        self._total = total
+    def __init__(self, block: bool) -> None:
         self._block = block
         self._splits: dict[int, _Split] = {}
         self.drawn: set[int] = set()
@@ -68,11 +65,10 @@ class Splitter:
         """The seed of each generator, by its id."""
 
     def split(self, taken: PackedSnapshot) -> SeededSnapshot:
-        count = 0 if self._total is None and self._block else self._total
         for generator in taken.generators:
             if id(generator) not in self._splits:
                 restore = restorer(generator)
-                seed = take_seed(generator, count)
+                seed = take_seed(generator)
                 self.seeds[id(generator)] = seed
                 self._splits[id(generator)] = _Split(
                     len(self._splits), generator, seed, restore, state_of(generator)
@@ -80,18 +76,16 @@ class Splitter:
         splits = [self._splits[id(generator)] for generator in taken.generators]
         return SeededSnapshot(taken.packed, [(split.number, split.seed) for split in splits])
 
-    def end(self, count: int) -> None:
-        """The map has ended after `count` inputs."""
-        splits = self._splits
+    def end(self) -> None:
+        if self._block:
+            self.undo()
         self._splits = {}
-        if not self._block:
-            return
-        for split in splits.values():
-            if split.number not in self.drawn:
-                if state_of(split.generator) == split.state:
-                    split.restore()
-            elif self._total is None and isinstance(split.seed, dict):
-                take_seed(split.generator, count)
+
+    def undo(self) -> None:
+        """Restore the generators from which neither an element nor the driver has drawn."""
+        for split in self._splits.values():
+            if split.number not in self.drawn and state_of(split.generator) == split.state:
+                split.restore()
 
 
 class Repeats:

@@ -15,10 +15,13 @@ from collections.abc import Collection, Iterable, Sequence
 from hashlib import sha256
 from typing import Any, Literal
 
-from rustray._base.errors import ResumeError
+from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
+from rustray._pickling.integrations.ipykernel import is_interactive
+from rustray._runtime.cache.comparison import differences, listed
 from rustray._runtime.cache.events import observations
-from rustray._runtime.cache.fingerprints import KEY_BYTES, Fingerprint, Key, Subject, differences
+from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject
+from rustray._runtime.cache.ignoring import changes_to_itself, check_names, option_text
 from rustray._runtime.cache.run_files import Look
 from rustray._runtime.cache.runs import other_notebooks_hint
 from rustray._runtime.cache.stamps import Paths, Stamps, Use
@@ -77,6 +80,8 @@ class Reuse:
         self._saver = Saver(
             subject, self._fingerprint, state, access, expects_stop=uses_runs, calls_service=calls_service
         )
+        self._is_cell = bool(state.layout.outputs)
+        self._explained: set[str] = set()
         self._repeats: Counter[bytes] = Counter()
         self._given: dict[bytes, list[tuple[object, float]]] = defaultdict(list)
         # If an element of another map has started this one, it depends on the same files.
@@ -89,34 +94,70 @@ class Reuse:
         if options.cache:
             with noting(state.notes, "The cache is not used"):
                 self._open_cache()
+        refusal = SAME
         if isinstance(resume, MapState):
             self._open_given(resume)
         elif uses_runs:
             with noting(state.notes, "Nothing is resumed"):
-                self._open_runs()
+                refusal = self._open_runs()
+        try:
+            if subject.ignore.names:
+                check_names(self._fingerprint(), state.layout.name)
+            if refusal is not SAME:
+                self._refuse_run(refusal)
+        except (OptionError, ResumeError):
+            splitter.undo()  # the corrected map must get the same streams
+            raise
 
     def _open_cache(self) -> None:
         fingerprint = self._fingerprint()
         if fingerprint.doubt:
-            self._state.notes[f"The cache is not used: {fingerprint.doubt}."] = None
+            advice = self._ignore_advice("If the values do not depend on this", fingerprint.unhashed)
+            self._state.notes[f"The cache is not used: {fingerprint.doubt}.{advice}"] = None
             return
         recorder = self._saver.recorder
         before = ResultTable(recorder.store).other_parts(recorder.name, fingerprint.digest)
-        if changes := differences(before, fingerprint.parts):
-            self._note("the cache", Verdict(State.CHANGED, ", ".join(changes[:3])))
+        if before and before != fingerprint.parts:
+            self._state.notes[f"Not from the cache: {self._reason_for_miss(before)}"] = None
         self.cache = recorder
         self._saver.cache_keys = {}
         self.chunk_size = CACHED_CHUNK
 
-    def _open_runs(self) -> None:
+    def _reason_for_miss(self, before: dict[str, bytes]) -> str:
+        fingerprint = self._fingerprint()
+        if before.get(IGNORE_PART, fingerprint.parts[IGNORE_PART]) != fingerprint.parts[IGNORE_PART]:
+            return f"{IGNORE_PART} has changed."
+        names = changes_to_itself(before, fingerprint)
+        advice = self._ignore_advice("If your module only keeps caches or counters there", names)
+        return f"{listed(differences(before, fingerprint.parts))}.{advice}"
+
+    def _ignore_advice(self, condition: str, names: Sequence[str]) -> str:
+        if not names:
+            return ""
+        option = option_text([*self._subject.ignore.names, *names], is_cell=self._is_cell)
+        return f" {condition}, use {option}."
+
+    def _open_runs(self) -> Verdict:
+        """Return why no saved run can be used, or `SAME`."""
         refusal = self._saver.runs.open_earlier()
         if self._saver.runs.has_earlier:
-            return
+            return SAME
         if refusal is SAME:
             hint = other_notebooks_hint(self._saver.recorder.store, self._subject.name)
             self._state.notes[NO_RUN + hint] = None
-        else:
-            self._note("the earlier run", refusal)
+        return refusal
+
+    def _refuse_run(self, refusal: Verdict) -> None:
+        reason = (
+            f"{refusal.cause}.{self._ignore_advice('If the values do not depend on this', refusal.names)}"
+        )
+        # A function call or a batch notebook may be in a loop over parameters, which must continue.
+        if self._is_cell and is_interactive():
+            raise ResumeError(
+                f"{self._state.layout.name} was not resumed, and its saved values are kept: {reason} "
+                "To compute all values again, run the cell without --resume."
+            )
+        self._state.notes[f"Not from the earlier run: {reason}"] = None
 
     def _open_given(self, earlier: MapState) -> None:
         for index in reversed(range(len(earlier.values))):
@@ -142,6 +183,9 @@ class Reuse:
         if self._given:
             earlier |= self._from_given(indices, read.shown, cached.keys() | earlier.keys())
         known = self._pieces(Origin.CACHE, cached, inputs) + self._pieces(Origin.EARLIER, earlier, inputs)
+        if known and (ignored := self._subject.ignore.names):
+            names = ", ".join(f"`{name}`" for name in ignored)
+            self._state.notes[f"Saved values are used without comparing {names}."] = None
         if cached:
             self._saver.add_from_cache(inputs, cached)
         rest = [index for index in indices if index not in cached and index not in earlier]
@@ -199,10 +243,11 @@ class Reuse:
             elif verdict.state is State.SAME or self._is_forced:
                 records[index] = record
             else:
-                force = "--resume force" if self._state.layout.outputs else 'resume="force"'
+                force = "--resume force" if self._is_cell else 'resume="force"'
                 raise ResumeError(
                     f"{self._state.layout.name} was not resumed, because its saved values may be outdated: "
                     f"{verdict.cause}. To keep them, use {force}. To compute all values again, leave out the option."
+                    + self._ignore_advice("If the values never depend on this", verdict.names)
                 )
         return records
 
@@ -217,22 +262,27 @@ class Reuse:
                 records[index] = Record(value, seconds, Evidence({}), drawn)
         return records
 
-    def _verdicts(self, keys: list[Key], evidence: list[Evidence], *, with_code: bool = False) -> list[Verdict]:
+    def _verdicts(
+        self, keys: list[Key], evidence: list[Evidence], *, with_code: bool = False
+    ) -> list[Verdict]:
         def look(function: Look) -> Any:
             started: Any = self._access.start(function)
             # A cluster may have no worker yet. The elements would wait as long.
             return self._access.result(started, timeout=None)
 
-        return self._saver.stamper.baselines.verdicts(evidence, look, lambda: self._paths_in(keys), with_code=with_code)
+        return self._saver.stamper.baselines.verdicts(
+            evidence, look, lambda: self._paths_in(keys), with_code=with_code
+        )
 
     def _paths_in(self, keys: Iterable[Key]) -> set[str]:
         short = Paths(self._saver.recorder.folder).short
         return {short(string) for key in keys for string in key.strings}
 
     def _note(self, source: str, verdict: Verdict) -> None:
-        """Give the first reason why a value does not come from this source."""
+        """Name the first file because of which a value does not come from this source."""
         notes = self._state.notes
-        if not any(note.startswith(f"Not from {source}") for note in notes):
+        if source not in self._explained:
+            self._explained.add(source)
             note = f"Not from {source}: {verdict.cause}."
             if verdict.is_inferred:
                 note += f" To say which files count, use {self._depends_on_option}."
@@ -240,7 +290,7 @@ class Reuse:
 
     @property
     def _depends_on_option(self) -> str:
-        return "--depends-on" if self._state.layout.outputs else "depends_on"
+        return "--depends-on" if self._is_cell else "depends_on"
 
     def _pieces(self, origin: Origin, records: dict[int, Record], inputs: ChunkInputs) -> list[Piece]:
         if not records:

@@ -43,7 +43,7 @@ class SharedCopy:
         is_cached: bool = False,
     ) -> None:
         # The cache must see each file that a local module loads, also if an earlier map has loaded it.
-        self.copy = Copy(shared.packed.pickle, is_fresh=is_cached)
+        self.copy = Copy(shared.packed.pickle, is_fresh=is_cached, cell=cell)
         self._is_cached = is_cached
         self.call = build(self.copy.value)
         self.streams = self._own_streams = _streams(self.copy, shared)

@@ -169,6 +169,14 @@ class Logged(_Part):
     record: str
 
 
+class ModuleNote(_Part):
+    """A line about a local module. The driver prints it only if one of the `topics` is new. Filters can hide advice."""
+
+    text: str
+    topics: list[str]
+    is_advice: bool
+
+
 class Samples(_Part):
     """The stacks of a task with their seconds, for the profile with this number. A frame is a `SourceLine`."""
 
@@ -196,7 +204,7 @@ class CallBegun(_Part):
     """A map with `max_rate` has made the call of this task."""
 
 
-Notice = Printed | Logged | Samples | FilesWritten | Stall | CallBegun
+Notice = Printed | Logged | ModuleNote | Samples | FilesWritten | Stall | CallBegun
 """All that a task sends to its submitter before its result. Notices keep their order, on all backends."""
 
 

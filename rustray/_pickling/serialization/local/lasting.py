@@ -10,6 +10,7 @@ from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.changes import content_hash
 from rustray._pickling.serialization.local import homes, importer
+from rustray._pickling.serialization.local.arrays import EditedArrays
 from rustray._pickling.serialization.local.edits import Edit, difference, target_of
 from rustray._pickling.serialization.local.layers import Layer, PackedModules, clear_caches, import_missing
 from rustray._pickling.serialization.local.nodes import read_state
@@ -24,6 +25,7 @@ class LastingEdits:
         self._applied: dict[object, tuple[Edit, bytes]] = {}
         self._driver_sources: dict[str, Source] = {}
         self._cleared_at = 0
+        self._arrays = EditedArrays(is_lasting=True)
         self._old = OldDefinitions()
         importer.around_reload = self._old.reloading
 
@@ -41,7 +43,9 @@ class LastingEdits:
         names = frozenset(packed.imports.names)
         if outdated or (packed.digest, names) != (self._layer.digest, self._layer.names):
             layer = Layer(packed.digest, names)
-            self._update(layer, layer.load(packed), reloaded={id(local.module) for local in outdated})
+            with self._arrays.loading(layer.scope):
+                edits = layer.load(packed)
+            self._update(layer, edits, reloaded={id(local.module) for local in outdated})
             self._layer = layer
         if packed.cleared_at not in (0, self._cleared_at):
             self._cleared_at = packed.cleared_at

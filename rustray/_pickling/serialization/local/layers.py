@@ -25,12 +25,14 @@ from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import classes, modules
 from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.local import baseline, dependencies, homes, importer
+from rustray._pickling.serialization.local.arrays import EditedArrays
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import Edit, difference
 from rustray._pickling.serialization.local.guard import Guard
 from rustray._pickling.serialization.local.imports import Imports
 from rustray._pickling.serialization.local.nodes import Node, State
 from rustray._pickling.serialization.local.scopes import Path, Scope, scope_of
+from rustray._pickling.serialization.local.unplaced import Unplaced, placeable
 from rustray._pickling.serialization.modules import Source
 
 _COMPILERS = frozenset({"jax", "jaxlib", "numba", "tensorflow", "torch"})
@@ -49,6 +51,8 @@ class PackedModules:
         The hash of this pickle and of `cleared_at`.
     cleared_at
         Increases when the driver calls `cache_clear()` of a function in these modules.
+    constants
+        The result of `constants.describe`.
     uses_store
         Whether the edits keep objects in the object store.
     task_names
@@ -67,6 +71,7 @@ class PackedModules:
     buffers: Sequence[Any]
     digest: bytes
     cleared_at: int
+    constants: bytes
     uses_store: bool
     task_names: frozenset[str]
     is_exclusive: bool
@@ -85,13 +90,14 @@ def _process_context() -> object:
 class ReferenceUnpickler(pickle.Unpickler):
     """Reads a pickle with `references`. A number refers to an object in `shared`, the memo of the edits.
 
-    Bytes refer to an interned string.
+    Bytes refer to an interned string. If `unplaced` is a list, it gets the references that this process cannot find.
     """
 
     def __init__(self, pieces: Sequence[Any], buffers: Iterable[Any], shared: Mapping[int, object]) -> None:
         super().__init__(BytesIO(b"".join(pieces)), buffers=list(map(serialization.writable, buffers)))
         self._shared = shared
         self._loaded: dict[int, object] = {}
+        self.unplaced: list[Unplaced] | None = None
 
     def persistent_load(self, reference: Any) -> object:
         if type(reference) is int:
@@ -99,7 +105,13 @@ class ReferenceUnpickler(pickle.Unpickler):
         if type(reference) is bytes:
             return sys.intern(reference.decode())
         if id(reference) not in self._loaded:
-            self._loaded[id(reference)] = reference.load()
+            try:
+                self._loaded[id(reference)] = reference.load()
+            except DeserializationError as error:
+                if self.unplaced is None or modules.find(reference.path.module) is None:
+                    raise
+                self.unplaced.append(Unplaced(reference.path, str(error)))
+                self._loaded[id(reference)] = self.unplaced[-1]
         return self._loaded[id(reference)]
 
     def read(self) -> Any:
@@ -109,6 +121,8 @@ class ReferenceUnpickler(pickle.Unpickler):
         except (MemoryError, DeserializationError):
             raise
         except Exception as error:
+            if self.unplaced:  # for example, it is the class of an object
+                self.unplaced[0].fail()
             raise serialization.deserialization_error(error) from error
 
 
@@ -140,6 +154,7 @@ class Layer:
     holds_resources: bool = False
     is_removed: bool = False
     base: Sequence[Layer] = ()
+    arrays: EditedArrays = field(default_factory=EditedArrays)
 
     @property
     def scope(self) -> Scope:
@@ -148,10 +163,13 @@ class Layer:
     def load(self, packed: PackedModules) -> list[Edit]:
         files = opened_files.count
         unpickler = ReferenceUnpickler(packed.pieces, packed.buffers, shared={})
+        unplaced = unpickler.unplaced = []
         with classes.recording() as self.updates:
             edits: list[Edit] = unpickler.read()
         self.shared = unpickler.memo.copy()
         self.holds_resources = packed.uses_store or opened_files.count != files
+        if unplaced:
+            return placeable(edits, unplaced, self.scope)
         return edits
 
     def is_intact(self) -> bool:
@@ -179,7 +197,7 @@ def use(packed: PackedModules, active: Sequence[Layer], *, is_fresh: bool = Fals
     outdated = [local.name for local in importer.use_sources(packed.sources)]
     outdated += [local.name for local in filter(None, map(modules.find, wanted)) if local.is_late]
     if outdated:
-        _import_again(outdated, protected)
+        import_again(outdated, protected)
     below = wanted & protected
     overlapping = [layer for layer in _layers if not wanted.isdisjoint(layer.names)]
     for layer in overlapping:
@@ -207,7 +225,9 @@ def _add(packed: PackedModules, layer: Layer) -> Layer:
     kept = scope_of(layer.below).parents
     # A task may have used the modules without a layer, for example through `pickle.load`.
     _restore(layer.scope, kept)
-    edits = [edit for edit in layer.load(packed) if homes.nodes.get(id(edit.owner)) not in kept]
+    layer.arrays = EditedArrays(kept)
+    with layer.arrays.loading(layer.scope):
+        edits = [edit for edit in layer.load(packed) if homes.nodes.get(id(edit.owner)) not in kept]
     for edit in edits:
         edit.apply()
     if edits:
@@ -236,7 +256,11 @@ def _without_edits(scope: Scope) -> Iterator[None]:
         edits += difference(node.value, node.state, state)
         _undo(node, state)
     try:
-        yield
+        with contextlib.ExitStack() as stack:
+            for layer in _layers:
+                if any(local.name in layer.names for local in scope.modules):
+                    stack.enter_context(layer.arrays.undone())
+            yield
     finally:
         for edit in edits:
             edit.apply()
@@ -274,6 +298,7 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
         _remove([other for other in _layers if not layer.names.isdisjoint(other.below)], protected)
         scope = layer.scope
         kept = scope_of(layer.below).parents
+        layer.arrays.restore()
         spoiled = {node.module for node in _beyond_repair(layer) if node not in kept}
         _restore(scope, kept)
         clear_caches(scope, kept)
@@ -282,7 +307,7 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
         layer.shared = {}
         layer.guard = None
         if spoiled:
-            _import_again(spoiled, protected)
+            import_again(spoiled, protected)
 
 
 def _beyond_repair(layer: Layer) -> list[Node]:
@@ -300,7 +325,7 @@ def _beyond_repair(layer: Layer) -> list[Node]:
     return spoiled
 
 
-def _import_again(names: Collection[str], protected: Collection[str]) -> None:
+def import_again(names: Collection[str], protected: Collection[str]) -> None:
     """Forget these modules, and all that refer to them. The modules of a running task stay."""
     late = {name for name, local in modules.recorded.copy().items() if local.is_late}
     # After a reset, only other late modules refer to a late module.

@@ -55,6 +55,9 @@ class Reach:
     def may_read(self, value: object) -> bool:
         return self._result is None or id(value) in self._result[1]
 
+    def may_read_variable(self, module: ModuleType, name: str) -> bool:
+        return self._result is None or self._result[0].has_variable(module, name)
+
     def may_call(self, code: CodeType) -> bool:
         if self._result is None:
             return True

@@ -57,14 +57,17 @@ class Selection(NamedTuple):
 
 
 def select(
-    changes: Changes, scope: Scope, can_pickle: Callable[[object], bool], may_call: Callable[[CodeType], bool]
+    changes: Changes,
+    scope: Scope,
+    can_pickle: Callable[[Sequence[Edit]], bool],
+    may_call: Callable[[CodeType], bool],
 ) -> Selection:
     """`may_call` returns whether the task can reach a function."""
     settings = {edit for edit in changes.edits if _is_public_variable(edit, scope)}
 
     def arrive(edits: Sequence[Edit]) -> bool:
         # If a setting cannot be unpickled, the worker reports that.
-        return can_pickle(edits) and _can_unpickle([edit for edit in edits if edit not in settings], changes)
+        return can_pickle(edits) and can_unpickle([edit for edit in edits if edit not in settings], changes)
 
     failed = _find_failures(changes.edits, arrive)
     behind = dict.fromkeys(failed)
@@ -154,7 +157,7 @@ class _TrialFile(BytesIO):
         return super().write(data)
 
 
-def _can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
+def can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
     kept: list[object] = []
 
     class Pickler(ByValuePickler):

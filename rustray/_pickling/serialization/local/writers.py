@@ -75,7 +75,7 @@ def habits_of(code: CodeType) -> Habits:
 
 
 @functools.lru_cache(maxsize=256)
-def _functions_in(text: bytes) -> list[CodeType]:
+def functions_in(text: bytes) -> list[CodeType]:
     try:
         with warnings.catch_warnings(action="ignore"):  # the import has shown them
             module = compile(text, "<module>", "exec", dont_inherit=True)
@@ -93,7 +93,7 @@ def functions_around(edit: Edit, scope: Scope) -> list[CodeType]:
     """Return the functions of the modules that define the edited object and its classes."""
     names = {scope.place_of(edit).module, *(cls.__module__ for cls in scope.classes_around(edit))}
     return [
-        code for local in filter(None, map(modules.find, names)) for code in _functions_in(local.source.text)
+        code for local in filter(None, map(modules.find, names)) for code in functions_in(local.source.text)
     ]
 
 

@@ -16,7 +16,8 @@ import pytest
 
 from rustray._base.model.options import TaskOptions
 from rustray._runtime.cache import modules
-from rustray._runtime.cache.fingerprints import Fingerprint, Subject, compare_variables, differences
+from rustray._runtime.cache.comparison import SHARING, compare_variables, differences
+from rustray._runtime.cache.fingerprints import Fingerprint, Subject
 from rustray._runtime.cache.stamps import FINE_TICK_S, Paths, Use
 from rustray._runtime.cache.verdicts import State
 from tests.unit.runtime.cache.programs import describe, digest_of, rich, write
@@ -56,11 +57,11 @@ edit("variable", "`n`", "n = «1|2»\ndef f(x): return n")
 edit("variable in a query", "`n`", "n = «1|2»\ndef f(x): return x.query('a > @n')")
 edit("entry of a large dict", "`d`", "d = dict.fromkeys(range(99), 0)\nd[50] = «1|2»\ndef f(x): return d")
 edit("order of a dict", "`d`", "d = «{1: 0, 2: 0}|{2: 0, 1: 0}»\ndef f(x): return list(d)")
-edit("shared list", "`d`", "d = «[[]] * 2|[[], []]»\ndef f(x): return d")
+edit("shared list", SHARING, "d = «[[]] * 2|[[], []]»\ndef f(x): return d")
 edit("marker", "`b`", "a = object(); b = «a|object()»\ndef f(x): return a is b")
 edit("closure", "`n`", "def make(n):\n def f(x): return n\n return f\nf = make(«1|2»)")
-edit("partial", "`f`", "import functools\nf = functools.partial(pow, exp=«1|2»)")
-edit("callable object", "`f`", "class A:\n def __call__(s, x): return s.n\nf = A(); f.n = «1|2»")
+edit("partial", "`exp`", "import functools\nf = functools.partial(pow, exp=«1|2»)")
+edit("callable object", "`self.n`", "class A:\n def __call__(s, x): return s.n\nf = A(); f.n = «1|2»")
 edit("bound method", "`A.m`", "class A:\n def m(s, x): return «1|2»\nf = A().m")
 edit(
     "remote function",
@@ -72,7 +73,7 @@ edit(
 )
 edit("class attribute", "`A.n`", "class A: n = «1|2»\nf = lambda x: A.n")
 edit("property", "`A.n`", "class A:\n @property\n def n(s): return «1|2»\nf = lambda x: A().n")
-edit("slot", "`a`", "class A: __slots__ = 'n',\na = A(); a.n = «1|2»\nf = lambda x: a.n")
+edit("slot", "`a.n`", "class A: __slots__ = 'n',\na = A(); a.n = «1|2»\nf = lambda x: a.n")
 edit("enum", "`E.A`", "import enum\nclass E(enum.Enum): A = «1|2»\nf = lambda x: E.A.value")
 edit(
     "dataclass", "`A.n`", "import dataclasses as d\n@d.dataclass\nclass A: n: int = «1|2»\nf = lambda x: A()"
@@ -91,15 +92,19 @@ edit("array", "`a`", "import numpy\na = numpy.zeros(9999); a[5000] = «1|2»\nf 
 edit("shape", "`a`", "import numpy\na = numpy.zeros((«2, 3|3, 2»))\nf = lambda x: a")
 edit(
     "environment",
-    "the environment variable MODE",
+    "the environment variable `MODE`",
     "import os\nos.environ['MODE'] = '«a|b»'\nf = lambda x: os.getenv('MODE')",
 )
-edit("setting", "a setting of a library", "import decimal\ndecimal.getcontext().prec = «5|6»\n" + F)
-edit("runtime_env", "the runtime_env", "options = {'runtime_env': {'env_vars': {'A': '«1|2»'}}}\n" + F)
+edit("setting", "the setting `decimal.prec`", "import decimal\ndecimal.getcontext().prec = «5|6»\n" + F)
+edit(
+    "runtime_env",
+    "the environment variable `A`",
+    "options = {'runtime_env': {'env_vars': {'A': '«1|2»'}}}\n" + F,
+)
 edit("gpu", "the option num_gpus", "options = {'num_gpus': «0|1»}\n" + F)
 edit("working directory", "the working directory", "import os\nos.chdir('«.|..»')\n" + F)
 edit("module's function", "`load`", "import m\nf = lambda x: m.load()", m_py="def load(): return «1|2»")
-edit("module's constant", "`N`", "from m import f", m_py="N = «1|2»\ndef f(x): return N")
+edit("module's constant", "`m.N`", "from m import f", m_py="N = «1|2»\ndef f(x): return N")
 edit(
     "module's cached function",
     "`f`",
@@ -107,10 +112,13 @@ edit(
     m_py="import functools\n@functools.cache\ndef f(x): return «1|2»",
 )
 edit(
-    "module's variable, set later", "`N`", "import m\nm.N = «1|2»\nf = lambda x: getattr(m, x)", m_py="N = 0"
+    "module's variable, set later",
+    "`m.N`",
+    "import m\nm.N = «1|2»\nf = lambda x: getattr(m, x)",
+    m_py="N = 0",
 )
 edit("overridden constant", "the module m", "import m\nm.N = 5\nf = lambda x: m.N", m_py="N = «1|2»")
-edit("module's data", "`N`", "import m\nf = lambda x: m.N", m_py="N = open('n.txt').read()", n_txt="«1|2»")
+edit("module's data", "`m.N`", "import m\nf = lambda x: m.N", m_py="N = open('n.txt').read()", n_txt="«1|2»")
 edit("import in the function", "the module m", "def f(x):\n import m\n return m.N", m_py="N = «1|2»")
 edit(
     "import of an import",
@@ -127,7 +135,7 @@ edit("pattern", "the path d/*.txt", "import glob\nf = lambda x: glob.glob('d/*.t
 edit("file among many texts", "the path n", "p = [*map(str, range(1100)), 'n']\nf = lambda x: p", n="«1|2»")
 edit(
     "environment by key",
-    "the environment variable MODE",
+    "the environment variable `MODE`",
     "import os\nos.environ['MODE'] = '«a|b»'\nf = lambda x: os.environ['MODE']",
 )
 edit("file as a key", "the path n.txt", "f = lambda x: {'n.txt': 1, 'm.txt': x}", n_txt="«1|2»")

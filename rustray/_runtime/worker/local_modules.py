@@ -1,0 +1,32 @@
+"""Connects the local modules of a worker (`serialization.local`) with the task that is running."""
+
+from __future__ import annotations
+
+import contextlib
+from types import ModuleType
+
+from rustray._base.wire.messages.tasks import ModuleNote
+from rustray._pickling.serialization.local import importer, notes
+from rustray._runtime.worker.channel import running
+
+
+def install() -> None:
+    importer.around_import = _around_import
+    notes.send = _send_note
+
+
+def _around_import(module: ModuleType) -> contextlib.AbstractContextManager[object]:
+    # Most workers import no local module, and must start quickly.
+    from rustray._runtime.cache.events import observations
+    from rustray._runtime.cache.imported import observing_import
+
+    # A Dask worker also runs the tasks of other programs. A thread of an element has no running task.
+    is_ours = running.get() is not None or bool(observations())
+    if is_ours and importer.working_directory():
+        return observing_import(module)
+    return contextlib.nullcontext()
+
+
+def _send_note(note: ModuleNote) -> None:
+    if (task := running.get()) is not None:
+        task.notify(note)
