@@ -204,6 +204,12 @@ import sqlalchemy as sa
 def f(i):
     return sa.create_engine("sqlite://").connect().scalar(sa.select(sa.literal(i) + 1))
 """,
+    "sqlglot": r"""
+import sqlglot
+
+def f(i):
+    return sqlglot.transpile(f"select a from t limit {i}", write="tsql")
+""",
     "sympy": r"""
 import sympy as sp
 x = sp.Symbol('x')

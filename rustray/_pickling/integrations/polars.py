@@ -1,8 +1,9 @@
-"""Polars: readers share the data of large data frames and series."""
+"""Polars: readers share the data of large data frames and series. The cache finds the files of a lazy frame."""
 
 from __future__ import annotations
 
 import contextlib
+import re
 from typing import TYPE_CHECKING
 
 import polars
@@ -12,6 +13,27 @@ from rustray.stable import stable_name
 
 if TYPE_CHECKING:
     import pyarrow
+
+_PATH_LIST = b"\xa7sources\x81\xa5Paths"
+_PATH = re.compile(rb"\x81\xa5(?:inner|Local)(?:([\xa0-\xbf])|\xd9(.)|\xda(..))", re.DOTALL)
+"""A plan is in MessagePack. This matches the key of a path, and the three forms of the length of a string."""
+
+
+def scanned_paths(frame: polars.LazyFrame) -> list[str]:
+    """Return the files, folders and patterns in the plan. `explain` would shorten their list, and open the files."""
+    plan = frame.serialize()
+    paths = []
+    for match in _PATH.finditer(plan):
+        if match[1]:
+            length = match[1][0] - 0xA0
+        else:
+            length = int.from_bytes(match[2] or match[3])
+        paths.append(
+            plan[match.end() : match.end() + length].decode(errors="replace").removeprefix("file://")
+        )
+    if _PATH_LIST in plan and not paths:
+        raise ValueError(f"RustRay cannot find the files of a LazyFrame in Polars {polars.__version__}")
+    return paths
 
 
 def find_reducer(kind: type) -> Reducer | None:

@@ -29,6 +29,7 @@ from weakref import WeakKeyDictionary
 
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.registry import integration
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.local.nodes import dict_of, layout_of
 from rustray._pickling.serialization.markers import reduce_marker
@@ -414,6 +415,10 @@ def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
     if name.startswith("pandas.") and name.endswith((".DatetimeArray", ".TimedeltaArray")):
         # Their pickles change when the user only looks at a row.
         return value.dtype, value.view("i8"), getattr(value, "freq", None)
+    if name == "pydantic._internal._decorators.Decorator":  # its `cls_ref` has the address of the class
+        return value.cls_var_name, value.func, value.shim, value.info
+    if name == "pydantic.type_adapter.TypeAdapter":  # its schema has such addresses too
+        return value._type, value._config
     if name == PER_WORKER:
         return (value.recipe,)
     if name == "numba.core.registry.CPUDispatcher":  # it has a random identity
@@ -435,6 +440,8 @@ def _hidden_strings(value: Any, name: str) -> list[list[Any]]:
     if name.startswith("polars.") and name.endswith((".DataFrame", ".Series")):
         columns = [value] if name.endswith(".Series") else value.get_columns()
         return [column.to_list() for column in columns if type(column.dtype).__name__ in _POLARS_STRINGS]
+    if name.startswith("polars.") and name.endswith(".LazyFrame"):
+        return [integration("polars").scanned_paths(value)]
     if (numpy := imported("numpy")) and isinstance(value, numpy.ndarray | numpy.void):
         columns = [value[field] for field in value.dtype.names] if value.dtype.names else [value]
         return [
