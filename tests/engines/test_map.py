@@ -17,6 +17,7 @@ import rustray
 from rustray import errors
 from rustray._runtime.cache.stamps import Paths
 from tests.support import Gate, eventually
+from tests.support.streams import streams_of
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -32,7 +33,7 @@ def test_values_failures_and_random_numbers() -> None:
     rng, table = np.random.default_rng(0), np.arange(500_000)
     results = rustray.map(lambda n: (1 / int(table[n]), rng.random()), range(500), errors="keep")
     assert [n for n, _error in results.failed] == [0]
-    assert results[499] == (1 / 499, np.random.default_rng(0).spawn(500)[499].random())
+    assert results[499] == (1 / 499, streams_of(np.random.default_rng(0), 500)[499].random())
     assert [x[0] for x in rustray.map(np.negative, [table + 1, table + 2])] == [-1, -2]
 
 

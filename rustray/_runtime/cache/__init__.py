@@ -1,8 +1,19 @@
 """Saved results, for the cache and for `resume`. docs/cache.md has the rules for users.
 
+1. The cache compares code and variables. `resume` compares only the variables.
+2. Each part has its own hash, and a message names it as `ignore` takes it.
+3. `ignore` hides only what it names. Code always counts, and so does an object that another variable also has.
+4. A run saves all its variables, so `resume` can ignore them later. A cached value belongs to its list of ignored names.
+5. The modules that workers have imported are code, and the files that their imports have read are inputs.
+6. A heuristic chooses only the advice in a message, and never a value.
+
+tests/unit/runtime/cache/test_rules.py has the tests of these rules.
+
 - Code and values: `fingerprints` identifies a run and its inputs, with `parts`, `values`, `bytecode` and `modules`.
+  `comparison` finds the differences, and `ignoring` checks and suggests the names for `ignore`.
 - Files, in a worker: `events` go to the `element_files` of the running element. The `observer` reports their `stamps`.
   `holders` finds the files that stay in memory, and `loading` has the files of `per_worker`.
+  `imported` has the local modules of the worker.
 - Files, in the driver: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
   `listings`. `verdicts` later compares all of them with the present state.
 - On disk: `baselines`, the unfinished `runs`, and the command in `results`.

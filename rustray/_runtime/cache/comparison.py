@@ -26,6 +26,8 @@ SHARING = "the order of keys, or the sharing of an object between variables"
 """This part changes together with many others. So a message names it only if it is the only difference."""
 MAPPED = "\nmapped"
 """The end of the part for the mapped function."""
+SOURCES = "the module ", "the package "
+"""The beginnings of the parts for the source of local modules."""
 MAX_TITLES = 8
 _IN = "\nmember of "
 
@@ -123,6 +125,7 @@ def differences(before: Parts, now: Parts) -> list[str]:
     if not reasons:
         reasons += [f"{title_of(part)} is new" for part in now if part not in before]
         reasons += [f"{title_of(part)} is no longer used" for part in before if part not in now]
+        reasons = [reason for reason in reasons if reason.startswith(SOURCES)] or reasons
     return list(dict.fromkeys(reasons))
 
 

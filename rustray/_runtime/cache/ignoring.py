@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import shlex
@@ -11,10 +12,11 @@ from rustray._base.errors import OptionError
 from rustray._base.model.option_checks import suggestion
 from rustray._pickling.integrations.settings.cell_settings import setting_names
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.bindings import is_code
+from rustray._pickling.serialization.bindings import ABSENT, is_code
 from rustray._pickling.serialization.local import dependencies
 from rustray._pickling.serialization.local.writers import functions_in, writers_of
-from rustray._runtime.cache.comparison import Parts, differing, name_of, names_for, with_parents
+from rustray._pickling.serialization.modules import LocalModule
+from rustray._runtime.cache.comparison import SOURCES, Parts, differing, name_of, names_for, with_parents
 from rustray._runtime.cache.fingerprints import Fingerprint
 
 _FEW_VARIABLES = 3
@@ -44,41 +46,61 @@ def _is_in_module(name: str) -> bool:
     """Return whether this is a local module or one of its variables, which may not exist yet."""
     if modules.find(name) or dependencies.unimported(name):
         return True
-    module, _dot, variable = name.rpartition(".")
-    if (local := modules.find(module)) is None:
-        return dependencies.unimported(module) is not None
-    variables = modules.variables_of(local.module)
-    if variable in variables:
-        return not is_code(variables[variable]) or isinstance(variables[variable], type)
-    return bool(writers_of(variable, functions_in(local.source.text)))
+    parent, _dot, variable = name.rpartition(".")
+    if dependencies.unimported(parent) is not None:
+        return True
+    if (local := _module_of(name)) is None:
+        return False
+    value = _value_of(name, local)
+    if value is ABSENT:
+        return bool(writers_of(variable, functions_in(local.source.text)))
+    return parent == local.name and (isinstance(value, type) or not is_code(value))
+
+
+def _module_of(name: str) -> LocalModule | None:
+    return next(filter(None, map(modules.find, with_parents(name))), None)
+
+
+def _steps(name: str, local: LocalModule) -> list[str]:
+    return name.removeprefix(local.name).split(".")[1:]
+
+
+def _value_of(name: str, local: LocalModule) -> object:
+    value: object = local.module
+    for step in _steps(name, local):
+        value = inspect.getattr_static(value, step, ABSENT)
+    return value
 
 
 def changes_to_itself(before: Parts, fingerprint: Fingerprint) -> tuple[str, ...]:
     """Return the names for the differences that local packages seem to have made themselves, such as filled caches."""
-    now = fingerprint.parts
-    parts = differing(before, now)
-    if any(part.startswith(("the module ", "the package ")) for part in parts):
-        return ()  # the user has edited the source
-    variables = set(filter(None, (_own_variable(name_of(part)) for part in parts)))
-    has_other_causes = any(not modules.is_local(name_of(part).partition(".")[0]) for part in parts)
-    packages = set()
-    if variables or not has_other_causes:
+    parts = differing(before, fingerprint.parts)
+    if any(part.startswith(SOURCES) for part in parts):
+        return ()  # the user has edited a module
+    changed = set()
+    own = set()
+    for name in map(name_of, parts):
+        if (local := _module_of(name)) is not None:
+            variable = ".".join([local.name, *_steps(name, local)[:1]])
+            changed.add(variable)
+            if _seems_internal(name, local):
+                own.add(variable)
+    whole = {name for name in own if len(changed) > _FEW_VARIABLES or not _is_in_module(name)}
+    if not changed:
+        # A function has got an attribute. The second line of its part is its module.
+        whole.update(filter(modules.is_local, (part.partition("\n")[2] for part in parts)))
+    if own or not parts:
         # Lazy imports add modules. With enough of them, a package begins to count as a whole.
-        added = (
-            part for part in before.keys() ^ now.keys() if part.startswith(("the module ", "the package "))
-        )
-        packages = {part.split()[2].partition(".")[0] for part in added}
-    if len(variables) > _FEW_VARIABLES:
-        packages |= {name.partition(".")[0] for name in variables}
-    return names_for(f"`{name}`" for name in variables | packages)
+        added = before.keys() ^ fingerprint.parts.keys()
+        whole.update(part.split()[2] for part in added if part.startswith(SOURCES))
+    packages = {name.partition(".")[0] for name in whole}
+    return names_for(f"`{name}`" for name in own | packages)
 
 
-def _own_variable(name: str) -> str:
-    """Return the module's variable in this name if it is private, or if the module assigns it. Otherwise return ""."""
-    for local in filter(None, map(modules.find, with_parents(name))):
-        steps = name.removeprefix(local.name).split(".")[1:]
-        functions = functions_in(local.source.text)
-        if not steps or any(step.startswith("_") or writers_of(step, functions) for step in steps):
-            return ".".join([local.name, *steps[:1]])
-        break
-    return ""
+def _seems_internal(name: str, local: LocalModule) -> bool:
+    """Return False for what looks like a setting of the user: public plain data that its module never assigns."""
+    steps = _steps(name, local)
+    if not steps or modules.is_local(type(_value_of(name, local)).__module__):
+        return True
+    functions = functions_in(local.source.text)
+    return any(step.startswith("_") or writers_of(step, functions) for step in steps)

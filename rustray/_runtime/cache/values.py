@@ -54,7 +54,7 @@ _DATA = "numpy.", "pandas.", "polars.", "pyarrow.", "scipy.sparse.", "torch.Tens
 """The inside of these classes is the user's data. After a change in it, resume computes without asking."""
 _WITHOUT_STATE = frozenset(
     {
-        *("_abc._abc_data", "_thread.lock", "_thread.RLock", "os._Environ"),
+        *("_abc._abc_data", "_thread._local", "_thread.lock", "_thread.RLock", "os._Environ"),
         *("xarray.backends.locks.CombinedLock", "xarray.backends.locks.SerializableLock"),
     }
 )
@@ -419,6 +419,8 @@ def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
         return value.cls_var_name, value.func, value.shim, value.info
     if name == "pydantic.type_adapter.TypeAdapter":  # its schema has such addresses too
         return value._type, value._config
+    if name in ("weakref.WeakKeyDictionary", "weakref.WeakValueDictionary"):  # they cannot be pickled
+        return tuple(value.items())
     if name == PER_WORKER:
         return (value.recipe,)
     if name == "numba.core.registry.CPUDispatcher":  # it has a random identity

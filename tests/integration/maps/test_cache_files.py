@@ -11,10 +11,12 @@ from typing import Any
 import pytest
 
 import rustray
+from rustray._base.system.files import devices_with_access_times
+from rustray._runtime.cache.stamps import FINE_TICK_S
 from rustray._runtime.maps.card import MapCard
 from rustray._runtime.maps.inputs import READ_S
 from rustray._runtime.maps.reuse import UNSEEN
-from tests.support import eventually
+from tests.support import eventually, run_program
 from tests.support.data_files import write_number
 from tests.unit.runtime.cache.programs import run
 
@@ -235,7 +237,8 @@ HIDDEN = "import subprocess\ndef f(x): return int(subprocess.check_output('cat $
 def test_depends_on_names_what_the_note_asks_for() -> None:
     write_number("ax", 1)
     write_number("bx", 1)
-    assert sweep(HIDDEN, ["a", "b"])._state.sentences() == [UNSEEN.format("depends_on")]
+    for _miss_and_hit in range(2):
+        assert sweep(HIDDEN, ["a", "b"])._state.sentences() == [UNSEEN.format("depends_on")]
     for number, option in enumerate(["?x", [Path("ax"), "bx"], ".", lambda x: x + "x"], 2):
         first = sweep(HIDDEN, ["a", "b"], depends_on=option)
         assert sweep(HIDDEN, ["a", "b"], depends_on=option) == first
@@ -389,3 +392,55 @@ def test_the_files_of_a_loading_cause_no_note() -> None:
     for size in range(10_000, 10_004):  # the first loading in each worker also imports modules
         Path("weights").write_text("1" * size)
         assert UNSEEN.format("depends_on") not in sweep(source, [0])._state.sentences()
+
+
+def test_network_traffic_causes_no_note() -> None:
+    """TLS uses `read`, which the system counts like the reading of a file."""
+    source = """
+import socket
+def f(x):
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
+        with server.accept()[0] as peer:
+            peer.sendall(bytes(9000))
+            return len(os.read(client.fileno(), 9000))
+"""
+    for x in range(4):  # the first call in each worker also imports modules
+        assert not sweep(source, [x])._state.sentences()
+
+
+def test_a_new_figure_in_the_project_is_no_input() -> None:
+    if os.stat(".").st_dev not in devices_with_access_times():
+        pytest.skip("this disk has no access times")
+    source = (
+        "import pathlib\nROOT = pathlib.Path.cwd()\ndef f(x): return (ROOT / 'data' / f'{x}.txt').read_text()"
+    )
+    write_number("data/0.txt", 1)
+    write_number("figures/first.svg", 1)
+    time.sleep(FINE_TICK_S)
+    first = sweep(source, [0])
+    write_number("figures/second.svg", 1)
+    assert sweep(source, [0]) == first
+
+
+ICECHUNK = """
+import icechunk, numpy, rustray, zarr
+repository = icechunk.Repository.create(icechunk.local_filesystem_storage("store"))
+session = repository.writable_session("main")
+zarr.create_array(session.store, name="rain", data=numpy.random.rand(10_000))
+session.commit("rain")
+
+def f(x):
+    return zarr.open_array(repository.readonly_session("main").store, path="rain", mode="r")[x]
+
+rustray.init("local", num_cpus=1)
+rustray.map(f, range(3), cache=True)
+hit = rustray.map(f, range(3), cache=True)._state
+assert "3 from the cache" in hit.summary() and "depends_on" in str(hit.sentences())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_a_hit_repeats_the_note_for_an_open_icechunk_repository() -> None:
+    pytest.importorskip("icechunk")
+    run_program(ICECHUNK, folder=Path.cwd())

@@ -34,6 +34,7 @@ from rustray.errors import (
     WorkerCrashedError,
 )
 from tests.support import Gate, eventually, tick, ticks
+from tests.support.streams import streams_of
 from tests.unit.runtime.cache.programs import run
 
 
@@ -286,9 +287,24 @@ def test_each_element_has_its_own_random_numbers() -> None:
         return [*rustray.map(draw, range(60), seed=1, **options), *rustray.map(draw, range(10), seed=2)]
 
     first = draws()
-    assert [row[0] for row in first] == [child.random() for child in np.random.default_rng(5).spawn(70)]
+    parent = np.random.default_rng(5)
+    streams = streams_of(parent, 60) + streams_of(parent, 10)
+    assert [row[0] for row in first] == [stream.random() for stream in streams]
     assert len({number for row in first for number in row}) == 6 * 70
     assert first == draws(max_retries=0)  # without batches
+
+
+def test_streams_follow_the_state_of_their_generator() -> None:
+    def step(rng: np.random.Generator) -> list[float]:
+        return rustray.map(lambda _x: rng.random(), range(2))
+
+    running = np.random.default_rng(0)
+    first = step(running)
+    restored = np.random.default_rng(0)
+    restored.bit_generator.state = running.bit_generator.state
+    assert first != step(restored) == step(running)
+    jumped = [np.random.Generator(np.random.PCG64(0).jumped()) for _run in range(2)]
+    assert step(jumped[0]) == step(jumped[1])
 
 
 class Counted:

@@ -35,7 +35,9 @@ def sweep(body: str, inputs: Any = (1, 2, 0), setup: str = "", **options: Any) -
 def test_a_changed_variable_is_named_and_its_run_stays() -> None:
     sweep("A // x", setup="A = 2")
     other = sweep("-A", setup="A = 100", resume=True)
-    assert other == [-100] * 3 and other._state.sentences() == ["Not from the earlier run: `A` has changed."]
+    assert other == [-100] * 3 and other._state.sentences() == [
+        'Not from the earlier run: `A` has changed. If the values do not depend on this, use ignore=["A"].'
+    ]
     assert sweep("-A * B", setup="A = 2; B = 3", resume=True) == [2, 1, -6]
 
 
@@ -154,3 +156,35 @@ def test_a_difference_inside_an_object_of_a_library_asks_the_user() -> None:
 def test_force_keeps_no_value_that_is_surely_outdated() -> None:
     sweep("A // x", setup="A = 2")
     assert sweep("A", setup="A = 5", resume="force") == [5, 5, 5]
+
+
+def test_ignore_works_although_the_failed_run_did_not_have_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    sweep("6 // x + args['flag']", setup="args = {'flag': 0}")
+    monkeypatch.setenv("SERVICE_TOKEN", "renewed")
+    resumed = sweep(
+        "args['flag']", setup="args = {'flag': 9}", resume=True, ignore=["args.flag", "SERVICE_TOKEN"]
+    )
+    assert resumed == [6, 3, 9]
+    assert (
+        "Saved values are used without comparing `SERVICE_TOKEN`, `args.flag`." in resumed._state.sentences()
+    )
+
+
+def test_a_refused_map_leaves_its_generator_as_it_was() -> None:
+    names = run("import random\nrng = random.Random(0)\ndef f(x): return rng.random()")
+    before = names["rng"].getstate()
+    with pytest.raises(OptionError, match="cannot ignore 'typo'"):
+        rustray.map(names["f"], [1], resume=True, ignore=["typo"])
+    assert names["rng"].getstate() == before
+
+
+@pytest.mark.parametrize("option", ["cache", "resume"])
+def test_the_reason_for_a_miss_comes_before_the_elements(
+    option: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def inputs() -> Iterator[int]:
+        assert "`A` has changed, `B` has changed" in capsys.readouterr().err
+        yield 1
+
+    sweep("A // x + B", setup="A = B = 1", cache=True)
+    assert sweep("A // x + B", inputs(), setup="A = B = 2", **{option: True}) == [4]

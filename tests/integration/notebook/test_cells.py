@@ -235,6 +235,21 @@ def test_a_cell_names_its_files_and_forces_a_resume(notebook: Notebook, tmp_path
     assert shown.value == "[0, 6, -2]" and "2.txt is new" in shown.card
 
 
+def test_a_cell_that_would_resume_nothing_stops_if_a_person_has_run_it(
+    notebook: Notebook, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    line = "%%remote --map 'n in range(3)' -o answers --keep-errors"
+    notebook.run("token = 'old'")
+    notebook.run(f"{line}\ntoken * (2 // n)")
+    notebook.run("token = 'new'")
+    stopped = notebook.run(f"{line} --resume\ntoken")
+    assert "--ignore token" in stopped.error and "without --resume" in stopped.error
+    with monkeypatch.context() as patch:
+        patch.setattr(notebook.client, "allow_stdin", False)  # as papermill does
+        assert notebook.run(f"{line} --resume\ntoken").value == "['new', 'new', 'new']"
+    assert notebook.run(f"{line} --resume --ignore token\ntoken").value == "['new', 'oldold', 'old']"
+
+
 def test_a_cached_cell(notebook: Notebook) -> None:
     cell = "%%remote --map 'n in range({})' -o scaled --cache\nif n == 1: continue\nn * factor"
     notebook.run("factor = 2")

@@ -33,6 +33,24 @@ assert rustray.map(f, range(3)) == first
 task = rustray.remote(f)
 assert rustray.get([task.remote(i) for i in range(3)]) == first
 """
+CHECK_CACHE = """
+import json, re
+
+def cached(ignore):
+    results = rustray.map(f, range(3), cache=True, ignore=ignore)
+    advice = re.search(r"ignore=(\\[.*\\])", " ".join(results._state.sentences()))
+    return results, "3 from the cache" in results._state.summary(), advice and json.loads(advice[1])
+
+rustray.init("local", num_cpus=1)
+ignore = json.loads(sys.argv[1])
+if advice := cached(ignore)[2]:  # something cannot be hashed
+    ignore = advice
+    cached(ignore)
+expected = [f(i) for i in range(3)]
+results, is_hit, advice = cached(ignore)
+assert results == expected
+print("outcome:", json.dumps("hit" if is_hit else advice))
+"""
 PROJECT = """
 [project]
 name = "work"
@@ -84,4 +102,27 @@ def test_a_local_package_gives_the_values_of_a_loop(
         monkeypatch.setattr(sys, "executable", str(install_editable(source, EDITABLE[package], tmp_path)))
     else:
         (folder / package).symlink_to(source)
-    print(run_program(program, package, folder=folder))
+    assert "has given other values" not in run_program(program, package, folder=folder)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("package", PROGRAMS)
+def test_the_cache_hits_after_a_local_call_or_its_message_says_how(
+    package: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spec = importlib.util.find_spec(package)
+    if spec is None or spec.origin is None:
+        pytest.skip(f"{package} is not installed")
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
+    folder = tmp_path / "analysis"
+    folder.mkdir()
+    (folder / package).symlink_to(Path(spec.origin).parent)
+
+    def outcome(ignore: str) -> str:
+        output = run_program("import rustray, sys" + PROGRAMS[package] + CHECK_CACHE, ignore, folder=folder)
+        print(output)
+        return output.partition("outcome: ")[2].splitlines()[0]
+
+    first = outcome(ignore="[]")
+    assert first != "null"
+    assert first == '"hit"' or outcome(ignore=first) == '"hit"'

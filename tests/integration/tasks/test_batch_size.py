@@ -17,6 +17,7 @@ import pytest
 import rustray
 from rustray.errors import OptionError, TaskTimeoutError, WorkerCrashedError
 from tests.support import run_program
+from tests.support.streams import streams_of
 
 
 def slowly(count: int) -> Iterator[int]:
@@ -146,9 +147,9 @@ def test_values_with_random_numbers_are_not_saved(capsys: pytest.CaptureFixture[
         rng = np.random.default_rng(0)
         return rustray.map(lambda xs: rng.random(len(xs)), range(4), batch_size=size, cache=True)
 
-    streams = np.random.default_rng(0).spawn(4)
+    streams = streams_of(np.random.default_rng(0), 4)
     assert run(2) == [*streams[0].random(2), *streams[2].random(2)]
-    assert run(4) == list(np.random.default_rng(0).spawn(1)[0].random(4))
+    assert run(4) == list(streams_of(np.random.default_rng(0), 1)[0].random(4))
     assert "Not saved in the cache: the random numbers" in capsys.readouterr().err
     seeded = [
         rustray.map(lambda xs: [random.random() for _x in xs], range(4), batch_size=size, seed=0, cache=True)

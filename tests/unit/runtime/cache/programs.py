@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import itertools
+import re
 import sys
 from hashlib import sha256
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.settings.cell_settings import read_settings
+from rustray._runtime.cache.comparison import Ignore
 from rustray._runtime.cache.fingerprints import Fingerprint, Key, Subject
 from rustray._runtime.cache.names import code_names
 from rustray._runtime.cache.stamps import Paths, Use
@@ -38,10 +40,17 @@ def write(files: dict[str, str]) -> None:
     importlib.invalidate_caches()
 
 
-def describe(source: str) -> tuple[Fingerprint, Key]:
+def version(text: str, which: int) -> str:
+    """Return the first or the second version of a text in which «old|new» marks the edits."""
+    return re.sub("«(.*?)\\|(.*?)»", lambda match: match[which], text, flags=re.DOTALL)
+
+
+def describe(source: str, ignore: object = None) -> tuple[Fingerprint, Key]:
     variables = run(source)
     options = TaskOptions.build({"cache": True, **variables.get("options", {})})
-    fingerprint = Fingerprint(Subject("f", variables["f"], settings=read_settings()), options, {})
+    fingerprint = Fingerprint(
+        Subject("f", variables["f"], settings=read_settings(), ignore=Ignore.of(ignore)), options, {}
+    )
     return fingerprint, fingerprint.key(variables.get("x"))
 
 

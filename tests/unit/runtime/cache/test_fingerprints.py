@@ -20,7 +20,7 @@ from rustray._runtime.cache.comparison import SHARING, compare_variables, differ
 from rustray._runtime.cache.fingerprints import Fingerprint, Subject
 from rustray._runtime.cache.stamps import FINE_TICK_S, Paths, Use
 from rustray._runtime.cache.verdicts import State
-from tests.unit.runtime.cache.programs import describe, digest_of, rich, write
+from tests.unit.runtime.cache.programs import describe, digest_of, rich, version, write
 
 OPTIONS = TaskOptions()
 F = "def f(x): return x\n"
@@ -166,10 +166,6 @@ edit("column of texts", "", F + "import pandas\nx = pandas.DataFrame({'a': ['n.t
 edit("cell of a table", "", F + "import pandas\nx = pandas.DataFrame({'a': [«1|2»], 'b': ['u']})")
 
 
-def version(text: str, which: int) -> str:
-    return re.sub("«(.*?)\\|(.*?)»", lambda match: match[which], text, flags=re.DOTALL)
-
-
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.slow] * ("pandas" in EDITS[name][1])) for name in EDITS]
 )
@@ -287,7 +283,16 @@ def test_keys_and_columns_are_not_folders() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("value", ["DataFrame({'a': ['n.txt'], 'b': [1]})", "Series(['n.txt'])"])
+@pytest.mark.parametrize(
+    "value",
+    [
+        "DataFrame({'a': ['n.txt'], 'b': [1]})",
+        "Series(['n.txt'])",
+        "scan_csv('n.txt').head()",
+        "scan_csv(['m.txt', './' * 20 + 'n.txt'])",
+        "scan_csv('./' * 200 + '*.txt')",
+    ],
+)
 def test_paths_in_polars(value: str) -> None:
     pytest.importorskip("polars")
     digests = set()
@@ -504,3 +509,34 @@ def test_a_large_package_that_only_tasks_import_counts_as_a_whole(
         assert "the package big" in fingerprint.parts
         digests.append(fingerprint.digest)
     assert digests[0] == digests[1] != digests[2]
+
+
+AUTORELOAD = """
+import os, pathlib, sys
+from IPython import InteractiveShell
+from tests.unit.runtime.cache.programs import describe
+
+sys.path.insert(0, os.getcwd())
+shell = InteractiveShell.instance()
+for cell in "%load_ext autoreload", "%autoreload 2", "import m", "pass":
+    shell.run_cell(cell)
+file = pathlib.Path("m.py")
+if "111" in file.read_text():
+    file.write_text(file.read_text().replace("111", "2"))
+    shell.run_cell("pass")
+assert shell.ev("m.f(0)") == 4
+print([describe("from m import f", ignore)[0].digest.hex() for ignore in (None, ["m"])])
+"""
+
+
+@pytest.mark.slow
+def test_a_restart_after_autoreload_has_the_same_key() -> None:
+    write(
+        {
+            "m.py": "import math\nclass A:\n def m(self, n=1): return math.floor(111)\ndef f(x): return A().m() + sum(111 for _ in 'a')\n"
+        }
+    )
+    variables = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[4]), "IPYTHONDIR": ".ipython"}
+    command = [sys.executable, "-c", AUTORELOAD]
+    patched, restarted = (subprocess.check_output(command, env=variables, text=True) for _run in range(2))
+    assert patched == restarted

@@ -1,0 +1,9 @@
+"""The random streams of a map, as docs/map.md describes them."""
+
+from __future__ import annotations
+
+import numpy as np
+
+
+def streams_of(rng: np.random.Generator, count: int) -> list[np.random.Generator]:
+    return np.random.default_rng(int.from_bytes(rng.bytes(16))).spawn(count)
