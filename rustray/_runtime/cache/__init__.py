@@ -3,7 +3,7 @@
 1. The cache compares code and variables. `resume` compares only the variables.
 2. Each part has its own hash, and a message names it as `ignore` takes it.
 3. `ignore` hides only what it names. Code always counts, and so does an object that another variable also has.
-4. A run saves all its variables, so `resume` can ignore them later. A cached value belongs to its list of ignored names.
+4. A run saves all its variables, so `resume` can ignore them later. What is saved with `ignore` needs it again.
 5. The modules that workers have imported are code, and the files that their imports have read are inputs.
 6. A heuristic chooses only the advice in a message, and never a value.
 

@@ -29,6 +29,7 @@ MAPPED = "\nmapped"
 SOURCES = "the module ", "the package "
 """The beginnings of the parts for the source of local modules."""
 MAX_TITLES = 8
+_WAS_IGNORED = "\nwas ignored"
 _IN = "\nmember of "
 
 
@@ -83,6 +84,10 @@ class Ignore:
             return False
         return any(parent in self.names for parent in with_parents(name))
 
+    def marks(self) -> dict[str, bytes]:
+        """Return further parts for a saved run. It may contain reused values, for which these names were different."""
+        return {f"`{name}`{_WAS_IGNORED}": b"" for name in self.names}
+
     def applied_to(self, parts: Parts) -> Parts:
         return {part: digest for part, digest in parts.items() if not self.covers(part)}
 
@@ -132,6 +137,7 @@ def differences(before: Parts, now: Parts) -> list[str]:
 def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Verdict:
     """Compare the variables of an earlier run with the present ones, for `resume`."""
     parts = differing(ignore.applied_to(before), ignore.applied_to(now))
+    parts += [part for part in ignore.applied_to(before) if part.endswith(_WAS_IGNORED)]
     if not parts:
         return SAME
     changes = []
@@ -139,7 +145,9 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
     for part in parts:
         old = before.get(part, b"")
         new = now.get(part, b"")
-        if NOT_HASHED in (old[OUTSIDE], new[OUTSIDE]):
+        if part.endswith(_WAS_IGNORED):
+            doubts.append(f"the earlier run has ignored {title_of(part)}")
+        elif NOT_HASHED in (old[OUTSIDE], new[OUTSIDE]):
             doubts.append(f"{title_of(part)} cannot be compared")
         elif old != new and old[OUTSIDE] == new[OUTSIDE]:
             doubts.append(f"{title_of(part)} differs inside an object of a library")

@@ -92,7 +92,7 @@ def observations() -> list[Observation]:
 
 @functools.cache
 def _install() -> None:
-    """A hook cannot be removed, and it slows some libraries down. So only a map or `per_worker` installs it."""
+    """A hook cannot be removed, and it slows some libraries down. So it is installed at its first use."""
     sys.addaudithook(_on_audit_event)
     report_file_events(_on_event)
 

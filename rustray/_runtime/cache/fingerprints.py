@@ -116,7 +116,7 @@ class Fingerprint:
     Attributes
     ----------
     variables, strings, identities, ignorable
-        See `PartHasher`. They do not depend on `ignore`, because a later run may ignore other names.
+        See `PartHasher`. `ignore` removes nothing from them, because a later run may ignore other names.
     parts, digest
         All that the cache compares, and its hash.
     doubt
@@ -144,7 +144,7 @@ class Fingerprint:
         self.unhashed: tuple[str, ...] = ()
         if whole.ignorable.issuperset(map(name_of, for_cache.doubts)):
             self.unhashed = names_for(for_cache.doubts)
-        self.variables = whole.variables
+        self.variables = whole.variables | subject.ignore.marks()
         self.ignorable = whole.ignorable
         self.identities = whole.identities
         self.strings: Collection[str] = whole.strings

@@ -59,11 +59,7 @@ class Output:
             case Logged() if self._is_driver:
                 return handle_record(notice.record)
             case ModuleNote() if self._is_driver:
-                if self._topics.issuperset(notice.topics) or (notice.is_advice and is_hidden(notice.text)):
-                    return
-                self._topics.update(notice.topics)
-                notice = Printed("stderr", f"rustray: {notice.text}\n")
-                name = ""
+                return self._show_once(task, notice)
             case Samples() if add := self.profiles.get(notice.profile):
                 return add(notice)
             case Printed() if task is not None:
@@ -72,6 +68,16 @@ class Output:
                 if (bar := bars.read_bar(notice.kind, notice.text)) is not None:
                     self.bars.take(bar, task)
         self._show(task, notice, name)
+
+    def _show_once(self, task: Task | None, note: ModuleNote) -> None:
+        if self._topics.issuperset(note.topics) or (note.is_advice and is_hidden(note.text)):
+            return
+        self._topics.update(note.topics)
+        line = Printed("stderr", f"rustray: {note.text}\n")
+        if task is not None and task.output is not None:
+            task.output(line, "", task)
+        else:
+            self._show(task, line, name="")
 
     def text_of(self, number: int) -> str:
         return str(self.logs.of(number))

@@ -402,8 +402,7 @@ def f(x):
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
         with server.accept()[0] as peer:
             peer.sendall(bytes(9000))
-            return len(os.read(client.fileno(), 9000))
-"""
+            return len(os.read(client.fileno(), 9000))"""
     for x in range(4):  # the first call in each worker also imports modules
         assert not sweep(source, [x])._state.sentences()
 

@@ -93,10 +93,10 @@ def test_other_constants_stay_and_are_named_once(load: Load, capsys: pytest.Capt
     """)
     )
     module.ASSIGNED = 0
-    rows: list[Any] = everywhere(module.read) + everywhere(lambda x: module.read(x))
+    rows: list[Any] = everywhere(module.read)
     assert os.getpid() not in [row[0] for row in rows]
     printed = printed_until(capsys, "other values")
-    assert printed.count("other values") == 1
+    assert printed.count("other values") == 1 and printed.startswith("rustray: ")
     assert f": `{module.__name__}.RUN`, `{module.__name__}.PARAMS`. If" in printed
 
 

@@ -250,6 +250,15 @@ def test_a_cell_that_would_resume_nothing_stops_if_a_person_has_run_it(
     assert notebook.run(f"{line} --resume --ignore token\ntoken").value == "['new', 'oldold', 'old']"
 
 
+@pytest.mark.slow
+def test_a_cell_names_other_constants_once(notebook: Notebook, tmp_path: Path) -> None:
+    (tmp_path / "started.py").write_text("import time\nTIME = time.time()")
+    notebook.run(f"import sys\nsys.path.append({str(tmp_path)!r})\nimport started\nsys.path.pop()")
+    printed = notebook.run("%%remote --map 'n in range(3)'\nstarted.TIME").text["stderr"]
+    assert printed.startswith("rustray: ") and printed.count("`started.TIME`") == 1
+    assert not notebook.run("%%remote\nstarted.TIME").text["stderr"]
+
+
 def test_a_cached_cell(notebook: Notebook) -> None:
     cell = "%%remote --map 'n in range({})' -o scaled --cache\nif n == 1: continue\nn * factor"
     notebook.run("factor = 2")

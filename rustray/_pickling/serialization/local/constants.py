@@ -61,9 +61,8 @@ def _text_of(value: Any, edited: Collection[Node] = ()) -> str | None:
         else:
             public = {name: inner for name, inner in node.state.attributes.items() if name[:1] != "_"}
             items = node.state.items
-            if isinstance(
-                items, dict
-            ):  # a table for look-ups is often made from a set, and its order is of no use
+            # A table for look-ups is often made from a set, and its order rarely matters.
+            if isinstance(items, dict):
                 items = {key: items[key] for key in sorted(items, key=describe_leaf)}
             parts += node.state._replace(attributes=public, items=items).parts()
     return ascii(texts)

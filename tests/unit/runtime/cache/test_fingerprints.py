@@ -533,7 +533,8 @@ print([describe("from m import f", ignore)[0].digest.hex() for ignore in (None, 
 def test_a_restart_after_autoreload_has_the_same_key() -> None:
     write(
         {
-            "m.py": "import math\nclass A:\n def m(self, n=1): return math.floor(111)\ndef f(x): return A().m() + sum(111 for _ in 'a')\n"
+            "m.py": "import math\nclass A:\n def m(self, n=1): return math.floor(111)\n"
+            "def f(x): return A().m() + sum(111 for _ in 'a')\n"
         }
     )
     variables = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[4]), "IPYTHONDIR": ".ipython"}

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import decimal
+import random
 from collections.abc import Iterator
+from typing import Any
 
+import pathspec
 import pytest
 
+from rustray._base.model.options import TaskOptions
 from rustray._runtime.cache.comparison import Ignore, differences
-from rustray._runtime.cache.fingerprints import Fingerprint
+from rustray._runtime.cache.fingerprints import Fingerprint, Subject
 from rustray._runtime.cache.ignoring import changes_to_itself, check_names
 from rustray._runtime.cache.observer import FileReport, ImportedFiles
 from rustray._runtime.cache.run_files import RunFiles, look_now, present_state
@@ -126,10 +130,12 @@ def test_the_code_of_an_ignored_module_counts(program: str, lab: str) -> None:
     assert before.digest != now.digest
 
 
-def test_ignore_changes_the_key_of_the_cache_but_not_the_saved_variables() -> None:
+def test_values_that_were_saved_with_ignore_need_it_again() -> None:
     program = "args = {«|'n': 1»}" + READS_ARGS
     ignoring = fingerprint(program, 2, ignore=["args.n"])
-    assert ignoring.variables == fingerprint(program, 2).variables
+    plain = fingerprint(program, 2)
+    assert ignoring.variables.items() >= plain.variables.items()
+    assert plain.compare(ignoring.variables)[:2] == (State.IN_DOUBT, "the earlier run has ignored `args.n`")
     assert ignoring.digest not in (fingerprint(program, 1).digest, fingerprint(program, 2).digest)
 
 
@@ -180,6 +186,47 @@ def test_an_unknown_name_is_an_error(name: str, message: str) -> None:
 def test_ignore_needs_names_and_not_values() -> None:
     with pytest.raises(OptionError, match="names as strings"):
         Ignore.of([True])
+
+
+def random_graph(seed: int) -> tuple[dict[str, object], list[dict[str, Any]]]:
+    """Return three variables with cycles, shared objects and long chains, and the nodes that `b` and `c` reach."""
+    rng = random.Random(seed)
+    nodes: list[dict[str, Any]] = [{"number": 0, "next": []} for _ in range(rng.choice([4, 12, 40]))]
+    for position, node in enumerate(nodes):
+        if rng.random() < 0.95:
+            node["next"] += nodes[position + 1 : position + 2]
+        if rng.random() < 0.2:
+            node["next"].append(rng.choice(nodes))
+    ignored, *reached = rng.sample(nodes, 3)
+    in_library = pathspec.PathSpec([])
+    vars(in_library)["node"] = reached[1]
+    variables = {"a": [ignored, in_library], "b": reached[0], "c": [in_library]}
+    for node in reached:  # the list grows during the loop
+        reached += [other for other in node["next"] if id(other) not in map(id, reached)]
+    return variables, reached
+
+
+@pytest.mark.parametrize("ignore", [[], ["a"]])
+def test_each_change_in_a_random_graph_counts(ignore: list[str]) -> None:
+    def of(variables: dict[str, object]) -> Fingerprint:
+        return Fingerprint(
+            Subject("cell", "a, b, c", variables, ignore=Ignore.of(ignore)), TaskOptions(cache=True), {}
+        )
+
+    for seed in range(25):
+        variables, reached = random_graph(seed)
+        before = of(variables)
+        assert before.digest == of(random_graph(seed)[0]).digest
+        rng = random.Random(seed)
+        for node in rng.choices(reached, k=3):
+            node["number"] = 1
+            now = of(variables)
+            assert now.digest != before.digest and now.compare(before.variables) is not SAME, seed
+            node["number"] = 0
+        node["next"].append(reached[0])
+        linked = of(variables)
+        node["next"][-1] = reached[1]
+        assert len({before.digest, linked.digest, of(variables).digest}) == 3, seed
 
 
 MODELS = """
