@@ -77,7 +77,7 @@ class Ignore:
                 raise OptionError(
                     f'ignore needs names as strings, such as ["args.resume"], but it got {type_text(name)}.'
                 )
-        return cls(tuple(sorted(set(option))))
+        return cls(tuple(sorted(set(map(str, option)))))
 
     def covers(self, part: str) -> bool:
         if not (self.names and (name := name_of(part))):
@@ -164,6 +164,12 @@ def names_for(parts: Iterable[str]) -> tuple[str, ...]:
     names = set(map(name_of, parts))
     if "" in names:
         return ()
+    return fewest_names(names)
+
+
+def fewest_names(wanted: Iterable[str]) -> tuple[str, ...]:
+    """Return a short list that covers these names. Many attributes or keys become the name of their variable."""
+    names = set(wanted)
     while len(names) > MAX_TITLES and (depth := max(name.count(".") for name in names)):
         names = {".".join(name.split(".")[:depth]) for name in names}
     return tuple(sorted(name for name in names if names.isdisjoint(with_parents(name)[1:])))

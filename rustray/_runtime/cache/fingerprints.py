@@ -115,7 +115,7 @@ class Fingerprint:
 
     Attributes
     ----------
-    variables, strings, identities, ignorable
+    variables, strings, identities, ignorable, cached_properties
         See `PartHasher`. `ignore` removes nothing from them, because a later run may ignore other names.
     parts, digest
         All that the cache compares, and its hash.
@@ -146,6 +146,7 @@ class Fingerprint:
             self.unhashed = names_for(for_cache.doubts)
         self.variables = whole.variables | subject.ignore.marks()
         self.ignorable = whole.ignorable
+        self.cached_properties = whole.cached_properties
         self.identities = whole.identities
         self.strings: Collection[str] = whole.strings
         if self._declared is not None:

@@ -16,7 +16,7 @@ from rustray._pickling.serialization.bindings import ABSENT, is_code
 from rustray._pickling.serialization.local import dependencies
 from rustray._pickling.serialization.local.writers import functions_in, writers_of
 from rustray._pickling.serialization.modules import LocalModule
-from rustray._runtime.cache.comparison import SOURCES, Parts, differing, name_of, names_for, with_parents
+from rustray._runtime.cache.comparison import SOURCES, Parts, differing, fewest_names, name_of, with_parents
 from rustray._runtime.cache.fingerprints import Fingerprint
 
 _FEW_VARIABLES = 3
@@ -31,7 +31,7 @@ def option_text(names: Iterable[str], *, is_cell: bool) -> str:
 
 def check_names(fingerprint: Fingerprint, map_name: str) -> None:
     """Raise OptionError for an unknown name. A name is also valid while it has no part, as for a default setting."""
-    names = {*fingerprint.ignorable, *os.environ, *setting_names()}
+    names = {*fingerprint.ignorable, *fingerprint.cached_properties, *os.environ, *setting_names()}
     known = {parent for name in names if name for parent in with_parents(name)}
     for name in fingerprint.ignore.names:
         if name not in known and not _is_in_module(name):
@@ -94,7 +94,7 @@ def changes_to_itself(before: Parts, fingerprint: Fingerprint) -> tuple[str, ...
         added = before.keys() ^ fingerprint.parts.keys()
         whole.update(part.split()[2] for part in added if part.startswith(SOURCES))
     packages = {name.partition(".")[0] for name in whole}
-    return names_for(f"`{name}`" for name in own | packages)
+    return fewest_names(own | packages | fingerprint.cached_properties.intersection(map(name_of, parts)))
 
 
 def _seems_internal(name: str, local: LocalModule) -> bool:

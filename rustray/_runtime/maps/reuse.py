@@ -18,7 +18,7 @@ from typing import Any, Literal
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.ipykernel import is_interactive
-from rustray._runtime.cache.comparison import differences, listed
+from rustray._runtime.cache.comparison import differences, fewest_names, listed
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject
 from rustray._runtime.cache.ignoring import changes_to_itself, check_names, option_text
@@ -111,12 +111,15 @@ class Reuse:
 
     def _open_cache(self) -> None:
         fingerprint = self._fingerprint()
-        if fingerprint.doubt:
-            advice = self._ignore_advice("If the values do not depend on this", fingerprint.unhashed)
-            self._state.notes[f"The cache is not used: {fingerprint.doubt}.{advice}"] = None
-            return
         recorder = self._saver.recorder
         before = ResultTable(recorder.store).other_parts(recorder.name, fingerprint.digest)
+        if fingerprint.doubt:
+            names = fingerprint.unhashed
+            if names and before:  # a first local call may have made other changes too
+                names = fewest_names([*names, *changes_to_itself(before, fingerprint)])
+            advice = self._ignore_advice("If the values do not depend on this", names)
+            self._state.notes[f"The cache is not used: {fingerprint.doubt}.{advice}"] = None
+            return
         if before and before != fingerprint.parts:
             self._state.notes[f"Not from the cache: {self._reason_for_miss(before)}"] = None
         self.cache = recorder
@@ -134,7 +137,7 @@ class Reuse:
     def _ignore_advice(self, condition: str, names: Sequence[str]) -> str:
         if not names:
             return ""
-        option = option_text([*self._subject.ignore.names, *names], is_cell=self._is_cell)
+        option = option_text(dict.fromkeys([*self._subject.ignore.names, *names]), is_cell=self._is_cell)
         return f" {condition}, use {option}."
 
     def _open_runs(self) -> Verdict:
@@ -184,8 +187,8 @@ class Reuse:
             earlier |= self._from_given(indices, read.shown, cached.keys() | earlier.keys())
         known = self._pieces(Origin.CACHE, cached, inputs) + self._pieces(Origin.EARLIER, earlier, inputs)
         if known and (ignored := self._subject.ignore.names):
-            names = ", ".join(f"`{name}`" for name in ignored)
-            self._state.notes[f"Saved values are used without comparing {names}."] = None
+            quoted = ", ".join(f"`{name}`" for name in ignored)
+            self._state.notes[f"Saved values are used without comparing {quoted}."] = None
         if cached:
             self._saver.add_from_cache(inputs, cached)
         rest = [index for index in indices if index not in cached and index not in earlier]

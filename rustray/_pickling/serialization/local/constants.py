@@ -120,7 +120,8 @@ def report_differences(described: bytes, value: Any, cell: CodeType | None) -> N
     function = value
     if type(value) is functools.partial:
         function = value.func
-    search = hash((described, cell or getattr(function, "__code__", id(type(function)))))
+    code = cell or getattr(function, "__code__", None)
+    search = hash((described, code, id(type(function))))
     if search in _searched:
         return
     _searched.add(search)

@@ -368,6 +368,10 @@ def as_import() -> Iterator[None]:
     baseline.absorb(before, author=None)
 
 
+def set_up_modules() -> set[str]:
+    return {edit.path.module for edit in _setup_edits}
+
+
 def _repeat_setup(imported: Collection[str]) -> None:
     for source, path, edit in _setup_edits:
         local = modules.find(path.module)
