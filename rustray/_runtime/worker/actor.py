@@ -23,6 +23,7 @@ from rustray._pickling import serialization
 from rustray._runtime.client.actor_target import CALL, READY, TERMINATE, call_name, group_of
 from rustray._runtime.client.records import Entry, OutputChannel, Running
 from rustray._runtime.client.snapshots import ReceivedCode
+from rustray._runtime.worker import local_modules
 from rustray._runtime.worker.channel import Channel, Submitter, running
 from rustray._runtime.worker.executor import ArgumentLost, Executor, Exit, arguments_text, cancellation
 from rustray._runtime.worker.failures import kept_failures
@@ -197,6 +198,7 @@ class ActorHost:
 
     def _create_instance(self, lent: list[Entry]) -> None:
         # This is a separate function, so that the arguments are released before `borrowed` checks refs.
+        local_modules.become_actor()
         self._enter()
         if self.executor.files is not None:
             self.executor.files.before_task()

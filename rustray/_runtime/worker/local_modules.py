@@ -9,6 +9,14 @@ from rustray._base.wire.messages.tasks import ModuleNote
 from rustray._pickling.serialization.local import importer, notes
 from rustray._runtime.worker.channel import running
 
+_may_run_maps = True
+
+
+def become_actor() -> None:
+    """Observing slows a process down for good, and no later map asks for the imports of an actor."""
+    global _may_run_maps
+    _may_run_maps = False
+
 
 def install() -> None:
     importer.around_import = _around_import
@@ -21,7 +29,7 @@ def _around_import(module: ModuleType) -> contextlib.AbstractContextManager[obje
     from rustray._runtime.cache.imported import observing_import
 
     # A Dask worker also runs the tasks of other programs. A thread of an element has no running task.
-    is_ours = running.get() is not None or bool(observations())
+    is_ours = (_may_run_maps and running.get() is not None) or bool(observations())
     if is_ours and importer.working_directory():
         return observing_import(module)
     return contextlib.nullcontext()

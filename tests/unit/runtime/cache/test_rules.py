@@ -244,6 +244,7 @@ class Label(pydantic.BaseModel):
     def first(cls, boxes):
         return boxes[:{2}]
 
+Label.model_rebuild()
 labels = pydantic.TypeAdapter(list[Label])
 def f(x): return labels, Label
 """
