@@ -120,6 +120,9 @@ ABSENT = "absent"
 
 NODE_ID = "ray.io/node-id"
 """The label that contains the name of the node. Every node has it."""
+HAS_CPUS = "rustray/has-cpus"
+"""The label of a node that offers CPUs. Only the scheduler sees it, and its value is `YES`."""
+YES = "yes"
 
 
 class Match(NamedTuple):
@@ -188,6 +191,8 @@ def meets(labels: Mapping[str, str], matches: Iterable[Match]) -> bool:
 def match_text(match: Match) -> str:
     """Return a match as text, such as "label zone=a", "label zone in (a, b)" or "no label zone"."""
     key, operator, values = match
+    if match == (HAS_CPUS, IN, (YES,)):
+        return "CPUs"
     if operator in (EXISTS, ABSENT):
         return f"{'' if operator == EXISTS else 'no '}label {key}"
     if len(values) == 1:

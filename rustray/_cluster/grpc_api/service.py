@@ -409,7 +409,7 @@ def _close_opened(opened: concurrent.futures.Future[DriverSession]) -> None:
 
 def cluster_status(query: queries.Querier) -> pb.ClusterStatusReply:
     """Return the status of the cluster. `query` sends a query to the node or the head."""
-    total, available = query(queries.GetResources())
+    total, available, _launchable = query(queries.GetResources())
     return pb.ClusterStatusReply(
         total=total,
         available=available,

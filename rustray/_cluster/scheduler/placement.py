@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
-from rustray._base.model.resources import CPU, Match, Resources, match_text, meets
+from rustray._base.model.resources import CPU, HAS_CPUS, YES, Match, Resources, match_text, meets
 from rustray._cluster.scheduler.events import ANY_BUNDLE, ANYWHERE, Constraint
 from rustray._cluster.scheduler.ranked import Rank
 from rustray._cluster.scheduler.records import LENT, Domain, Node, Shape, capacity, dominant_share, visible
@@ -52,6 +52,8 @@ class Nodes:
 
     def add(self, name: str, total: Resources, labels: Mapping[str, str]) -> Node:
         self._joined += 1
+        if CPU in total:
+            labels = {**labels, HAS_CPUS: YES}
         total = capacity(total)
         node = Node(
             name,
