@@ -48,6 +48,8 @@ class Setting(NamedTuple):
         The devices that the worker sees. CUDA reads them when it starts.
     gpu_share
         The requested GPUs, such as 0.5. Libraries keep the memory of a GPU until their process ends.
+    shares_node
+        Whether its threads use CPUs that it has not reserved, as for a cell. Tasks and maps never get such a worker.
     """
 
     job: JobNumber
@@ -55,6 +57,7 @@ class Setting(NamedTuple):
     threads: int
     gpus: tuple[int, ...]
     gpu_share: float = 0.0
+    shares_node: bool = False
 
 
 @dataclass(eq=False, slots=True)

@@ -18,7 +18,7 @@ from rustray._base.wire.messages.client_node import (
 )
 from rustray._base.wire.messages.directions import NodeToHead
 from rustray._base.wire.messages.node_head import EndJob, JobInfo, JobStarted, KnownClass
-from rustray._cluster.node.clients import Clients, Setting, WorkerProcess
+from rustray._cluster.node.clients import Clients, WorkerProcess
 from rustray._cluster.node.environments import local_environment, remove_variables, save_variables
 from rustray._cluster.node.worker_pool import WorkerPool
 
@@ -60,8 +60,9 @@ class NodeJobs:
         self.by_number[job.number] = job
         self._welcome(job.driver, job)
         if driver.spec.get("prestart", True):
-            for _worker in range(self._prestart):
-                self._pool.put_idle(self._pool.start(Setting(job.number, b"", 1, ()), job))
+            for_tasks, *for_cells = self._pool.usual_settings(job)
+            for setting in [for_tasks] * self._prestart + for_cells:
+                self._pool.put_idle(self._pool.start(setting, job))
 
     def on_job(self, job: JobInfo) -> None:
         if job.number not in self.by_number:

@@ -120,6 +120,8 @@ class WorkerLeases:
         recipes = spec.get("recipes", ())
         gpus = self._gpus.take(number, share, self._pool.appeal_of_gpus(recipes) if share else Counter())
         setting = Setting(job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus, share)
+        if processes := spec.get("processes_on_node"):
+            setting = self._pool.with_node_cpus(setting, self._jobs.by_number[job], processes)
         zygote = self._pool.warm.find(setting, spec)
 
         def is_usable(worker: WorkerProcess) -> bool:

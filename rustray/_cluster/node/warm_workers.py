@@ -1,4 +1,4 @@
-"""Keeps a warm zygote for each job (`node.warm_zygote`), and decides which workers come from it."""
+"""Keeps the warm zygotes of each job (`node.warm_zygote`), and decides which workers come from them."""
 
 from __future__ import annotations
 
@@ -121,40 +121,42 @@ class WarmZygotes:
 
     def __init__(self, spawner: Spawners) -> None:
         self._spawner = spawner
-        self._by_job: dict[JobNumber, JobZygote] = {}
+        self._by_setting: dict[Setting, JobZygote] = {}
 
     @property
     def size(self) -> int:
         """Their memory in bytes."""
-        return sum(zygote.progress.size for zygote in self._by_job.values())
+        return sum(zygote.progress.size for zygote in self._by_setting.values())
 
-    def preload(self, imports: ProgramImports, environment: Environment) -> None:
+    def preload(self, setting: Setting, imports: ProgramImports, environment: Environment) -> None:
         env = environment["runtime_env"] or {}
         if "packages" in env or needs_interpreter(env.get("env_vars", {})):
             return
         if "is_elsewhere" in environment and env.get("origins"):
             return  # only workers receive these files
-        if imports.job not in self._by_job or self._by_job[imports.job].imports.key != imports.key:
-            self.end(imports.job)
-            self._by_job[imports.job] = JobZygote(self._spawner, imports, environment)
-        self._by_job[imports.job].extend(imports)
+        zygote = self._by_setting.get(setting)
+        if zygote is None or zygote.imports.key != imports.key:
+            if zygote is not None:
+                zygote.close()
+            zygote = self._by_setting[setting] = JobZygote(self._spawner, imports, environment)
+        zygote.extend(imports)
 
     def find(self, setting: Setting, spec: ClassSpec) -> JobZygote | None:
         """Return a zygote that is ready, and whose imports have seen what the imports of this class would see."""
-        zygote = self._by_job.get(setting.job)
-        if zygote is None or zygote.ready is None or setting.threads != 1 or setting.gpus:
+        zygote = self._by_setting.get(setting._replace(env_key=b""))
+        if zygote is None or zygote.ready is None:
             return None
         own = zygote.environment["runtime_env"]
         is_same = _seen_by_imports(spec.get("runtime_env") or own) == _seen_by_imports(own)
         return zygote if is_same and spec.get("import_key") == zygote.imports.key else None
 
     def end(self, job: JobNumber) -> None:
-        if (zygote := self._by_job.pop(job, None)) is not None:
-            zygote.close()
+        for setting in [setting for setting in self._by_setting if setting.job == job]:
+            self._by_setting.pop(setting).close()
 
     def end_all(self) -> bool:
         """Return whether there was a zygote. A job gets a new one with its next `ProgramImports`."""
-        jobs = list(self._by_job)
+        jobs = {setting.job for setting in self._by_setting}
         for job in jobs:
             self.end(job)
         return bool(jobs)

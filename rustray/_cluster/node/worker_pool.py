@@ -56,6 +56,8 @@ THREAD_VARIABLES = """OMP_NUM_THREADS OPENBLAS_NUM_THREADS MKL_NUM_THREADS NUMEX
     VECLIB_MAXIMUM_THREADS LOKY_MAX_CPU_COUNT""".split()
 """Environment variables from which libraries read how many threads to start. PyTorch, Arrow and LightGBM use
 the first. joblib uses the last for `n_jobs=-1`."""
+FOLLOWING_OPENMP = "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS", "BLIS_NUM_THREADS"
+"""Without these variables, their libraries read OMP_NUM_THREADS."""
 
 
 VISIBLE_DEVICES = os.environ.get("CUDA_VISIBLE_DEVICES")
@@ -86,7 +88,7 @@ class WorkerPool:
     """The workers of a node. Idle workers retire after a while, except the `keep` most recently used ones.
 
     `connect` is called with (worker, socket, job, GPUs) before a worker starts. The worker has the other end of the
-    socket.
+    socket. The node offers `cpus`.
     """
 
     def __init__(
@@ -96,7 +98,9 @@ class WorkerPool:
         connect: Callable[[WorkerProcess, socket.socket, JobInfo, list[int | str]], None],
         logs: WorkerLogs,
         keep: int,
+        cpus: int = 1,
     ) -> None:
+        self._cpus = cpus
         self._spawner = spawner
         self._clients = clients
         self._connect = connect
@@ -134,6 +138,12 @@ class WorkerPool:
     def _environment(self, setting: Setting, job: JobInfo) -> Environment:
         env = worker_variables(os.environ, job.environment["env"])
         threads = str(setting.threads)
+        if setting.shares_node:
+            for name in FOLLOWING_OPENMP:  # the user's limit holds, as in the kernel
+                env.setdefault(name, env.get("OMP_NUM_THREADS", threads))
+            env.setdefault(
+                "NUMEXPR_MAX_THREADS", str(max(64, setting.threads))
+            )  # by default, it refuses more than 64
         for name in THREAD_VARIABLES:
             env.setdefault(name, threads)
         devices = ",".join(map(str, _gpu_names(setting))) or VISIBLE_DEVICES
@@ -144,9 +154,24 @@ class WorkerPool:
         env[JOB_VARIABLE] = self._name_of(setting.job)
         return {**job.environment, "env": env}
 
+    def with_node_cpus(self, setting: Setting, job: JobInfo, processes: int) -> Setting:
+        """Return the setting for one of the `processes` that divide the CPUs of this node, within the job's limit."""
+        cpus = min(self._cpus, job.environment.get("max_cpus", self._cpus))
+        threads = max(1, int(cpus // processes))
+        return setting._replace(threads=threads, shares_node=threads > 1)
+
+    def usual_settings(self, job: JobInfo) -> list[Setting]:
+        """Return the setting of a task without options. That of a cell follows, if the job needs another one."""
+        for_tasks = Setting(job.number, b"", 1, ())
+        for_cells = self.with_node_cpus(for_tasks, job, processes=1)
+        if job.environment.get("has_cells") and for_cells != for_tasks:
+            return [for_tasks, for_cells]
+        return [for_tasks]
+
     def preload(self, job: JobInfo, imports: ProgramImports) -> None:
-        """Import modules in advance for the workers of a job that have one thread and no GPU."""
-        self.warm.preload(imports, self._environment(Setting(job.number, b"", 1, ()), job))
+        """Import modules in advance. Libraries fix their threads at their import, so each setting needs a zygote."""
+        for setting in self.usual_settings(job):
+            self.warm.preload(setting, imports, self._environment(setting, job))
 
     def _fork(self) -> None:
         """Start the processes whose GPUs are free."""
@@ -201,6 +226,9 @@ class WorkerPool:
     def _retire_idle(self, now: float) -> None:
         """Retire the workers that have been idle for a while. They were started for a burst or for blocked workers."""
         idle = [worker for worker in self._idle_workers() if not worker.labels]
+        # A map must not push out the worker of the last cell, which has imported the notebook's packages.
+        if of_cells := [worker for worker in idle if worker.setting.shares_node]:
+            idle.remove(of_cells[-1])
         for worker in idle[: max(0, len(idle) - self._keep)]:
             if now - worker.idle_since > RETIRE_AFTER_S:
                 self.retire(worker)

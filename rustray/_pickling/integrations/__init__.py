@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any, NamedTuple
+
 from rustray.stable import stable_name
 
 Reduced = tuple[object, ...] | str
@@ -39,6 +40,8 @@ class SettingsAccess(NamedTuple):
     """Sets some of them."""
     defaults: Callable[[], Settings] = dict
     """Returns the values that need not be sent."""
+    receive: Callable[[Settings, Settings], object] | None = None
+    """Replaces `apply` for the changes of a remote cell in the notebook. It gets the old and the new values."""
 
 
 def class_not_sendable(cls: type, description: str) -> NotSendable:

@@ -74,3 +74,12 @@ def _fill(widget: Widget, state: _State) -> None:
     vars(widget).update(state.attributes)
     for call, name, event in state.observers:
         widget.observe(call, All if name is None else name, event)
+
+
+def receive_without_events(widget: Widget) -> None:
+    """Handle the messages of one widget without IPython's events `pre_execute` and `post_execute`.
+
+    ipykernel 7 handles a message while a cell awaits. At `post_execute`, matplotlib would close that cell's figures.
+    """
+    if widget.comm is not None:
+        widget.comm.handle_msg = widget._handle_msg

@@ -17,8 +17,8 @@ from typing import Any
 
 from rustray._base.system.modules import imported
 
-Seed = int | dict[str, Any]
-"""A number, or the state of a `SeedSequence` of NumPy."""
+Seed = int | dict[str, Any] | bytes
+"""A number, the state of a `SeedSequence` of NumPy, or a result of `dump_state` for a stream that continues there."""
 
 _KINDS = {("random", "Random"), ("numpy", "RandomState"), ("numpy", "Generator"), ("torch", "Generator")}
 
@@ -73,6 +73,9 @@ def restorer(generator: Any) -> Callable[[], None]:
 
 def start_stream(generator: Any, seed: Seed, index: int) -> None:
     """Set the state of a worker's copy to the stream with this index."""
+    if isinstance(seed, bytes):
+        load_state(generator, seed)
+        return
     match _kind(generator):
         case "random", _:
             generator.seed(f"{seed} {index}")
@@ -130,7 +133,7 @@ def load_state(generator: Any, state: bytes) -> None:
                 _sequence(generator).__init__(**sequence)
 
 
-def _number(seed: Seed, index: int) -> int:
+def _number(seed: object, index: int) -> int:
     return random.Random(f"torch {seed} {index}").getrandbits(63)
 
 

@@ -1,4 +1,4 @@
-"""The attributes that objects set when they are only read. Such a change deserves no message.
+"""The attributes that objects set when they are only read. A cell does not return an object for such a change.
 
 This file imports none of the libraries.
 """

@@ -41,6 +41,16 @@ WITH_SETTINGS = (
     *("rdkit.Chem", "warnings", "xarray"),
 )
 """The modules that have the settings."""
+SETTINGS_CLASSES = frozenset(
+    {
+        "matplotlib.RcParams",
+        "mpmath.ctx_mp.MPContext",
+        "pandas._config.config.DictWrapper",
+        "plotly.io._renderers.RenderersConfig",
+        "plotly.io._templates.TemplatesConfig",
+    }
+)
+"""An assignment inside such an object changes a setting. So a cell prints no note that its module has changed."""
 WITH_WORKER_SETUP = ("IPython", "cvxpy", "duckdb", "joblib.parallel", "loguru", "matplotlib", "tqdm.notebook")
 """The modules after whose import the setup runs."""
 

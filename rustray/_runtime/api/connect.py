@@ -17,6 +17,7 @@ from rustray._base.model import option_checks
 from rustray._base.model.options import job_options
 from rustray._base.system import batch_jobs
 from rustray._base.system.limits import raise_file_limit
+from rustray._base.system.modules import ipython_shell
 from rustray._base.text.table import html_table
 from rustray._base.wire import builds
 from rustray._base.wire.codec import from_plain
@@ -26,6 +27,7 @@ from rustray._base.wire.messages.specs import JobOptions, JobSpec
 from rustray._cluster.deploy import discovery, processes, registry
 from rustray._cluster.deploy.registry import socket_path
 from rustray._pickling import serialization
+from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._pickling.integrations.logging import LoggingConfig
 from rustray._runtime.api import debug, engine_addresses
 from rustray._runtime.api.functions import driver_environment
@@ -100,6 +102,13 @@ class Context(dict[str, Any]):
         shutdown()
 
 
+class _NotebookContext(Context):
+    """The connection that a notebook already had. It stays open after a `with` block."""
+
+    def __exit__(self, *_exc: object) -> None:
+        pass
+
+
 def init(
     address: str | distributed.Client | distributed.deploy.Cluster | None = None,
     *,
@@ -124,6 +133,8 @@ def init(
     **others: object,
 ) -> Context:
     """Connect this process to a cluster. Without an address, start a cluster on this machine.
+
+    In a notebook that is already connected, a call without arguments uses that connection.
 
     Parameters
     ----------
@@ -205,9 +216,11 @@ def init(
     >>> rustray.init("head1:6380,head2:6380")  # a cluster in the network
     """
     global _server
+    arguments = locals().copy()
+    is_bare = all(arguments[name] is default for name, default in _INIT_DEFAULTS.items())
     for name in others:
         if name not in IGNORED_INIT:
-            raise option_checks.unknown_name("argument of init()", name, _INIT_NAMES)
+            raise option_checks.unknown_name("argument of init()", name, _INIT_DEFAULTS)
     if others.get("job_config") is not None:
         raise OptionError("job_config is not supported. Pass namespace= and runtime_env= to init() instead.")
     if others.get("local_mode"):
@@ -233,6 +246,8 @@ def init(
         if session is not None and session.ended is None:
             if ignore_reinit_error:
                 return _context(session)
+            if is_bare and kernel_shell() is not None and not session.is_worker:
+                return _NotebookContext(_context(session))
             raise SessionError.already_a_worker() if session.is_worker else SessionError.already_initialised()
         if session is not None:
             shutdown()
@@ -400,6 +415,9 @@ def _connect(
         "options": from_plain(terms, JobOptions),
         **driver_environment(),
     }
+    hello["environment"]["has_cells"] = ipython_shell() is not None
+    if "max_cpus" in terms:
+        hello["environment"]["max_cpus"] = terms["max_cpus"]
     process_context = ProcessContext()
     if runtime_env:
         prepared = runtime_envs.prepare(runtime_env, os.path.dirname(path))
@@ -469,7 +487,11 @@ def _context(session: Session) -> Context:
     )
 
 
-_INIT_NAMES = [name for name in inspect.signature(init).parameters if name != "others"]
+_INIT_DEFAULTS = {
+    name: parameter.default
+    for name, parameter in inspect.signature(init).parameters.items()
+    if name != "others"
+}
 set_auto_init(lambda: (init(), current())[1])
 
 

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable
 
 from rustray._base.system.files import module_path
+from rustray._pickling.integrations.cython import magic_folders
 
 
 class ModuleChanges:
@@ -40,4 +41,5 @@ class ModuleChanges:
         # A relative path keeps the meaning that it had at its first import, also in another working directory.
         added = [path for path in module_path() if path and path not in self._path]
         folders = [getattr(sys.path_importer_cache.get(path), "path", path) for path in added]
+        folders += magic_folders()
         return [os.path.abspath(path) for path in folders if os.path.exists(path)], self._updates

@@ -94,6 +94,8 @@ def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> P
         spec["constraint"] = constraint
     if options.priority:
         spec["priority"] = options.priority
+    if options._processes_on_node:
+        spec["processes_on_node"] = options._processes_on_node
     if isinstance(options, TaskOptions):
         if not options.preemptible:
             spec["preemptible"] = False

@@ -8,7 +8,14 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from rustray._pickling.integrations.random_numbers import Seed, restorer, state_of, take_seed
+from rustray._pickling.integrations.random_numbers import (
+    Seed,
+    dump_state,
+    load_state,
+    restorer,
+    state_of,
+    take_seed,
+)
 from rustray._pickling.serialization import Packed
 from rustray._pickling.serialization.random_generators import on_generator
 from rustray._pickling.serialization.snapshot import PackedSnapshot
@@ -56,9 +63,12 @@ class Splitter:
         The number of elements, or None for an iterator.
     block
         Whether the driver waits for the end. Otherwise its later numbers would depend on the time of the end.
+    continues
+        Whether the only element continues the generators themselves, as local code would. See `continue_from`.
     """
 
-    def __init__(self, total: int | None, block: bool) -> None:
+    def __init__(self, total: int | None, block: bool, continues: bool = False) -> None:
+        self._continues = continues
         self._total = total
         self._block = block
         self._splits: dict[int, _Split] = {}
@@ -72,13 +82,22 @@ class Splitter:
         for generator in taken.generators:
             if id(generator) not in self._splits:
                 restore = restorer(generator)
-                seed = take_seed(generator, count)
+                if self._continues:
+                    seed: Seed = dump_state(generator)
+                else:
+                    seed = take_seed(generator, count)
                 self.seeds[id(generator)] = seed
                 self._splits[id(generator)] = _Split(
                     len(self._splits), generator, seed, restore, state_of(generator)
                 )
         splits = [self._splits[id(generator)] for generator in taken.generators]
         return SeededSnapshot(taken.packed, [(split.number, split.seed) for split in splits])
+
+    def continue_from(self, states: dict[int, bytes]) -> None:
+        """Give the generators the `Outcome.generator_states`."""
+        for split in self._splits.values():
+            if split.number in states:
+                load_state(split.generator, states[split.number])
 
     def end(self, count: int) -> None:
         """The map has ended after `count` inputs."""

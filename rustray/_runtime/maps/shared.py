@@ -7,7 +7,7 @@ from time import perf_counter, thread_time
 from types import CodeType
 from typing import Any
 
-from rustray._pickling.integrations.random_numbers import Seed, start_stream, state_of
+from rustray._pickling.integrations.random_numbers import Seed, dump_state, start_stream, state_of
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.copies import Copy
 from rustray._runtime.cache.holders import memo_of
@@ -79,6 +79,14 @@ class SharedCopy:
         finally:
             if drawn := [number for number, generator, state in before if state_of(generator) != state]:
                 self.drawn[index] = drawn
+
+    def continued_states(self) -> dict[int, bytes]:
+        """Return `Outcome.generator_states`."""
+        return {
+            number: dump_state(generator)
+            for number, generator, seed in self.streams
+            if isinstance(seed, bytes)
+        }
 
     def change(self) -> str:
         """Return the name of a variable that the elements have changed, or "". It is only for a note."""

@@ -11,6 +11,7 @@ import gc
 import json
 import os
 import socket
+import sys
 from collections import UserDict
 from collections.abc import Callable
 from types import FunctionType
@@ -109,8 +110,10 @@ class WorkspaceRank:
             os.environ.setdefault("GLOO_SOCKET_IFNAME", socket.if_indextoname(1))  # the loopback interface
             listen_on_loopback()
 
-    def prepare(self) -> Names:
+    def prepare(self, module_folders: list[str]) -> Names:
         """Drop the notebook's variables of the last cell, and return what the kernel needs for the next one."""
+        # Other workers are replaced if the notebook finds modules in a new folder.
+        sys.path.extend(folder for folder in module_folders if folder not in sys.path)
         self._give_back()
         read: set[str] = set()
         # A function may be anywhere: in a class of which only an instance is left, in a list, or in a library.

@@ -29,15 +29,17 @@ from rustray._base.errors import (
 )
 from rustray._base.model import option_checks as check
 from rustray._base.model.ids import WORKSPACE_PREFIX
-from rustray._base.model.options import TaskOptions
+from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy
 from rustray._base.text import amounts, close_text
 from rustray._base.wire.messages.queries import FindGroup, ListGroups, ListLaunches, ListNodes
+from rustray._pickling.integrations.cython import magic_folders
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.capacity import nodes_with_cpus
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, auto_init, current
@@ -68,6 +70,9 @@ QUIET_S = 3.0
 """After this many seconds, a line shows what a run is waiting for."""
 PENDING_S = 0.5
 """The same for a workspace that lacks resources."""
+POLL_S = 0.05
+SMALLEST_BUNDLE: dict[str, float] = {"memory": 1 << 20}
+"""For a rank that reserves nothing, because the bundle of a placement group cannot be empty."""
 
 Options = dict[str, Any]
 """The arguments of `Workspace` besides its name."""
@@ -97,7 +102,8 @@ class Workspace:
     ranks
         The number of processes. They get the environment variables of `torchrun`, and `run` returns a list.
     num_cpus, num_gpus, memory, resources
-        Reserved for each rank until `close`. The default is one CPU.
+        Reserved for each rank until `close`. Without `num_cpus`, no CPU is reserved, and the ranks on a node divide its
+        CPUs among their threads.
 
     Raises
     ------
@@ -258,7 +264,7 @@ def _prepare(name: str, given: Options) -> Prepared:
             _note(f"This notebook starts a new workspace {name!r}.{hint}")
         _check_size(name, wanted)
         kv.put(f"{key}/options", json.dumps(wanted).encode())
-        group = placement_group([_bundle(wanted)] * (wanted["ranks"] or 1), name=key, lifetime=_lifetime())
+        group = _create_group(key, wanted)
         try:
             return _prepare_ranks(name, wanted, group, is_new=True)
         except BaseException:  # otherwise the group would take its resources later
@@ -273,6 +279,35 @@ def _prepare(name: str, given: Options) -> Prepared:
                 f"rustray.Workspace({name!r}).close()"
             )
     return _prepare_ranks(name, options, group, is_new=False)
+
+
+def _create_group(key: str, options: Options) -> PlacementGroup:
+    count = options["ranks"] or 1
+    reserved = _reserved(options)
+    selectors = None
+    strategy = "PACK"
+    if options["num_cpus"] is None or not reserved:
+        selectors = [nodes_with_cpus()] * count  # a login node must not compute
+        cpus = [node["resources"].get("CPU", 0) for node in current().requests.query(ListNodes())]
+        # No reservation keeps these ranks from crowding on one node.
+        if count > max(cpus, default=0):
+            strategy = "SPREAD"
+    bundles = [reserved or SMALLEST_BUNDLE] * count
+    return placement_group(bundles, strategy, name=key, lifetime=_lifetime(), bundle_label_selector=selectors)
+
+
+def _ranks_on_node(name: str, group: PlacementGroup, rank: int) -> int:
+    """Return how many ranks run on the node of this rank. This waits until the group has its nodes."""
+    if group.bundle_count == 1:
+        return 1
+    explain_at = time.monotonic() + PENDING_S
+    # After the loss of a node, `group.ready()` would not wait for the missing bundles.
+    while (details := placement_group_table(group))["state"] not in ("CREATED", "REMOVED"):
+        if time.monotonic() > explain_at and _explain_missing_resources(name, group):
+            explain_at = math.inf
+        time.sleep(POLL_S)
+    nodes = list(details["bundles_to_node_id"].values())
+    return nodes.count(nodes[rank])
 
 
 def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: bool) -> Prepared:
@@ -294,8 +329,10 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
                 "lifetime": "detached",
                 "scheduling_strategy": strategy,
             }
+            if options["num_cpus"] is None:
+                placed["_processes_on_node"] = _ranks_on_node(name, group, rank)
             actors.append(core.remote(**placed)(WorkspaceRank).remote(key))
-    refs = [actor.prepare.remote() for actor in actors]
+    refs = [actor.prepare.remote(magic_folders()) for actor in actors]
     _explain_wait(name, group, refs)
     names: list[Names] = core.get(refs)
     if ranks.gives_lists:
@@ -316,15 +353,23 @@ def _explain_wait(name: str, group: PlacementGroup, refs: list[ObjectRef]) -> No
     """Print what the ranks are waiting for. If they lack resources, only the user may be able to free them."""
     if not core.wait(refs, num_returns=len(refs), timeout=PENDING_S)[1]:
         return
+    if _explain_missing_resources(name, group):
+        return
+    if core.wait(refs, num_returns=len(refs), timeout=QUIET_S - PENDING_S)[1]:
+        advise(f"Waiting for the workspace {name!r}: it is starting, or an earlier run has not ended.")
+
+
+def _explain_missing_resources(name: str, group: PlacementGroup) -> bool:
+    """Return whether the group lacks resources."""
     if reason := placement_group_table(group)["reason"]:
         sentences = [f"Waiting for the workspace {name!r}: {reason}"]
         for row in current().requests.query(ListGroups(None)):
-            if row["name"].startswith(WORKSPACE_PREFIX) and row["state"] == "CREATED":
+            has_resources = row["state"] == "CREATED" and row["bundles"][0] != SMALLEST_BUNDLE
+            if row["name"].startswith(WORKSPACE_PREFIX) and has_resources:
                 namespace = "" if row["namespace"] == current().info["namespace"] else row["namespace"]
                 sentences.append(close_text(row["name"].removeprefix(WORKSPACE_PREFIX), namespace))
         _note(". ".join(sentences))
-    elif core.wait(refs, num_returns=len(refs), timeout=QUIET_S - PENDING_S)[1]:
-        advise(f"Waiting for the workspace {name!r}: it is starting, or an earlier run has not ended.")
+    return bool(reason)
 
 
 def rank_variables(machines: Sequence[RankMachine], rank: int) -> dict[str, str]:
@@ -356,23 +401,25 @@ def _checked(given: Options) -> Options:
         ranks = check.count(least=1)("ranks", ranks)
     options = TaskOptions.build(_resources(given))
     names = "num_cpus", "num_gpus", "memory", "resources"
-    return {"ranks": ranks} | {name: getattr(options, name) for name in names}
+    checked = {"ranks": ranks} | {name: getattr(options, name) for name in names}
+    if given.get("num_cpus") is None:
+        checked["num_cpus"] = None
+    return checked
 
 
 def _resources(options: Options) -> Options:
     return {name: value for name, value in options.items() if name != "ranks"}
 
 
-def _bundle(options: Options) -> dict[str, float]:
-    if bundle := TaskOptions.build(_resources(options)).resource_request():
-        return bundle
-    raise OptionError("A workspace must reserve something. If it mostly waits, use num_cpus=0.01.")
+def _reserved(options: Options) -> dict[str, float]:
+    return ActorOptions.build(_resources(options)).resource_request()
 
 
 def _check_size(name: str, options: Options) -> None:
     """Raise InfeasibleError if the ranks do not fit into the empty cluster, and no launcher can add nodes for them."""
     query = current().requests.query
-    bundle = _bundle(options)
+    # Without `num_cpus`, a CPU must exist for each rank, although it is not reserved.
+    bundle = TaskOptions.build(_resources(options)).resource_request()
     count = options["ranks"] or 1
 
     def free_capacity(size: Mapping[str, float]) -> int:

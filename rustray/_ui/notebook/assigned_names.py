@@ -16,17 +16,22 @@ def top_level(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
             yield from top_level(ast.iter_child_nodes(node))
 
 
-def edited_names(nodes: Iterable[ast.AST]) -> frozenset[str]:
-    """Return the variables whose parts are assigned or deleted, such as `df` for `df.loc[0, "a"] = 1`."""
-    names = set()
+def edited_paths(nodes: Iterable[ast.AST]) -> frozenset[tuple[str, ...]]:
+    """Return the dotted names whose parts are assigned or deleted, such as ("df", "loc") for `df.loc[0, "a"] = 1`."""
+    paths = set()
     for node in nodes:
         if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
             root = node.value
+            attributes: list[str] = []
             while isinstance(root, ast.Attribute | ast.Subscript):
+                if isinstance(root, ast.Attribute):
+                    attributes.insert(0, root.attr)
+                else:
+                    attributes.clear()
                 root = root.value
             if isinstance(root, ast.Name):
-                names.add(root.id)
-    return frozenset(names)
+                paths.add((root.id, *attributes))
+    return frozenset(paths)
 
 
 def deleted_names(nodes: Iterable[ast.AST]) -> frozenset[str]:

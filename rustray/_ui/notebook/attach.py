@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import threading
 from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from rustray import clusters
 from rustray._base.errors import RustRayError
@@ -29,7 +30,9 @@ from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.map_owner import ServerOwner
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
-from rustray._ui.notebook.variables.records import OUTPUTS
+from rustray._ui.notebook.variables.background import BackgroundCell
+from rustray._ui.notebook.variables.left_behind import left_behind
+from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -79,7 +82,7 @@ def attach() -> Attached:
 
     The refs of their values are added to `rustray_cells`. Their variables get their values as soon as these are
     available, unless the notebook already has a variable with this name. New output of running cells appears in the
-    current notebook cell.
+    current notebook cell. The variables of a background cell without `-o` wait for `%rustray get`.
 
     Raises
     ------
@@ -106,8 +109,8 @@ def attach() -> Attached:
     attached = {name: _attached(*item, name) for name, item in zip(names, found, strict=True)}
     if (shell := kernel_shell()) is not None:
         named_cells(shell.user_ns).update(Attached(attached))
-        for cell in reversed(attached.values()):
-            _bind_variables(shell, cell)
+        for label, cell in reversed(attached.items()):
+            _bind_variables(shell, label, cell)
     if found or not notebook_session().backend.is_native:
         return Attached(attached)
     return Attached({}, _other_clusters(), adoption_hint("cells of earlier kernels", _has_cells))
@@ -119,10 +122,15 @@ def _has_cells(notebook: str) -> bool:
     return bool(has_cell_server or saved_cells.names(notebook) or find_remaining_server(notebook))
 
 
-def _bind_variables(shell: InteractiveShell, cell: AttachedCell) -> None:
+def _bind_variables(shell: InteractiveShell, label: str, cell: AttachedCell) -> None:
     """Assign the variables of a cell that the notebook does not have, as soon as the cell has ended."""
     threads = []
-    if cell.state.wanted == OUTPUTS:
+    if cell.state.wanted == BACKGROUND_OUTPUTS:
+        if cell.results:
+            refs = cast("Sequence[ObjectRef]", cell.results)
+            table = left_behind(shell.user_ns)
+            table.add_background(BackgroundCell(label, cell.card.state, refs, assigned=set(table.groups())))
+    elif cell.state.wanted == OUTPUTS:
         if cell.results:
             arguments = shell, cell.state.name, *cell.results[1:]
             threads.append(threading.Thread(target=_bind_returned, args=arguments, daemon=True))
@@ -140,7 +148,10 @@ def _bind_variables(shell: InteractiveShell, cell: AttachedCell) -> None:
 
 def _bind_returned(shell: InteractiveShell, cell: str, returned: ObjectRef, stored: ObjectRef) -> None:
     with contextlib.suppress(RustRayError):  # the card shows the error of the cell
-        arrival.receive(shell, cell, core.get(returned), stored, is_attached=True)
+        # This kernel has its own settings, random numbers and variables.
+        variables = dataclasses.replace(core.get(returned), random_states={}, settings={})
+        conflicts = {*shell.user_ns, *left_behind(shell.user_ns).groups()}
+        arrival.receive(shell, cell, variables, stored, conflicts)
 
 
 def _bind_value(variables: dict[str, Any], name: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 import time
 from html import escape
 
@@ -16,7 +17,8 @@ from rustray._runtime.console.bars import laid_out
 from rustray._runtime.maps.card import MapCard
 from rustray._runtime.maps.records import Status
 from rustray._runtime.maps.state import MapState
-from rustray._ui.notebook.variables.records import OUTPUTS
+from rustray._ui.notebook.variables.background import waiting_names
+from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
 
 CARD_S = 2.0
 """A cell without output for this many seconds gets a card. A card would disturb the output of other cells."""
@@ -39,6 +41,10 @@ class CellCard(MapCard):
         Whether the kernel is sending the variables.
     value
         The ref of a background cell.
+    expected
+        See `background.waiting_names`.
+    has_one_cpu
+        Whether it is a background cell that would have more CPUs as a blocking cell.
     """
 
     def __init__(self, state: MapState, id: str, label: str = "") -> None:
@@ -46,6 +52,8 @@ class CellCard(MapCard):
         self.quiet_since: float | None = None
         self.is_sending = False
         self.value: ObjectRef | None = None
+        self.expected: frozenset[str] = frozenset()
+        self.has_one_cpu = False
 
     def note_output(self) -> None:
         if self.quiet_since is not None:
@@ -82,7 +90,7 @@ class CellCard(MapCard):
             line = f"{self._progress()} (as of {clock(time.time())})"
         if self._is_attached:
             line += f"; started {clock(state.started)}"
-            if (wanted := state.layout.outputs[1:]) and wanted != OUTPUTS:
+            if (wanted := state.layout.outputs[1:]) and wanted not in (OUTPUTS, BACKGROUND_OUTPUTS):
                 line += f"; variables: {', '.join(wanted)}"
         return line
 
@@ -115,8 +123,16 @@ class CellCard(MapCard):
             error = error[: MAX_ERROR - 1] + "…"
         return f"failed {after}: {error}"
 
+    def _notes(self) -> list[str]:
+        notes = self._starting()
+        if self.has_one_cpu:
+            notes.append("A background cell uses 1 CPU. For more, add --num-cpus N.")
+        if names := waiting_names(self.state, self.expected):
+            notes.append(f"Variables: {', '.join(names)}. To fetch: %rustray get {shlex.quote(self._label)}")
+        return notes
+
     def __repr__(self) -> str:
-        return "\n".join([f"{self._label}: {self._line()}", *self._starting()])
+        return "\n".join([f"{self._label}: {self._line()}", *self._notes()])
 
     def _repr_html_(self) -> str:
-        return laid_out(self._title(), *(f"<small>{escape(line)}</small>" for line in self._starting()))
+        return laid_out(self._title(), *(f"<small>{escape(line)}</small>" for line in self._notes()))

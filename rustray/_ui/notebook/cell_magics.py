@@ -124,7 +124,7 @@ def _run(
     repeat = functools.partial(_repeat, shell, options.copy(), body)
     options.pop("workspace", None)
     is_repeat = options.pop("is_repeat", False)
-    returns_variables = not (wanted or loops or prepared or options.get("background") or is_repeat)
+    returns_variables = not (wanted or loops or prepared or is_repeat)
     session = notebook_session()
     if loops:
         own = element_variables(code.source, {name for loop in loops for name in loop.names})

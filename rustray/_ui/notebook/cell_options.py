@@ -125,16 +125,16 @@ REMOTE = Parser(
     description="""Run this cell on the cluster.
 
 The cell gets copies of the notebook variables that it reads. Its output appears here, and its last expression is the
-value of the cell. The variables that it assigns come back to the notebook. If a value stays on the cluster, a message
-names it, and %rustray get NAME fetches it.
+value of the cell. The variables that it assigns or changes come back to the notebook. If a value stays on the cluster,
+a message names it, and %rustray get NAME fetches it.
 
 If the cell contains only imports, functions and classes, it runs in the notebook. Its functions become remote
 functions, and its classes become actor classes. Call them with .remote().""",
     epilog="""examples:
   %%remote --num-gpus 1 --timeout 2h
       run on a GPU, for at most two hours
-  %%remote -b -o model
-      run in the background; rustray.get(model) waits for the result
+  %%remote -b
+      run in the background; %rustray get waits, and fetches the variables
   %%remote --map 'path in files' -o fits
       run once for each path, and collect the values in fits
   %%remote --map 'path in files' -o fits --resume
@@ -158,7 +158,7 @@ _results.add_argument(
     "--no-block",
     dest="background",
     action="store_true",
-    help="do not wait: the value of the cell and the variables of -o are refs",
+    help="do not wait: %%rustray get fetches the variables; those of -o are refs",
 )
 _results.add_argument(
     "--name",

@@ -20,7 +20,7 @@ from types import CodeType
 from IPython.core.inputtransformer2 import TransformerManager
 
 from rustray._pickling.serialization.global_names import names_in_expression, names_in_text
-from rustray._ui.notebook.assigned_names import deleted_names, edited_names, imports, top_level
+from rustray._ui.notebook.assigned_names import deleted_names, edited_paths, imports, top_level
 from rustray._ui.notebook.variables.records import Targets
 
 _LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
@@ -90,6 +90,7 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     statements = list(with_magic_code(tree.body))
     binds = frozenset().union(*(names_of(statement)[1] for statement in statements))
     nodes = list(top_level(statements))
+    paths = edited_paths(nodes)
     made = [
         node for node in tree.body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
     ]
@@ -101,7 +102,7 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
         binds=binds,
         always_binds=frozenset(always_binds),
         deletes=deleted_names(nodes),
-        targets=Targets(binds, edited_names(nodes), tuple(imports(nodes))),
+        targets=Targets(binds, frozenset(path[0] for path in paths), paths, tuple(imports(nodes))),
         made=tuple(dict.fromkeys(node.name for node in made)),
         classes=tuple(dict.fromkeys(node.name for node in made if isinstance(node, ast.ClassDef))),
         only_defines=_only_defines(tree),

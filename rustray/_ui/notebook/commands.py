@@ -300,7 +300,12 @@ def names(kind: str, space: Space) -> list[str]:
             return list(live_panels.PANELS)
         if kind == LEFT_BEHIND:
             table = left_behind(space)
-            return [*table.groups(), *table.workspaces]
+            return [
+                *(cell.name for cell in table.background()),
+                *table.waiting(),
+                *table.groups(),
+                *table.workspaces,
+            ]
         if kind == LOGS:
             cluster = connected_cluster()
             processes = [process.name for process in cluster.processes] if cluster else []

@@ -1,26 +1,146 @@
-"""`%rustray get`: fetches variables that have stayed behind, or that are in a workspace."""
+"""`%rustray get`: waits for background work, and fetches variables that are on the cluster."""
 
 from __future__ import annotations
 
 import shlex
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 
-from rustray._base.errors import OptionError
+from rustray._base.errors import GetTimeoutError, OptionError, RustRayError
 from rustray._base.model.option_checks import suggestion
+from rustray._runtime.api import core
 from rustray._runtime.console.tracebacks import running_shell
+from rustray._runtime.maps.records import Status
+from rustray._runtime.maps.results import MapResults
+from rustray._runtime.maps.run import background_maps
+from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.workspace import variables_by_workspace
+from rustray._ui.notebook.attach import attach
+from rustray._ui.notebook.connect import notebook_session
+from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
+from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import LeftBehind, left_behind
 
 
-def get(names: Sequence[str], workspace: str = "") -> None:
-    """Copy variables to the notebook. Each comes from the cell that has assigned it last, or from `workspace`."""
+def get(names: Sequence[str] = (), workspace: str = "") -> None:
+    """Copy variables to the notebook. Each comes from the cell that has assigned it last, or from `workspace`.
+
+    The name of a background cell stands for its variables. No name stands for all background cells and maps.
+    """
+    space = running_shell().user_ns
+    table = left_behind(space)
+    names = [name for word in names for name in word.split(",") if name]
+    notebook_session(resumes=True)
+    if workspace:
+        if not names:
+            raise OptionError("%rustray get -w needs the names of the variables to fetch.")
+        _fetch_variables(names, workspace)
+        return
+    if _may_mean_earlier_kernel(names, table):
+        attach()
+    cells = table.background()
+    maps = sorted(background_maps, key=lambda state: state.started)
+    if names:
+        runs = {*named_cells(space), *(cell.name for cell in cells), *(state.layout.name for state in maps)}
+        variables = [
+            name for name in names if name not in runs or name in table.groups() or name in table.workspaces
+        ]
+        _finish(
+            [cell for cell in cells if cell.name in names],
+            [state for state in maps if state.layout.name in names],
+        )
+        _fetch_variables(variables, "")
+    elif cells or maps:
+        _finish(cells, maps)
+    else:
+        print("No background cell or map is left to wait for.")
+
+
+def _may_mean_earlier_kernel(names: Sequence[str], table: LeftBehind) -> bool:
+    if not names:
+        return not table.has_had_background and not background_maps
+    unknown = set(names).difference(table.groups(), table.workspaces, named_cells(running_shell().user_ns))
+    unknown.difference_update(state.layout.name for state in background_maps)
+    unknown = {name for name in unknown if not any(cell.may_return(name) for cell in table.background())}
+    return bool(unknown) and bool(unknown.difference(*variables_by_workspace().values()))
+
+
+def _finish(cells: Sequence[BackgroundCell], maps: Sequence[MapState]) -> None:
+    """Wait for all this work, also after a failure. Then raise the first error, so that a batch run fails."""
+    steps = [(cell.state, partial(_fetch_cell, cell)) for cell in cells]
+    errors = []
+    for state, step in [*steps, *((state, partial(_wait_for_map, state)) for state in maps)]:
+        try:
+            step()
+        except RustRayError as error:
+            if state.report.status is Status.STOPPED and state.problem is None and not state.errors:
+                print(f"{state.layout.name} was stopped.")
+            else:
+                print(f"{state.layout.name} has failed.")
+                errors.append(error)
+    if errors:
+        raise errors[0]
+
+
+def _wait(state: MapState) -> None:
+    with state.changed:
+        state.changed.wait_for(lambda: state.has_ended)
+
+
+def _wait_for_map(state: MapState) -> None:
+    _wait(state)
+    background_maps.discard(state)
+    MapResults[object](state).wait()
+
+
+def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
+    """Wait for a cell, and return the variables that have arrived. After an interrupt, it can be fetched again."""
     shell = running_shell()
     table = left_behind(shell.user_ns)
+    _wait(cell.state)
+    if not cell.state.done:
+        table.remove_background(cell.name)
+        if cell.state.report.status is Status.TIMED_OUT:
+            raise GetTimeoutError(f"%%remote --timeout: {cell.name} was stopped at its time limit.")
+        core.get(cell.refs[0])  # raises the error of the cell
+    names = []
+    if cell.returns_variables:
+        names = arrival.receive_background(shell, cell, forced)
+    table.remove_background(cell.name)
+    cell.release()
+    if names:
+        print(f"Fetched from {cell.name}: {', '.join(names)}.")
+    return names
+
+
+def _fetch_from_background(names: Sequence[str], table: LeftBehind) -> set[str]:
+    """Fetch the newest background cell that has each variable. Return the variables that have arrived."""
+    arrived: set[str] = set()
+    missing = set(names)
+    for cell in reversed(table.background()):
+        # A later cell may have left a newer value on the cluster.
+        newer = cell.assigned & {*table.groups(), *table.workspaces}
+        wanted = [name for name in missing - newer - arrived if cell.may_return(name)]
+        if not wanted:
+            continue
+        _wait(cell.state)
+        if wanted := [name for name in wanted if cell.may_return(name)]:
+            missing.difference_update(wanted)
+            arrived.update(_fetch_cell(cell, forced=wanted))
+    return arrived
+
+
+def _fetch_variables(names: Sequence[str], workspace: str) -> None:
+    shell = running_shell()
+    table = left_behind(shell.user_ns)
+    if not workspace:
+        arrived = _fetch_from_background(names, table)
+        names = [name for name in names if name not in arrived]
     stayed = []
     by_workspace = defaultdict(list)
-    for name in " ".join(names).replace(",", " ").split():
+    for name in names:
         if not workspace and name in table.groups() and name not in table.workspaces:
             stayed.append(name)
         else:
@@ -50,6 +170,6 @@ def _workspace_with(name: str, chosen: str, table: LeftBehind) -> str:
     elif advice := table.advice(name):
         problem = advice
     else:
-        known = set(table.groups()).union(*variables.values())
+        known = set(table.groups()).union(*variables.values(), *table.waiting().items())
         problem = f"no cell has left `{name}` behind, and no workspace has it.{suggestion(name, known)}"
     raise OptionError(f"%rustray get: {problem}")

@@ -102,10 +102,15 @@ runs.add_argument("--all", action="store_true", help="include older runs that ha
 get = RUSTRAY.add_command(
     "get",
     get_command.get,
-    "Fetch variables that a cell has left on the cluster, or that are in a workspace.",
+    "Wait for background work, and fetch variables that are on the cluster.",
     live_names={"names": LEFT_BEHIND},
 )
-get.add_argument("names", nargs="+", metavar="VARIABLE", help="the variables to copy to the notebook")
+get.add_argument(
+    "names",
+    nargs="*",
+    metavar="NAME",
+    help="variables or background cells; by default all background cells and maps",
+)
 get.add_argument("-w", "--workspace", metavar="NAME", help="fetch from this workspace")
 
 close = RUSTRAY.add_command(

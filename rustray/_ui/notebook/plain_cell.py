@@ -35,9 +35,10 @@ from rustray._ui.notebook.cell_server import CellEnd
 from rustray._ui.notebook.map_cell import Cell, CellOptions
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
+from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import left_behind
-from rustray._ui.notebook.variables.random_states import STATES_NAME, read_states, write_states
-from rustray._ui.notebook.variables.records import OUTPUTS
+from rustray._ui.notebook.variables.random_states import STATES_NAME, read_states
+from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
 from rustray._ui.notebook.worker_cell import PlainCell, ReturningCell
 from rustray._ui.notebook.workspace_cell import WorkspaceCell
 
@@ -53,14 +54,13 @@ _LIBRARIES = frozenset({"anndata", "numpy", "pandas", "polars", "pyarrow", "torc
 def run_cell(
     shell: InteractiveShell, session: Session, cell: Cell, options: CellOptions, ranks: Ranks | None
 ) -> object:
-    """Run the cell, assign its variables, and return its value. With `-b`, all of these are refs."""
-    if not cell.returns_variables:
+    """Run the cell, assign its variables, and return its value. With `-b`, only start it."""
+    if not cell.returns_variables or options.get("background"):
         return _run(shell, session, cell, options, ranks)
-    states = cell.variables[STATES_NAME] = read_states(arrival.user_variables(shell))
+    cell.variables[STATES_NAME] = read_states()
     try:
         return _run(shell, session, cell, options, ranks)
     except BaseException:
-        write_states(states._replace(of_modules={}), shell.user_ns)  # each map moves the generators on
         left_behind(shell.user_ns).note_failed(cell.name, cell.code.binds)
         raise
 
@@ -73,9 +73,20 @@ def _run(
     block = not options.pop("background", False)
     timeout = options.pop("timeout", None)
     task_options = TaskOptions.build({**options, "name": name})
-    outputs = OUTPUTS if cell.returns_variables else wanted
+    has_default_cpus = ranks is None and "num_cpus" not in options
+    if block and has_default_cpus:
+        task_options = task_options.updated({"_processes_on_node": 1})
+    if not cell.returns_variables:
+        outputs = wanted
+    elif block:
+        outputs = OUTPUTS
+    else:
+        outputs = BACKGROUND_OUTPUTS
+    received = list(cell.variables)
     state = MapState(Layout(name, 1, (), ("value", *outputs), expected=1, kind=PLAIN_CELL), time.time())
     card = CellCard(state, uuid.uuid4().hex)
+    card.has_one_cpu = has_default_cpus and not block and session.backend.is_native
+    card.expected = cell.code.binds | cell.code.targets.edited
     if block and sum(map(_size, cell.variables.values())) < LARGE_BYTES:
         card.quiet_since = time.monotonic()
     owner = _Owner(session, card, timeout, block, ranks)
@@ -97,6 +108,7 @@ def _run(
         )
         # If this run fails, the value of an earlier run must not remain under this name.
         named_cells(shell.user_ns).pop(name, None)
+        left_behind(shell.user_ns).remove_background(name)
         run.run()
     except BaseException as error:
         if isinstance(error, Exception):
@@ -108,8 +120,15 @@ def _run(
         cell.variables.clear()  # the traceback of a failed cell keeps this frame
     if not block:
         named_cells(shell.user_ns)[name] = owner.refs[0]
-        shell.user_ns.update(zip(wanted, owner.refs[1:], strict=True))
-        return owner.refs[0]
+        if cell.returns_variables:
+            waiting = BackgroundCell(name, state, owner.refs, owner.drop_results, card.expected)
+            waiting.remember(shell.user_ns, received)
+        else:
+            waiting = BackgroundCell(name, state, owner.refs[:1])
+            shell.user_ns.update(zip(wanted, owner.refs[1:], strict=True))
+        left_behind(shell.user_ns).add_background(waiting)
+        owner.refs = []
+        return None
     if cell.returns_variables and state.done and state.report.status is Status.DONE:
         return _receive(shell, name, owner.take_results())
     values, failure = owner.load(len(wanted))
@@ -129,7 +148,8 @@ def _work(cell: Cell, ranks: Ranks | None, block: bool) -> Work:
     if ranks is not None:
         return cell.work(identity, WorkspaceCell, block)
     if cell.returns_variables:
-        return cell.work(identity, ReturningCell, cell.code.targets)
+        work = cell.work(identity, ReturningCell, block, cell.code.targets)
+        return dataclasses.replace(work, continues_generators=block)
     return cell.work(identity, PlainCell, block)
 
 
@@ -264,7 +284,7 @@ class _Owner(map_owner.ServerOwner):
         """Return the value and `count` variables by their positions, and the error of the first missing one."""
         results = self.take_results()[: 1 + count]
         state = self._card.state
-        firsts = state.values[0] if state.done else range(len(results))
+        firsts = state.values[0] if state.done and count else range(len(results))
         values: dict[int, object] = {}
         failure = None
         for position, (first, result) in enumerate(zip(firsts, results, strict=False)):

@@ -17,6 +17,7 @@ from rustray._base.errors import OptionError, SerializationError
 from rustray._base.errors.frames import ENDED_GLOBALS
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import host
+from rustray._pickling.integrations.settings.cell_settings import recording_changes
 from rustray._pickling.integrations.worker_setup import import_ipython
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client.inputs import input_text
@@ -63,7 +64,7 @@ class PlainCell:
         self._forwarded: set[str] = set()
         self.results: dict[int, object] = {}
 
-    def __call__(self, _element: object) -> tuple[int, ...]:
+    def __call__(self, _element: object) -> tuple[object, ...]:
         """Run the cell. Return, for each result, the first result that is the same object. The kernel loads it once."""
         value = None
         with self._namespace() as space:
@@ -121,32 +122,43 @@ class PlainCell:
 
 
 class ReturningCell(PlainCell):
-    """A blocking cell without `-o`. Its `results` are its value, and then `variables.records.OUTPUTS`."""
+    """A cell without `-o`. Its `results` are its value, and then `variables.records.OUTPUTS`."""
 
     def __init__(
-        self, source: str, file: str, wanted: Sequence[str], targets: Targets, variables: dict[str, Any]
+        self,
+        source: str,
+        file: str,
+        wanted: Sequence[str],
+        waited_for: bool,
+        targets: Targets,
+        variables: dict[str, Any],
     ) -> None:
-        super().__init__(source, file, wanted, waited_for=True, variables=variables)
+        super().__init__(source, file, wanted, waited_for, variables)
         self._targets = targets
 
-    def __call__(self, _element: object) -> tuple[int, ...]:
+    def __call__(self, _element: object) -> tuple[str, ...]:
+        """Run the cell. Return the names of its variables, so that its card need not download their values."""
         value = None
+        random_states: dict[str, bytes] = {}
+        settings: dict[str, bytes] = {}
         with self._namespace() as space:
             prepare_globals(self._source, self._file, space)
             packer = Packer(space, self._targets, self._forwarded)
-            packages = {entry.module.partition(".")[0] for entry in self._targets.imports}
-            from_notebook = {name: space[name] for name in space.keys() - self._forwarded}
             try:
-                with continued(space.pop(STATES_NAME), from_notebook, packages) as states:
+                with contextlib.ExitStack() as stack:
+                    if self._waited_for:  # otherwise the notebook continues with its own state meanwhile
+                        random_states = stack.enter_context(continued(space.pop(STATES_NAME)))
+                        settings = stack.enter_context(recording_changes())
                     execute(compiled(self._source, self._file), space)
                 value = space.get(VALUE_NAME)
             finally:
-                if show_figures(value):
+                if show_figures(value) and self._waited_for:
                     value = None
             returned = packer.pack(value)
-            returned.random_states = states
+            returned.random_states = random_states
+            returned.settings = settings
             self.results = {1: _pickled_or_shown(value), 2: returned, 3: packer.stored}
-        return 0, 1, 2
+        return returned.names()
 
 
 def _pickled_or_shown(value: object) -> object:

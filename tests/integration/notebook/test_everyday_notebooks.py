@@ -42,9 +42,11 @@ def run_notebook(notebook: Notebook, name: str, *magics: str) -> tuple[list[obje
 @pytest.mark.parametrize(
     ("name", "named"),
     [
-        pytest.param("sales", ["df", "by_shop"], marks=pytest.mark.slow),
-        ("simulation", ["history"]),
-        pytest.param("classifier", ["scaler", "model"], marks=pytest.mark.slow),
+        pytest.param("sales", ["by_shop"], marks=pytest.mark.slow),
+        ("simulation", []),
+        pytest.param("classifier", [], marks=pytest.mark.slow),
+        pytest.param("epidemic", [], marks=pytest.mark.slow),
+        pytest.param("training", [], marks=pytest.mark.slow),
         pytest.param("oscillator", [], marks=pytest.mark.slow),
         pytest.param("figures", ["left"], marks=pytest.mark.slow),
     ],

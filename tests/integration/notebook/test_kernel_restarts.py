@@ -88,6 +88,7 @@ def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
     try:
         notebook.run(f"{OPEN}\ndata, history = [1], []")
         gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run("%%remote -b --name night\nlate = [3]")
         notebook.start("%%remote\ngate.wait()\nmodel, score = [data], 0.9\nhistory.append(2)")
         gate.wait_for_waiters()
         notebook.restart()
@@ -95,7 +96,10 @@ def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
         gate.open()
         notebook.wait_until(lambda: notebook.run("model, score").value == "([[1]], 0)")
         assert notebook.run("%%remote\nscore").value == "0"
-        assert notebook.run("%rustray get score history\nscore, history").value == "(0.9, [2])"
+        assert notebook.run("%rustray get score\nscore, history").value == "(0.9, [2])"
+        assert "%rustray get night" in notebook.run("late").text["stderr"]
+        notebook.restart()
+        assert notebook.run(f"{OPEN}\n%rustray get night\nlate").value == "[3]"
     finally:
         notebook.close()
 

@@ -1,4 +1,4 @@
-"""What a `%%remote` cell assigns comes back. Where possible, the same cell without the magic is the oracle."""
+"""What a `%%remote` cell assigns or changes comes back. Where possible, the same local cell is the oracle."""
 
 from __future__ import annotations
 
@@ -53,6 +53,13 @@ def cells(notebook: Notebook) -> Cells:
         ("a = b = [1]", "a += [2]", "b, a is b"),
         ("a = [1]", "b = a\nc = {'a': a}", "b is a is c['a']"),
         ("a = [1]", "b = a\nb.append(2)", "a, b is a"),
+        ("a = b = []\ndef add(): a.append(1)", "add()\nb.append(2)", "a, b is a"),
+        ("numbers = iter([1, 2, 3])", "next(numbers)", "list(numbers)"),
+        (
+            "import random\nsim = {'rng': random.Random(1)}",
+            "x = sim['rng'].random()",
+            "x, sim['rng'].random()",
+        ),
         ("", "a = b = []\nc = [a]", "a is b is c[0]"),
         ("row = {}\nrows = [{}, row]", "for last in rows: pass", "last is row is rows[1]"),
         ("rows = [{}, {}]", "for row in rows: row['x'] = 1", "rows, row is rows[1]"),
@@ -155,15 +162,157 @@ def test_a_line_names_the_holders_of_an_old_object(cells: Cells) -> None:
     assert cells.note("%%remote\nx[0] = 1").endswith("is still in `head`.\n")
 
 
-def test_a_variable_that_a_call_has_changed_is_fetched(cells: Cells) -> None:
-    cells.value("model, data = [], [1]")
-    (line,) = cells.note("%%remote\nmodel.extend(data)").splitlines()
-    assert line.endswith("%rustray get model") and "data" not in line
-    assert cells.value("def size(): return len(model)\nmodel") == "[]"
-    for options in ("", "--map 'i in [1]'"):
-        assert "gets `model` without the changes" in cells.note(f"%%remote {options}\nassert not size()")
-    assert cells.value("%rustray get model\nmodel") == "[1]"
-    assert "no cell has left `model` behind" in cells.note("%rustray get model")
+def test_a_failed_cell_does_not_move_a_generator_on(cells: Cells) -> None:
+    cells.value("import random\nrng = random.Random(1)")
+    assert cells.run("%%remote\nrng.random() / 0").error
+    assert cells.value("rng.random() == random.Random(1).random()") == "True"
+
+
+@pytest.mark.parametrize(
+    ("before", "cell", "changed"),
+    [
+        ("import ipywidgets\nown = [ipywidgets.IntSlider()]", "own[0].value = 3", "own[0].value == 3"),
+        (
+            "from matplotlib.figure import Figure\nown = Figure()",
+            "own.set_label('a')",
+            "own.get_label() == 'a'",
+        ),
+    ],
+)
+def test_the_notebook_keeps_its_widgets_and_figures(
+    cells: Cells, before: str, cell: str, changed: str
+) -> None:
+    cells.value(before)
+    assert cells.value(f"%%remote\n{changed}") == "False"
+    (line,) = cells.note(f"%%remote\n{cell}\nother = [1]").splitlines()
+    assert "the notebook keeps its own" in line
+    assert cells.value(f"{changed}, other") == "(False, [1])"
+    assert cells.value(f"%rustray get own\n{changed}") == "True"
+    assert "no cell has left `own` behind" in cells.note("%rustray get own")
+
+
+@pytest.mark.slow
+def test_a_lazy_dataset_works_after_a_cell_has_read_it(cells: Cells, tmp_path: Path) -> None:
+    pytest.importorskip("xarray")
+    cells.value(f"import xarray as xr\npath = '{tmp_path}/data.nc'")
+    cells.value(
+        "xr.Dataset({'a': ('x', [1.0, 2]), 'b': ('x', [3.0, 4])}).to_netcdf(path)\ndata = xr.open_dataset(path)"
+    )
+    assert cells.value("%%remote\ndata.a.values.tolist()") == "[1.0, 2.0]"
+    for magic in ("", "%%remote\n"):
+        assert cells.value(f"{magic}float((data.a + data.b).sum())") == "10.0"
+    cells.value("data.close()\nxr.Dataset({'c': 1}).to_netcdf(path)")
+
+
+@pytest.mark.slow
+def test_a_tokenizer_works_after_a_cell_has_used_it(cells: Cells) -> None:
+    pytest.importorskip("transformers")
+    cells.note(
+        "import tokenizers, transformers\n"
+        "words = tokenizers.Tokenizer(tokenizers.models.WordLevel({'?': 0, 'a': 1, 'b': 2}, '?'))\n"
+        "words.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()\n"
+        "tokenizer = transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token='?')"
+    )
+    assert cells.value("%%remote\ntokenizer(['a b', 'b'], padding=True).input_ids") == "[[1, 2], [2, 0]]"
+    for magic in ("", "%%remote\n"):
+        assert cells.value(f"{magic}tokenizer(['a b', 'b']).input_ids") == "[[1, 2], [2]]"
+
+
+@pytest.mark.parametrize(
+    ("setting", "value", "undo"),
+    [
+        (
+            "pd.options.display.precision = 2",
+            "pd.get_option('display.precision')",
+            "pd.reset_option('display.precision')",
+        ),
+        (
+            "pd.options.display.float_format = lambda x: 'F'",
+            "pd.Series([0.5])",
+            "pd.options.display.float_format = None",
+        ),
+        ("np.set_printoptions(precision=2)", "np.ones(1) / 3", "np.set_printoptions(precision=8)"),
+        ("plt.rcParams['axes.grid'] = True", "plt.rcParams['axes.grid']", "plt.rc('axes', grid=False)"),
+        ("decimal.getcontext().prec = 5", "decimal.Decimal(1) / 3", "decimal.getcontext().prec = 28"),
+        (
+            "logging.getLogger('cell').setLevel(5)",
+            "logging.getLogger('cell').level",
+            "logging.getLogger('cell').setLevel(0)",
+        ),
+        ("warnings.filterwarnings('ignore', 'odd')", "warnings.filters[0][:2]", "warnings.filters.pop(0)"),
+    ],
+)
+def test_settings_come_back(cells: Cells, setting: str, value: str, undo: str) -> None:
+    cells.value("import decimal, logging, warnings, matplotlib.pyplot as plt, numpy as np, pandas as pd")
+    values = [cells.value(value)]
+    for magic in ("", "%%remote\n"):
+        for cell in (setting, undo):
+            cells.value(magic + cell)
+            values.append(cells.value(value))
+    default, changed = values[:2]
+    assert default != changed and values == [default, changed, default, changed, default]
+    assert "inline" in (cells.value("plt.get_backend()") or "")
+
+
+def test_the_seed_counts_if_a_library_imports_numpy_late(cells: Cells) -> None:
+    cells.value("import numpy as np\nnp.random.seed(0)")
+    # No other test asks for three CPUs, so this worker is new, and not warm.
+    cells.value(
+        "%%remote --num-cpus 3\nimport sys\nassert 'num' + 'py' not in sys.modules\n"
+        "x = __import__('numpy').random.rand()"
+    )
+    assert cells.value("[x, np.random.rand()] == list(np.random.RandomState(0).rand(2))") == "True"
+
+
+def test_the_variables_of_a_background_cell_wait_for_get(cells: Cells) -> None:
+    cells.value("model, score, gone = [], 0, 1\ndef size(): return len(model)")
+    shown = cells.run("%%remote -b --name fit\nmodel.append(1)\nscore = new = 2\ndel gone")
+    eventually(lambda: cells.run("1") and "fit: done" in shown.card)
+    assert shown.value is None and "--num-cpus" in shown.card
+    assert "Variables: model, new, score. To fetch: %rustray get fit" in shown.card
+    for source in ("assert not model", "size()", "new", "%%remote\nassert not score"):
+        (line,) = cells.run(source).text["stderr"].splitlines()
+        assert line.endswith("%rustray get fit")
+    assert cells.value("%rustray get fit\nmodel, score, new, 'gone' in dir()") == "([1], 2, 2, False)"
+    cells.value("%rustray get fit")
+
+
+@pytest.mark.parametrize("since", ["rows = [0]", "rows.append(0)", "%%remote\nrows.append(0)"])
+def test_get_skips_what_the_notebook_has_assigned_since(cells: Cells, since: str) -> None:
+    cells.value("rows, count = [], 0")
+    cells.value("%%remote -b\nrows.append(1)\ncount = other = 1")
+    cells.note(since)
+    cells.value("count = 0")
+    (line,) = cells.note("%rustray get").splitlines()
+    assert "`rows`" in line and "`count`" in line
+    assert cells.value("%%remote\nrows, count, other") == "([0], 0, 1)"
+    assert cells.value("%rustray get rows\nrows, count") == "([1], 0)"
+
+
+def test_background_cells_arrive_in_their_order(cells: Cells) -> None:
+    cells.value("rows = []")
+    for number in (1, 2):
+        cells.note(f"%%remote -b\nrows.append({number})\nlast = [{number}]")
+    assert cells.note("%rustray get").endswith("%rustray get rows\n")
+    assert cells.value("rows, last") == "([1], [2])"
+
+
+def test_a_background_cell_has_the_limits_of_a_blocking_cell(cells: Cells) -> None:
+    cells.value(ON_GPU)
+    cells.value("%%remote -b\nmodel, score = Weights(), 1")
+    cells.value("score = 0")
+    assert "`model` (on a GPU)" in cells.note("%rustray get score")
+    assert cells.value("%%remote\nmodel.steps, score") == "(0, 1)"
+
+
+@pytest.mark.parametrize("options", ["", "-o bad", "--map 'i in [1]'"])
+def test_get_waits_for_all_work_and_raises_its_error(cells: Cells, options: str) -> None:
+    cells.value(f"%%remote -b {options}\nbad = 1 / 0")
+    cells.value("%%remote -b\ngood = 1")
+    shown = cells.run("import time\nslow = rustray.map(time.sleep, [0.2], block=False)\n%rustray get")
+    assert "ZeroDivisionError" in shown.error
+    assert cells.value("good, slow.done") == "(1, True)"
+    cells.value("%rustray get")
 
 
 def test_large_values_stay_behind_until_they_are_assigned(cells: Cells) -> None:
@@ -244,10 +393,8 @@ def test_an_optimizer_stays_connected_to_its_model(cells: Cells) -> None:
     cells.value("%%remote\noptimizer = torch.optim.SGD(model.parameters(), lr=1)")
     assert cells.value(connected) == "True"
     before = cells.value("model[0].bias.item()")
-    assert "`model`, `optimizer`" in cells.note("%%remote\nmodel(torch.ones(2)).backward()\noptimizer.step()")
-    assert (
-        cells.value(f"%rustray get model\n{connected}, round({before} - model[0].bias.item())") == "(True, 1)"
-    )
+    cells.value("%%remote\nmodel(torch.ones(2)).backward()\noptimizer.step()")
+    assert cells.value(f"{connected}, round({before} - model[0].bias.item())") == "(True, 1)"
     assert "still in `optimizer`" in cells.note("%%remote\nmodel = model.double()")
     cells.value("torch.manual_seed(1)")
     assert cells.value("%%remote\ntorch.rand(1)") == cells.value("torch.manual_seed(1)\ntorch.rand(1)")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import sys
 from collections.abc import Collection, Iterable, Mapping
@@ -10,10 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from rustray._base.errors import DeserializationError
 from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.settings.cell_settings import receive_changes
 from rustray._pickling.serialization import classes
+from rustray._runtime.api import core
 from rustray._runtime.maps.records import encode
 from rustray._ui.notebook.named_cells import CELLS
 from rustray._ui.notebook.variables import pickles
+from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import Group, left_behind
 from rustray._ui.notebook.variables.parts import MAX_PARTS, SIMPLE, parts_of
 from rustray._ui.notebook.variables.random_states import write_states
@@ -24,6 +28,7 @@ if TYPE_CHECKING:
 
 NEAR_PARTS = 300
 """How far each variable of the notebook is searched for a replaced object."""
+CONFLICT = "the notebook has assigned or changed it since the start of {}"
 
 
 def user_variables(shell: InteractiveShell) -> dict[str, object]:
@@ -37,18 +42,20 @@ def user_variables(shell: InteractiveShell) -> dict[str, object]:
 
 
 def receive(
-    shell: InteractiveShell, cell: str, returned: Returned, stored: object, *, is_attached: bool = False
+    shell: InteractiveShell, cell: str, returned: Returned, stored: object, conflicts: Collection[str] = ()
 ) -> dict[str, object]:
     """Update the notebook after a cell, and return the new values. `stored` is described at `Group.bundles`.
 
-    A cell that `is_attached` comes from an earlier kernel. If this kernel has some of its variables, they stay behind.
+    `conflicts` are the variables that the notebook has assigned since the start of the cell. They keep their values.
     """
     space = shell.user_ns
     table = left_behind(space)
     count = sum(stayed.position is not None for stayed in returned.stayed)
     in_place = frozenset(returned.in_place)
     groups = []
-    fixed = {name for name in in_place if name in space and _belongs_to_module(space[name])}
+    # The worker has decided whether a change inside a module needs a note.
+    modules = {name for name in in_place if issubclass(type(space.get(name)), ModuleType)}
+    fixed = {name for name in in_place - modules if name in space and _belongs_to_module(space[name])}
     for stayed in returned.stayed:
         if stayed.reason is Reason.NEVER_REPLACED:
             fixed.update(stayed.names)
@@ -57,41 +64,70 @@ def receive(
         else:
             groups.append(Group(cell, stayed, stored, count, in_place))
 
+    originals = {name: space[name] for name in returned.received if name in space and name not in conflicts}
     values: dict[str, object] = {}
     for bundle in returned.bundles:
         try:
-            loaded = _load(bundle, space, {} if is_attached else space)
+            loaded = _load(bundle, space, originals)
         except Exception as error:  # the class of a value may raise any error
             reason = error.reason if isinstance(error, DeserializationError) else repr(error)
             stayed = Stayed(bundle.names, Reason.NOT_LOADED, reason, 0, bundle.reads)
             groups.append(Group(cell, stayed, encode([bundle], cell), in_place=in_place))
             continue
-        if is_attached:
-            taken = tuple(name for name, value in loaded.items() if space.get(name, value) is not value)
-            stayed = Stayed(taken, Reason.TAKEN, "this kernel has its own value", 0, bundle.reads)
-            groups.append(Group(cell, stayed, encode([bundle], cell)))
-            loaded = {name: value for name, value in loaded.items() if name not in taken}
-        values |= loaded
+        skipped = tuple(name for name in loaded if name in conflicts and not _has(space, name, loaded[name]))
+        if skipped:
+            stayed = Stayed(skipped, Reason.KEPT, "", 0, bundle.reads)
+            groups.append(Group(cell, stayed, encode([bundle], cell), in_place=in_place))
+        values |= {name: value for name, value in loaded.items() if name not in conflicts}
 
     # An object that is pickled by its name, such as a logger, arrives without its changes.
-    fixed |= {name for name in in_place if name in values and values[name] is space.get(name)}
+    fixed |= {name for name in in_place - modules if name in values and values[name] is space.get(name)}
     untouched = fixed & in_place
-    if is_attached:
-        untouched |= returned.deleted | table.groups().keys()
-        for group in groups:
-            if not space.keys().isdisjoint(group.stayed.names):
-                group.is_newest = False
-    else:
-        write_states(returned.random_states, space)
     values = {name: value for name, value in values.items() if name not in untouched}
-    for group in groups:
-        names = tuple(name for name in group.stayed.names if name not in untouched)
-        group.stayed = group.stayed._replace(names=names)
-    _update(shell, values, returned.deleted - untouched, returned.changed)
+    groups = [part for group in groups for part in _divided(group, conflicts, untouched)]
+    write_states(returned.random_states)
+    receive_changes(returned.settings)
+    _update(shell, values, returned.deleted.difference(conflicts), returned.changed)
+    sentences = []
+    # The table has one value for each variable, and a value that later cells use must stay in it.
+    if occupied := table.newest().keys() & conflicts & set(returned.names()):
+        sentences.append(f"Skipped {_listed(sorted(occupied))} of {cell}: a newer value is on the cluster.")
+        groups = [part for group in groups for part in _divided(group, conflicts, occupied)]
     for group in groups:
         table.add(group)
-    _report(_stayed_sentences([group.stayed for group in groups if group.stayed.names], fixed, space))
+    _report(sentences + _stayed_sentences([group.stayed for group in groups], fixed, space))
     return values
+
+
+def receive_background(shell: InteractiveShell, cell: BackgroundCell, forced: Collection[str]) -> list[str]:
+    """Update the notebook after a background cell, and return the new names. The `forced` ones are never skipped."""
+    space = shell.user_ns
+    returned: Returned = core.get(cell.refs[1])
+    conflicts = cell.conflicts(space, returned.received)
+    conflicts -= set(returned.names()).intersection(forced)
+    inherited = {}
+    for later in left_behind(space).background():
+        if later.state.started > cell.state.started:
+            later.compare(space)
+            inherited[later] = set(returned.names()) - later.assigned
+    values = receive(shell, cell.name, returned, cell.refs[2], conflicts)
+    for later, names in inherited.items():
+        later.inherit(names, space)
+    return sorted(values)
+
+
+def _has(space: dict[str, object], name: str, value: object) -> bool:
+    return name in space and space[name] is value
+
+
+def _divided(group: Group, conflicts: Collection[str], dropped: Collection[str]) -> list[Group]:
+    """Return a group without the `dropped` variables. The `conflicts` get a group of their own."""
+    names = [name for name in group.stayed.names if name not in dropped]
+    newest = group.stayed._replace(names=tuple(name for name in names if name not in conflicts))
+    kept = group.stayed._replace(names=tuple(name for name in names if name in conflicts), reason=Reason.KEPT)
+    if kept.position is not None:
+        kept = kept._replace(text=CONFLICT.format(group.cell))
+    return [dataclasses.replace(group, stayed=stayed) for stayed in (newest, kept) if stayed.names]
 
 
 def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+import shlex
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from types import FunctionType
 from typing import Any
 
 from rustray._base.errors import OptionError, TaskError
@@ -12,6 +14,7 @@ from rustray._runtime.api import core
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.records import decode
+from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.pickles import names_read_by
 from rustray._ui.notebook.variables.records import Bundle, Forwarded, Reason, Stayed
 
@@ -31,8 +34,6 @@ class Group:
         The encoded list of all bundles of that cell, or its ref. `count` is the length of the list.
     in_place
         See `Returned.in_place`.
-    is_newest
-        False if the notebook has assigned these variables after the start of the cell.
     """
 
     cell: str
@@ -40,7 +41,6 @@ class Group:
     bundles: object = None
     count: int = 1
     in_place: frozenset[str] = frozenset()
-    is_newest: bool = True
     session: Session | None = field(default_factory=current_or_none)
 
     def position(self, name: str) -> int:
@@ -95,13 +95,44 @@ class LeftBehind:
     ----------
     workspaces
         For each variable, the workspace that has assigned it after all other cells.
+    has_had_background
+        Whether a background cell was ever added. If not, an earlier kernel may have some.
     """
 
     def __init__(self, space: dict[str, Any]) -> None:
         self._space = space
         self._entries: dict[str, _Entry] = {}
         self._dropped: dict[str, str] = {}  # why a cell has neither returned nor stored a variable
+        self._background: dict[str, BackgroundCell] = {}
         self.workspaces: dict[str, str] = {}
+        self.has_had_background = False
+
+    def add_background(self, cell: BackgroundCell) -> None:
+        """A cell replaces an older cell of the same name."""
+        self.has_had_background = True
+        other = self._background.get(cell.name)
+        if other is None or other.state.started < cell.state.started:
+            self._background[cell.name] = cell
+
+    def remove_background(self, name: str) -> None:
+        self._background.pop(name, None)
+
+    def background(self) -> list[BackgroundCell]:
+        """Return the cells for which `%rustray get` has something to do, the oldest first."""
+        for cell in list(self._background.values()):
+            is_complete = cell.state.is_success and not cell.returns_variables
+            if is_complete or cell.session is not current_or_none():
+                self.remove_background(cell.name)
+        return sorted(self._background.values(), key=lambda cell: cell.state.started)
+
+    def waiting(self) -> dict[str, str]:
+        """Return the newest background cell of each variable that the notebook has not assigned since."""
+        return {
+            name: cell.name
+            for cell in self.background()
+            for name in cell.names()
+            if name not in cell.assigned
+        }
 
     def add(self, group: Group) -> None:
         self.forget(group.stayed.names)
@@ -111,7 +142,7 @@ class LeftBehind:
     def note_dropped(self, cell: str, names: Iterable[str]) -> None:
         for name in names:
             self._dropped[name] = (
-                f"`{name}` existed only on the worker of {cell}. A cell with -o, -b or --map returns only the "
+                f"`{name}` existed only on the worker of {cell}. A cell with -o or --map returns only the "
                 f"variables of -o. Run it again with -o {name}"
             )
 
@@ -121,11 +152,16 @@ class LeftBehind:
                 f"{cell} has not finished, so it has not returned `{name}`. Run that cell again."
             )
 
-    def note_edited(self, names: Iterable[str]) -> None:
+    def note_edited(self, names: Collection[str]) -> None:
+        for cell in self.background():
+            cell.note_assigned(names)
         for name in self._entries.keys() & names:
             self._entries[name].is_edited = True
 
-    def forget(self, names: Iterable[str]) -> None:
+    def forget(self, names: Collection[str]) -> None:
+        """These variables have got newer values."""
+        for cell in self.background():
+            cell.note_assigned(names)
         for name in names:
             self._remove(name)
             self._dropped.pop(name, None)
@@ -143,34 +179,19 @@ class LeftBehind:
                 self._remove(name)
         return {name: entry.group for name, entry in list(self._entries.items())}
 
-    def needed_by(self, names: Iterable[str], hidden: Iterable[str] = ()) -> dict[str, Group]:
-        """Return the newly assigned variables that code with these global names may read, also through functions."""
-        groups = {
+    def newest(self) -> dict[str, Group]:
+        """Return the `groups` whose values replace those of the notebook in later remote cells."""
+        return {
             name: group
             for name, group in self.groups().items()
-            if group.is_newest
-            and group.stayed.reason is not Reason.CHANGED
+            if group.stayed.reason is not Reason.KEPT
             # If neither an old nor a new value exists, a real use raises NameError.
             and (group.stayed.position is not None or name in self._space)
         }
-        return self._read_among(groups, names, hidden)
 
-    def reminder(self, names: Iterable[str], hidden: Iterable[str] = ()) -> str:
-        """Return a message if code with these global names reads a variable whose changes have stayed behind."""
-        groups = {
-            name: group
-            for name, group in self.groups().items()
-            if group.stayed.reason is Reason.CHANGED and group.stayed.position is not None
-        }
-        read = sorted(self._read_among(groups, names, hidden))
-        if not read:
-            return ""
-        described = ", ".join(f"`{name}` without the changes of {groups[name].cell}" for name in read)
-        return f"This cell gets {described}. To use the changes, first run: %rustray get {' '.join(read)}"
-
-    def _read_among(
-        self, groups: dict[str, Group], names: Iterable[str], hidden: Iterable[str]
-    ) -> dict[str, Group]:
+    def needed_by(self, names: Iterable[str], hidden: Iterable[str] = ()) -> dict[str, Group]:
+        """Return the newly assigned variables that code with these global names may read, also through functions."""
+        groups = self.newest()
         if not groups:
             return {}
         needed = {}
@@ -185,6 +206,23 @@ class LeftBehind:
             elif name in self._space:
                 waiting |= names_read_by(self._space[name], self._space) - seen
         return needed
+
+    def reminder(self, names: Iterable[str], hidden: Iterable[str] = ()) -> str:
+        """Return a message if code with these global names reads a variable that a background cell has not brought."""
+        waiting = self.waiting()
+        if not waiting:
+            return ""
+        read = set(names).difference(hidden)
+        # Each local cell comes here, so other values are not searched for their functions.
+        for name in read.copy():
+            if type(self._space.get(name)) is FunctionType:
+                read |= names_read_by(self._space[name], self._space).difference(hidden)
+        old = sorted(read & waiting.keys() & self._space.keys())
+        if not old:
+            return ""
+        described = ", ".join(f"`{name}`" for name in old)
+        cells = shlex.join(dict.fromkeys(waiting[name] for name in old))
+        return f"This cell reads the old {described}. To fetch the result of the background cell: %rustray get {cells}"
 
     def forward(self, needed: dict[str, Group]) -> list[Forwarded]:
         """Return how a worker gets these variables, and the others of their groups. Raises OptionError."""
@@ -211,6 +249,8 @@ class LeftBehind:
         return self.advice(match[1])
 
     def advice(self, name: str) -> str:
+        if cell := self.waiting().get(name):
+            return f"`{name}` belongs to a background cell. To fetch it: %rustray get {shlex.quote(cell)}"
         if name in self.workspaces:
             return f"`{name}` is in the workspace {self.workspaces[name]!r}. To fetch it: %rustray get {name}"
         if group := self.groups().get(name):

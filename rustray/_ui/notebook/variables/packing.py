@@ -9,8 +9,11 @@ from collections.abc import Collection, Iterable, Sequence
 from types import ModuleType
 from typing import Any
 
+from rustray._base.system.modules import imported
 from rustray._base.text import byte_size
 from rustray._pickling import serialization
+from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations.registry import SETTINGS_CLASSES
 from rustray._pickling.serialization import classes
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.maps.records import Item
@@ -54,7 +57,8 @@ class Packer:
         }
         self._process = ProcessWatch(self._before)
         self._writer = Writer(space)
-        self._returned = Returned()
+        self._returned = Returned(received=set(self._before))
+        self._not_compared: set[str] = set()
         self.stored: list[Bundle] = []
 
     def pack(self, value: object) -> Returned:
@@ -65,15 +69,14 @@ class Packer:
         rebound = {name for name in after if after[name] is not self._before.get(name, _MISSING)}
         returned.changed = self._changed()
         returned.in_place = returned.changed - rebound - returned.deleted
-        imported = self._pack_imports(after)
+        imports = self._pack_imports(after)
 
         fixed = {name for name in returned.in_place if issubclass(type(after[name]), type | ModuleType)}
-        fixed |= imported & self._targets.edited
-        if lost := fixed | self._process.changes():
+        fixed |= imports & self._targets.edited
+        if lost := (fixed - self._used_for_settings(fixed)) | self._process.changes():
             returned.stayed.append(Stayed(tuple(sorted(lost)), Reason.NEVER_REPLACED, ""))
-        named = self._targets.bound | self._targets.edited | self._forwarded
-        assigned = rebound | (returned.in_place & named)
-        self._pack_values(assigned - imported - fixed, returned.in_place - imported - fixed)
+        assigned = rebound | returned.in_place
+        self._pack_values(assigned - imports - fixed)
 
         for cls in self._writer.classes:
             classes.hand_over(cls)
@@ -86,9 +89,25 @@ class Packer:
         for name, old in self._before.items():
             if type(old) in SIMPLE:
                 continue
-            if id(old) in edited or (name in self._digests and not _has_digest(old, self._digests[name])):
+            if id(old) in edited:
                 changed.add(name)
-        return changed
+            elif name in self._digests:
+                before = self._digests[name]
+                if before is None and issubclass(type(old), type):
+                    continue  # some descriptors can only be pickled with their class
+                if before is None or (after := digest(old)) is None:
+                    self._not_compared.add(name)
+                elif after != before:
+                    changed.add(name)
+        return changed | self._not_compared
+
+    def _used_for_settings(self, names: set[str]) -> set[str]:
+        """Return the variables through which the cell assigns only settings, as in `plt.rcParams[key] = 1`."""
+        paths = {path for path in self._targets.edited_paths if path[0] in names}
+        with_settings = {path for path in paths if _leads_to_settings(path, self._space)}
+        objects = {id(self._space[path[0]]) for path in with_settings}
+        objects -= {id(self._space[path[0]]) for path in paths - with_settings}
+        return {name for name in names if id(self._space[name]) in objects}
 
     def _pack_imports(self, variables: dict[str, object]) -> set[str]:
         """Let the notebook repeat the imports, so that it gets its own modules and their objects. Return the names."""
@@ -96,28 +115,25 @@ class Packer:
         for entry in _without_stars(self._targets.imports):
             if entry.name in variables and _has_given(entry, variables[entry.name]):
                 by_package[entry.module.partition(".")[0]].append(entry)
-        imported: set[str] = set()
+        imports: set[str] = set()
         for entries in by_package.values():
             names = tuple(dict.fromkeys(entry.name for entry in entries))
             source = "\n".join(entry.statement for entry in entries)
             item = Item(*serialization.serialize(OnArrival(_run_imports, source)))
             self._returned.bundles.append(Bundle(names, item))
-            imported.update(names)
-        return imported
+            imports.update(names)
+        return imports
 
-    def _pack_values(self, assigned: set[str], changed: set[str]) -> None:
-        if not assigned and not changed:
+    def _pack_values(self, assigned: set[str]) -> None:
+        if not assigned:
             return
-        names = assigned | changed | (self._forwarded - self._returned.deleted)
+        names = assigned | (self._forwarded - self._returned.deleted)
         parts = {name: parts_of({name: self._space[name]}) for name in sorted(names)}
+        for name in self._store_kept(parts):
+            del parts[name]
         originals = self._originals(set().union(*parts.values()))
-        wanted = []
-        for group in connected({name: found.keys() - originals.keys() for name, found in parts.items()}):
-            if not assigned.isdisjoint(group):
-                wanted.append(group)
-            elif not changed.isdisjoint(group):
-                for bundle in self._picklable(group, Reason.CHANGED):
-                    self._store(bundle, Reason.CHANGED, "changed, but not assigned")
+        groups = connected({name: found.keys() - originals.keys() for name, found in parts.items()})
+        wanted = [group for group in groups if not assigned.isdisjoint(group)]
 
         def bundles_of(names: list[str]) -> list[Bundle]:
             # Numbers and strings are apart, so that they arrive even if the kernel cannot load the other values.
@@ -138,6 +154,21 @@ class Packer:
                 return
             del bundles
         self._returned.bundles += bundles_of(self._select(wanted))
+
+    def _store_kept(self, parts: dict[str, dict[int, Part]]) -> list[str]:
+        """Store the changed variables for which a copy must not replace the notebook's object. Return their names."""
+        by_text = defaultdict(list)
+        for name in sorted((parts.keys() & self._returned.in_place) - self._forwarded):
+            if _has_widget(parts[name].values()):
+                by_text["the notebook keeps its own widgets"].append(name)
+            elif _is_figure(self._space[name]):
+                by_text["the notebook keeps its own figures"].append(name)
+            elif name in self._not_compared and name not in self._targets.bound:
+                by_text["it could not be compared with its old value"].append(name)
+        for text, names in by_text.items():
+            for bundle in self._picklable(names, Reason.KEPT):
+                self._store(bundle, Reason.KEPT, text)
+        return [name for names in by_text.values() for name in names]
 
     def _originals(self, ids: set[int]) -> dict[int, Part]:
         """Return those of these parts that belong to unchanged variables of the notebook."""
@@ -195,10 +226,25 @@ def _is_module(value: object) -> bool:
     return issubclass(type(value), ModuleType)
 
 
-def _has_digest(value: object, expected: bytes | None) -> bool:
-    if expected is None and issubclass(type(value), type):
-        return True  # some descriptors can only be pickled with their class
-    return expected is not None and digest(value) == expected
+def _has_widget(parts: Iterable[Part]) -> bool:
+    widgets = imported("ipywidgets")
+    return widgets is not None and any(issubclass(type(part.value), widgets.Widget) for part in parts)
+
+
+def _is_figure(value: object) -> bool:
+    if not imported("matplotlib.figure"):
+        return False
+    from rustray._pickling.integrations.matplotlib_backend import is_drawing
+
+    return is_drawing(value)
+
+
+def _leads_to_settings(path: tuple[str, ...], space: dict[str, object]) -> bool:
+    value = space[path[0]]
+    for attribute in path[1:]:
+        if _is_module(value):
+            value = getattr(value, attribute, None)
+    return class_name(type(value)) in SETTINGS_CLASSES
 
 
 def _without_stars(imports: Iterable[Import]) -> Iterable[Import]:

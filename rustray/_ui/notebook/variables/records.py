@@ -13,6 +13,8 @@ from rustray._ui.notebook.variables.random_states import States
 
 OUTPUTS = "<returned>", "<stored>"
 """The results of a cell without `-o`, after its value: a `Returned`, and the list of the bundles that stay behind."""
+BACKGROUND_OUTPUTS = "<waiting>", "<stored>"
+"""The same results of a background cell. A later kernel knows by these names that they wait for `%rustray get`."""
 FORWARDED_NAME = "__cell_forwarded__"
 """The variable of a cell with its list of `Forwarded`."""
 
@@ -35,10 +37,13 @@ class Targets(NamedTuple):
         The names that it may assign.
     edited
         The names whose parts it may assign, as in `df["b"] = 1`.
+    edited_paths
+        The same names with the attributes that follow them, such as ("plt", "rcParams").
     """
 
     bound: frozenset[str]
     edited: frozenset[str]
+    edited_paths: frozenset[tuple[str, ...]]
     imports: Sequence[Import]
 
 
@@ -74,10 +79,8 @@ class Reason(Enum):
 
     LARGE = auto()
     ON_GPU = auto()
-    CHANGED = auto()
-    """The cell has not assigned the variable, but a call has changed it."""
-    TAKEN = auto()
-    """The cell comes from an earlier kernel, and this kernel has assigned the variable, too."""
+    KEPT = auto()
+    """The notebook keeps its own value, such as a widget. Only for this reason do later cells not get the new value."""
     NOT_PICKLED = auto()
     NOT_LOADED = auto()
     """The kernel cannot unpickle it, for example because a package is missing."""
@@ -101,21 +104,33 @@ class Returned:
 
     Attributes
     ----------
+    received
+        The variables that the cell had at its start.
     changed
         The variables whose old object was changed, or may have been changed by an assignment.
     in_place
         The variables of `changed` that still have their old object.
     value_name
         A variable that has the same object as the value of the cell, or "".
+    settings
+        The result of `cell_settings.recording_changes`.
     """
 
     bundles: list[Bundle] = field(default_factory=list)
     stayed: list[Stayed] = field(default_factory=list)
     deleted: set[str] = field(default_factory=set)
+    received: set[str] = field(default_factory=set)
     changed: set[str] = field(default_factory=set)
     in_place: set[str] = field(default_factory=set)
     value_name: str = ""
-    random_states: States = field(default_factory=lambda: States({}, {}))
+    random_states: States = field(default_factory=dict)
+    settings: dict[str, bytes] = field(default_factory=dict)
+
+    def names(self) -> tuple[str, ...]:
+        """Return the variables whose new values have left the worker."""
+        names = {name for bundle in self.bundles for name in bundle.names}
+        names.update(*(stayed.names for stayed in self.stayed if stayed.position is not None))
+        return tuple(sorted(names))
 
 
 class Forwarded(NamedTuple):

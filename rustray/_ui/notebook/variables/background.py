@@ -1,0 +1,110 @@
+"""A background cell until `%rustray get`, and what the notebook has done to its own variables meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import ModuleType
+
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import Session, current_or_none
+from rustray._runtime.maps.state import MapState
+from rustray._ui.notebook.variables.digests import digest
+from rustray._ui.notebook.variables.parts import SIMPLE
+from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS
+
+_MISSING = object()
+
+
+def waiting_names(state: MapState, expected: Iterable[str]) -> list[str]:
+    """Return the variables of a background cell. Before its end, only those are known that its code lets us expect."""
+    if state.layout.outputs[1:] != BACKGROUND_OUTPUTS or (state.has_ended and not state.is_success):
+        return []
+    if state.done:
+        return list(state.value(0))
+    return sorted(expected)
+
+
+@dataclass(eq=False)
+class BackgroundCell:
+    """A cell with `-b` and without `--map`.
+
+    Attributes
+    ----------
+    refs
+        Its value. Without `-o` and `-w`, the two `BACKGROUND_OUTPUTS` follow.
+    release
+        Lets the cell server drop these results.
+    expected
+        See `waiting_names`. It is None for a cell of an earlier kernel.
+    before
+        The variables that the notebook had at the start of the cell, and has not assigned since.
+    digests
+        The hashes of the notebook's objects that the cell has received.
+    assigned
+        The variables that the notebook has assigned or deleted since.
+    inherited
+        The variables of `before` whose values have since arrived from an older background cell.
+    """
+
+    name: str
+    state: MapState
+    refs: Sequence[ObjectRef]
+    release: Callable[[], object] = lambda: None
+    expected: frozenset[str] | None = None
+    before: dict[str, object] = field(default_factory=dict)
+    digests: dict[str, bytes | None] = field(default_factory=dict)
+    assigned: set[str] = field(default_factory=set)
+    inherited: set[str] = field(default_factory=set)
+    session: Session | None = field(default_factory=current_or_none)
+
+    @property
+    def returns_variables(self) -> bool:
+        return len(self.refs) > 1
+
+    def names(self) -> list[str]:
+        return waiting_names(self.state, self.expected or ())
+
+    def may_return(self, name: str) -> bool:
+        """A cell that is running, or has failed, counts for each variable that it could have changed."""
+        if self.state.done:
+            return name in self.names()
+        if self.expected is None:
+            return self.returns_variables and not self.state.has_ended
+        return name in self.expected or name in self.digests
+
+    def remember(self, space: dict[str, object], received: Iterable[str]) -> None:
+        """Record the notebook's variables at the start of the cell."""
+        self.before = space.copy()
+        for name in self.before.keys() & received:
+            if type(space[name]) not in SIMPLE and not issubclass(type(space[name]), ModuleType):
+                self.digests[name] = digest(space[name])
+
+    def compare(self, space: dict[str, object]) -> None:
+        """Note the variables that have other objects now. This frees their old objects."""
+        for name in (self.before.keys() | space.copy().keys()) - self.assigned:
+            if self.before.get(name, _MISSING) is not space.get(name, _MISSING):
+                self.note_assigned([name])
+
+    def note_assigned(self, names: Iterable[str]) -> None:
+        for name in names:
+            self.assigned.add(name)
+            self.before.pop(name, None)
+
+    def inherit(self, names: Iterable[str], space: Mapping[str, object]) -> None:
+        """An older cell has brought these variables. As in their order of start, this cell may assign them again."""
+        for name in names:
+            self.assigned.discard(name)
+            self.inherited.add(name)
+            if name in space:
+                self.before[name] = space[name]
+
+    def conflicts(self, space: dict[str, object], received: set[str]) -> set[str]:
+        """Return the variables for which a value of this cell would destroy newer work."""
+        self.compare(space)
+        # The cell has not seen the work of the older cell, as when both append to one list.
+        names = self.assigned | (self.inherited & received)
+        for name in self.digests.keys() - names:
+            if digest(space.get(name)) != self.digests[name]:
+                names.add(name)
+        return names
