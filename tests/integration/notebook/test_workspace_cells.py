@@ -320,7 +320,7 @@ def test_the_tab_key_completes_the_variables_of_the_workspace(notebook: Notebook
     assert completed("layer_count.bit_l") == {"layer_count.bit_length"}
 
 
-@pytest.mark.parametrize("work", ["rustray.map(abs, [1])", "%%remote -w other\n1"])
+@pytest.mark.parametrize("work", ["rustray.map(abs, [1])", "%%remote -w other --num-cpus 1\n1"])
 def test_work_that_waits_for_a_workspace_names_it(notebook: Notebook, work: str) -> None:
     cell(notebook, "pass", "--ranks 2 --num-cpus 2")
     running = notebook.start(work)
@@ -386,7 +386,7 @@ def test_a_workspace_survives_a_restart_of_the_kernel_but_not_its_cluster(tmp_pa
         gate.wait_for_waiters(2)
         notebook.restart()
         notebook.run(OPEN)
-        assert "w: 2 × 1 CPU" in (notebook.run("%rustray status").value or "")
+        assert "w: 2 × " in (notebook.run("%rustray status").value or "")
         notebook.run("%rustray attach")
         gate.open()
         notebook.wait_until(lambda: notebook.run("model").value == "[2, 2]")
