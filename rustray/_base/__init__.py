@@ -1,5 +1,6 @@
 """What all other groups use. This is the bottom group.
 
+- `patches`: the one way to change Python and other libraries.
 - `advice`: the one way to warn the user.
 - `config`, `logs`: all settings; RustRay's own log.
 - `system`: all that differs between Linux and macOS.

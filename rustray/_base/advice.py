@@ -11,6 +11,8 @@ import sys
 import warnings
 from collections.abc import Callable
 
+from rustray._base import patches
+
 _MODULE = "rustray"
 """The place of all advice, for the argument `module` of filters. Most advice has no line of the user's code."""
 
@@ -60,7 +62,7 @@ def _matches(pattern: re.Pattern[str] | str | None, text: str) -> bool:
 
 def _warn(text: str) -> None:
     if not isinstance(warnings.formatwarning, _OneLineFormat):
-        warnings.formatwarning = _OneLineFormat(warnings.formatwarning)
+        patches.replace(warnings, "formatwarning", _OneLineFormat(warnings.formatwarning))
     try:
         warnings.warn_explicit(text, RustRayWarning, filename=f"<{_MODULE}>", lineno=0, module=_MODULE)
     except RustRayWarning:

@@ -14,6 +14,7 @@ import sys
 import zlib
 from collections.abc import Sequence
 
+from rustray._base import patches
 from rustray._base.errors import VersionMismatchError
 from rustray._base.wire.source_files import checksum, checksums
 
@@ -83,6 +84,9 @@ class _ChangedModules:
                     )
 
 
+_hook = _ChangedModules()
+
+
 def refuse_changed_modules() -> None:
     """From now on, the first import of a module of RustRay raises VersionMismatchError if its file has changed."""
-    sys.meta_path.insert(0, _ChangedModules())
+    patches.add_import_hook(_hook, outlives_session=True)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 import sys
 
+from rustray._base import patches
+
 _MODULES = (
     "dask.sizeof",
     "distributed.comm.core",
@@ -19,6 +21,6 @@ def use_own_generator() -> None:
     for module in filter(None, map(sys.modules.get, _MODULES)):
         variables = vars(module)
         if variables.get("random") is random:
-            variables["random"] = generator
+            patches.replace(module, "random", generator)
         if variables.get("randint") is random.randint:
-            variables["randint"] = generator.randint
+            patches.replace(module, "randint", generator.randint)

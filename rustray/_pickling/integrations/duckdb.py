@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import sys
+
+from rustray._base import patches
 
 
 def set_up_worker() -> None:
@@ -22,5 +25,11 @@ def set_up_worker() -> None:
             config = {**(config or {}), "threads": threads}
         return connect(database, read_only, config or {})
 
-    duckdb.connect = limited  # type: ignore[attr-defined]
+    patches.replace(duckdb, "connect", limited)
     duckdb.execute(f"SET threads = {threads}")  # the connection of `duckdb.sql`
+
+    def reset_threads() -> None:
+        with contextlib.suppress(duckdb.Error):  # a task may have closed or locked the connection
+            duckdb.execute("RESET threads")
+
+    patches.register("duckdb.sql", reset_threads)

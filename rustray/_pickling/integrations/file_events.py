@@ -7,11 +7,10 @@ import glob
 import os
 import sys
 from collections.abc import Callable
-from types import FrameType
 from typing import Any
 
-Listener = Callable[[str, tuple[Any, ...], FrameType | None], None]
-"""Gets the name of the function, such as "os.stat", a tuple with the path, and the frame of the caller."""
+from rustray._base import patches
+from rustray._base.patches import Listener
 
 
 class _Reported:
@@ -33,23 +32,26 @@ class _Reported:
         return self._function.__name__
 
 
+def inherit_support(original: Callable[..., Any], replacement: Callable[..., Any]) -> None:
+    """Add the replacement of a function of `os` to the sets in which libraries look up its abilities."""
+    for name in "supports_dir_fd", "supports_effective_ids", "supports_fd", "supports_follow_symlinks":
+        functions = getattr(os, name)
+        if original in functions:
+            functions.add(replacement)
+            patches.register(f"os.{name}", functools.partial(functions.discard, replacement))
+
+
 def report_file_events(listener: Listener) -> None:
+    """The events have the name of the function, such as "os.stat", and the path as their only argument."""
     for name in "access", "lstat", "readlink", "stat":
         original = getattr(os, name)
         reported = _Reported(original, listener)
-        setattr(os, name, reported)
-        for functions in (
-            os.supports_dir_fd,
-            os.supports_effective_ids,
-            os.supports_fd,
-            os.supports_follow_symlinks,
-        ):
-            if original in functions:
-                functions.add(reported)
+        patches.replace(os, name, reported)
+        inherit_support(original, reported)
     # In Python 3.13, `Path.glob` has its own reference to the function.
     globber: Any = getattr(glob, "_StringGlobber", None)
     if hasattr(globber, "lstat"):
-        globber.lstat = os.lstat
+        patches.replace(globber, "lstat", os.lstat)
     _report_conversions(listener)
 
 
@@ -68,4 +70,4 @@ def _report_conversions(listener: Listener) -> None:
         return fspath(path)
 
     reported.__module__ = "os"
-    os.fspath = reported
+    patches.replace(os, "fspath", reported)

@@ -18,6 +18,7 @@ from IPython.utils import process
 from IPython.utils.ipstruct import Struct
 from traitlets.config import SingletonConfigurable
 
+from rustray._base import patches
 from rustray._pickling.integrations import host
 
 WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
@@ -27,7 +28,7 @@ def set_up_worker() -> None:
     """Create the shell that `get_ipython()` and `display()` use."""
     shell: Any = TaskShell()
     for kind in (TaskShell, InteractiveShell):
-        kind._instance = shell
+        patches.replace(kind, "_instance", shell)
 
 
 def show_notes(formatter: Any) -> None:

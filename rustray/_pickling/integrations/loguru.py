@@ -6,10 +6,13 @@ because that import calls `set_up_worker`.
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import importlib
+import sys
 from typing import Any
 
+from rustray._base import patches
 from rustray._pickling.integrations import Reduced, Reducer, class_name
 from rustray._pickling.integrations.logging import SentRecord
 
@@ -43,7 +46,14 @@ def set_up_worker() -> None:
     logger = _logger()
     logger.remove()
     logger._core.handlers_count = 0  # `logger.remove(0)` is a common way to remove the first sink
-    logger.add(_send, level=0, format="{message}", backtrace=False, diagnose=False)
+    sink = logger.add(_send, level=0, format="{message}", backtrace=False, diagnose=False)
+
+    def restore() -> None:
+        with contextlib.suppress(ValueError):  # a task has chosen its own sinks
+            logger.remove(sink)
+            logger.add(sys.__stderr__)
+
+    patches.register("loguru.logger", restore)
 
 
 def _send(message: Any) -> None:

@@ -6,28 +6,28 @@ This file does not import PyTorch.
 from __future__ import annotations
 
 import contextlib
-import functools
 import socket
 import sys
 from typing import Any
 
+from rustray._base import patches
 from rustray._pickling.integrations.worker_setup import AfterImport
 
 MODULE = "torch.distributed.rendezvous"
 
 
-@functools.cache
+@patches.once
 def listen_on_loopback() -> None:
     """Let the server listen only on 127.0.0.1 whenever this is its address."""
     if MODULE in sys.modules:
         _patch()
     else:
-        sys.meta_path.insert(0, AfterImport({MODULE: _patch}))
+        patches.add_import_hook(AfterImport({MODULE: _patch}))
 
 
 def _patch() -> None:
-    variables = vars(sys.modules[MODULE])
-    original = variables["TCPStore"]
+    module = sys.modules[MODULE]
+    original = module.TCPStore
 
     def create(*arguments: Any, **options: Any) -> object:
         if options.get("is_master") and options.get("host_name") == "127.0.0.1":
@@ -36,4 +36,4 @@ def _patch() -> None:
                 options["master_listen_fd"] = socket.create_server(("127.0.0.1", options["port"])).detach()
         return original(*arguments, **options)
 
-    variables["TCPStore"] = create
+    patches.replace(module, "TCPStore", create)

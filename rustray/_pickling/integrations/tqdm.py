@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from tqdm import notebook, std
 
+from rustray._base import patches
+
 
 def set_up_worker() -> None:
-    notebook.tqdm = notebook.tqdm_notebook = std.tqdm
-    notebook.trange = notebook.tnrange = std.trange
+    for name in "tqdm", "tqdm_notebook":
+        patches.replace(notebook, name, std.tqdm)
+    for name in "trange", "tnrange":
+        patches.replace(notebook, name, std.trange)

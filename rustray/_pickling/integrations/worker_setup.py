@@ -11,6 +11,8 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
+from rustray._base import patches
+from rustray._base.system.modules import imported
 from rustray._pickling.integrations import host
 from rustray._pickling.integrations.registry import (
     WITH_SETTINGS,
@@ -21,6 +23,13 @@ from rustray._pickling.integrations.registry import (
 from rustray._pickling.integrations.settings import cell_settings
 from rustray._pickling.integrations.settings.call_settings import LIBRARIES
 from rustray._pickling.integrations.settings.task_settings import task_settings
+
+_VARIABLES = {
+    "PLOTLY_RENDERER": "plotly_mimetype",  # other renderers send 5 MB of JavaScript with the first figure
+    "BOKEH_SIMPLE_IDS": "no",  # so that figures of several workers can be in one layout
+}
+_adapted: list[str] = []
+"""The libraries that tasks have imported. A Dask worker adapts them again for its next program."""
 
 
 def install(
@@ -37,22 +46,28 @@ def install(
     host.is_in_map = is_in_map
     host.send_record = send_record
     host.import_joblib_backend = import_joblib_backend
-    # Other renderers of Plotly send 5 MB of JavaScript with the first figure.
-    os.environ.setdefault("PLOTLY_RENDERER", "plotly_mimetype")
-    os.environ.setdefault("BOKEH_SIMPLE_IDS", "no")  # so that figures of several workers can be in one layout
-    builtins.display = display  # type: ignore[attr-defined]  # as in a notebook, where it needs no import
-    if any(isinstance(finder, AfterImport) for finder in sys.meta_path):
-        return  # the worker has inherited the hook
+    for name, value in _VARIABLES.items():
+        if name not in os.environ:
+            patches.set_item("os.environ", os.environ, name, value)
+    _adapt_libraries()
+
+
+@patches.once  # a worker may have inherited the patches from a warm zygote
+def _adapt_libraries() -> None:
+    patches.replace(builtins, "display", display)  # as in a notebook, where it needs no import
+    for name in filter(imported, _adapted):
+        integration(name).set_up_worker()
     calls: dict[str, Callable[[], None]] = {
         name: partial(_after_library, name) for name in (*cell_settings.MODULES, *WITH_WORKER_SETUP)
     }
     # A pickle may import the file for a library first. Then the file is incomplete when the library's import ends.
     calls |= {integration_name(name): partial(cell_settings.on_import, name) for name in WITH_SETTINGS}
-    sys.meta_path.insert(0, AfterImport(calls))
+    patches.add_import_hook(AfterImport(calls))
 
 
 def _after_library(name: str) -> None:
     if name in WITH_WORKER_SETUP:
+        _adapted.append(name)
         integration(name).set_up_worker()
     if name in LIBRARIES:
         task_settings.on_import(name)
@@ -111,7 +126,7 @@ class AfterImport:
         call = self._calls.get(name)
         if call is None:
             return None
-        finders = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        finders = patches.finders_after(self)
         specs = (finder.find_spec(name, path, target) for finder in finders)
         spec = next(filter(None, specs), None)
         if spec is not None and spec.loader is not None:

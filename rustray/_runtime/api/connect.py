@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
-from rustray._base import config, logs
+from rustray._base import config, logs, patches
 from rustray._base import runtime_env as runtime_envs
 from rustray._base.advice import advise
 from rustray._base.errors import OptionError, SessionError, VersionMismatchError
@@ -502,6 +502,7 @@ def shutdown(_exiting_interpreter: bool = False) -> None:
             if session is not None:
                 set_current(None)
                 serialization.on_ref_pickled_outside(None)
+                patches.undo()
             if server is not None:
                 server.stop()
 

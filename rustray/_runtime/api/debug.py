@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
+from rustray._base import patches
 from rustray._base.errors import (
     MapError,
     ObjectLostError,
@@ -176,5 +177,6 @@ def install() -> None:
         if result is not None and not result.success and (session := current_or_none()):
             session.unraised = None
 
-    vars(shell)["debugger"] = debugger
+    patches.replace(shell, "debugger", debugger)
     shell.events.register("post_run_cell", on_cell_end)
+    patches.register("shell.debugger", lambda: shell.events.unregister("post_run_cell", on_cell_end))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import fnmatch
-import functools
 import importlib.util
 import os
 import re
@@ -18,6 +17,7 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
+from rustray._base import patches
 from rustray._base.system.files import is_virtual
 from rustray._pickling.integrations.file_events import report_file_events
 from rustray._runtime.cache.names import words
@@ -78,16 +78,11 @@ def observations() -> list[Observation]:
     return list(_running)
 
 
-@functools.cache
+@patches.once
 def _install() -> None:
     """A hook cannot be removed, and it slows some libraries down. So only a map or `per_worker` installs it."""
-    sys.addaudithook(_on_audit_event)
+    patches.listen(_EVENTS, _on_event)
     report_file_events(_on_event)
-
-
-def _on_audit_event(event: str, args: tuple[Any, ...]) -> None:
-    if event in _EVENTS and _running:
-        _on_event(event, args, sys._getframe().f_back)
 
 
 def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:

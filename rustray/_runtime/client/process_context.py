@@ -14,8 +14,10 @@ import os
 import sys
 from collections.abc import Callable
 
+from rustray._base import patches
 from rustray._base.wire.messages.specs import Changes as Changes
 from rustray._base.wire.security import TOKEN_VARIABLE
+from rustray._pickling.integrations.file_events import inherit_support
 
 revision = 0
 """Increases whenever the directory or a variable of this process may have changed."""
@@ -79,6 +81,7 @@ def note_change() -> None:
     revision += 1
 
 
+@functools.cache  # a module may keep the replacement from one session to the next
 def counted(function: Callable[..., object], module: str) -> Callable[..., object]:
     """Return a replacement for a function of `module` that also increases `revision`."""
 
@@ -93,13 +96,12 @@ def counted(function: Callable[..., object], module: str) -> Callable[..., objec
     return replacement
 
 
-@functools.cache
+@patches.once
 def _count_calls() -> None:
     chdir = os.chdir
     for name in ("chdir", "fchdir", "putenv", "unsetenv"):  # `os.environ` calls the last two
-        setattr(os, name, counted(getattr(os, name), "os"))
-    if chdir in os.supports_fd:
-        os.supports_fd.add(os.chdir)
+        patches.replace(os, name, counted(getattr(os, name), "os"))
+    inherit_support(chdir, os.chdir)
     for name, module in sys.modules.copy().items():  # after `from os import chdir`
         if name != os.name and type(module) is type(os) and vars(module).get("chdir") is chdir:
-            vars(module)["chdir"] = os.chdir
+            patches.replace(module, "chdir", os.chdir)

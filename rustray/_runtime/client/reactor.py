@@ -390,7 +390,6 @@ class Reactor:
             return
         self._closed = True
         self._begin.set()
-        self.shield.close()
         self.end_waits()
         with self._mutex:
             self._is_asleep = False

@@ -44,9 +44,8 @@ class Shield:
     Python may run a signal handler between any two instructions of the main thread, and the default handler raises
     KeyboardInterrupt. A task that was taken from its queue, but not yet sent, would be lost.
 
-    The shield installs its own signal handler once, because changing it each time would cost two system calls. This
-    handler calls the previous one. If another handler is set later, the shield notices it at the next entry. A Jupyter
-    kernel sets a handler for each cell.
+    The shield's handler is installed only inside the context. `asyncio.run` and trio handle Ctrl-C only if they find
+    Python's default handler.
 
     `on_signal` is called when a signal is postponed, so that the thread stops waiting.
     """
@@ -62,30 +61,40 @@ class Shield:
 
     def __enter__(self) -> None:
         if threading.get_ident() == _main_thread:
-            handler = getsignal(SIGINT)
-            if handler is not self._installed and callable(handler):
-                other = getattr(handler, "__self__", None)  # the shield of a session closed in another thread
-                self._handler = other._handler if isinstance(other, Shield) else handler
-                signal(SIGINT, self._installed)
+            if self._depth == 0:
+                handler = getsignal(SIGINT)
+                if handler is not self._installed and callable(handler):
+                    self._handler = handler
+                    signal(SIGINT, self._installed)
             self._depth += 1
 
     def __exit__(self, *_exc: object) -> None:
         if threading.get_ident() == _main_thread:
             self._depth -= 1
-            while self._depth == 0 and self.pending:
-                self._call(*self.pending.pop())
+            if self._depth == 0:
+                try:
+                    self._uninstall()
+                    while self.pending:
+                        self._call(*self.pending.pop())
+                finally:
+                    self.pending.clear()  # a second Ctrl-C must not interrupt a later call
 
     def _on_sigint(self, number: int, frame: object) -> None:
         if self._depth:
             self.pending.append((number, frame))
             self._on_signal()
-        else:
+            return
+        # The signal has arrived inside `__enter__` or `__exit__`.
+        try:
             self._call(number, frame)
+        except BaseException:
+            self._uninstall()
+            raise
 
     def _call(self, number: int, frame: object) -> None:
         if self._handler is not None:
             self._handler(number, frame)
 
-    def close(self) -> None:
-        if threading.get_ident() == _main_thread and getsignal(SIGINT) is self._installed:
+    def _uninstall(self) -> None:
+        if getsignal(SIGINT) is self._installed:
             signal(SIGINT, self._handler)

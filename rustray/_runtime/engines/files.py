@@ -5,9 +5,10 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-import sys
+from types import FrameType
 from typing import Any
 
+from rustray._base import patches
 from rustray._runtime.client.process_context import working_directory
 from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.environment import is_shared
@@ -38,7 +39,7 @@ class UnsyncedFiles:
             return
         if not self._has_hook:
             self._has_hook = True
-            self._add_hook()
+            patches.listen(("open", "os.listdir", "os.scandir"), self._on_event)
         self._new_files()
 
     def after_task(self, channel: EngineChannel) -> None:
@@ -54,15 +55,9 @@ class UnsyncedFiles:
                 f"only your program has is missing there. {_WAY_OUT}"
             )
 
-    def _add_hook(self) -> None:
-        # Each call of `id` is an event. Python calls a plain function faster than a method.
-        def hook(event: str, args: tuple[Any, ...]) -> None:
-            if event in {"open", "os.listdir", "os.scandir"} and is_users_frame(sys._getframe().f_back):
-                self._on_event(event, args)
-
-        sys.addaudithook(hook)
-
-    def _on_event(self, event: str, args: tuple[Any, ...]) -> None:
+    def _on_event(self, event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
+        if not is_users_frame(caller):
+            return
         is_read = event == "open" and not args[2] & (os.O_WRONLY | os.O_RDWR)
         if is_read or isinstance(args[0], int):
             return

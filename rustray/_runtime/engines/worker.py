@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from typing import Any, cast
 
+from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.system.processes import create_process_file
 from rustray._base.wire.clock_file import ClockFile
@@ -94,7 +95,9 @@ class EngineWorker:
         session.objects.futures.on_created = self._note_future
         session.project.explain = self._files.explain
         # Without this, input() would read the standard input of the worker, which is closed or empty.
-        builtins.input = lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
+        patches.replace(
+            builtins, "input", lambda prompt="": session.requests.ask_driver(None, ReadLine(str(prompt), ""))
+        )
 
     @contextlib.contextmanager
     def taking(self, turn: Turn) -> Iterator[None]:

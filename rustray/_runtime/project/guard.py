@@ -19,6 +19,7 @@ from fnmatch import fnmatch
 from types import FrameType
 from typing import Any
 
+from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._pickling.serialization.modules import is_installed
 from rustray._runtime.project import files
@@ -54,12 +55,11 @@ class Guard:
         self._listed: set[str] = set()
 
     def install(self) -> None:
-        # Each call of `id` is an event. Python calls a plain function faster than a method.
-        def hook(event: str, args: tuple[Any, ...]) -> None:
-            if event in _EVENTS and is_users_frame(sys._getframe().f_back):
-                self._check(event, args)
+        patches.listen(_EVENTS, self._on_event)
 
-        sys.addaudithook(hook)
+    def _on_event(self, event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
+        if is_users_frame(caller):
+            self._check(event, args)
 
     def _check(self, event: str, args: tuple[Any, ...]) -> None:
         given = args[1] if event == "os.rename" else args[0]

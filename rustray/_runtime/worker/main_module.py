@@ -16,6 +16,7 @@ from multiprocessing.reduction import ForkingPickler
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
+from rustray._base import patches
 from rustray._base.errors import RustRayError
 from rustray._base.wire.messages.queries import MainValue, ReadLine, StopReading
 from rustray._pickling import serialization
@@ -96,13 +97,9 @@ def _input(prompt: object = "") -> str:
         raise
 
 
-_earlier: list[ModuleType] = []
-
-
 def install() -> None:
-    _earlier.append(sys.modules["__main__"])  # functions of the old module may be running
-    sys.modules["__main__"] = MainModule("__main__")
-    builtins.input = _input
+    patches.set_item("sys.modules", sys.modules, "__main__", MainModule("__main__"))
+    patches.replace(builtins, "input", _input)
 
 
 # The processes of a pool do not have the program's `__main__`, so its functions and classes are sent with their code.
@@ -122,4 +119,4 @@ def _load(packed: bytes) -> object:
     return pickle.loads(packed)
 
 
-ForkingPickler.reducer_override = _reduce  # type: ignore[method-assign]
+patches.replace(ForkingPickler, "reducer_override", _reduce)

@@ -17,6 +17,7 @@ import traceback
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
+from rustray._base import patches
 from rustray._base.system.files import path_of, unbuffer_c_output
 from rustray._base.system.modules import imported
 from rustray._base.wire.messages.tasks import Logged, Notice, Printed
@@ -216,7 +217,8 @@ class TaskOutput:
             for stream in self._streams:
                 stream.log = self._log
                 stream.main_task = self._main_task
-        sys.stdout, sys.stderr = self._streams
+        patches.replace(sys, "stdout", self._streams[0])
+        patches.replace(sys, "stderr", self._streams[1])
         unbuffer_c_output()
         worker_setup.install(
             publish=self.publish,

@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from itertools import repeat
 from typing import Any, NoReturn
 
-from rustray._base import logs
+from rustray._base import logs, patches
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.model.ids import RANK_CLASS, LeaseNumber, is_internal_code
 from rustray._base.model.inspection import ThreadStack
@@ -619,7 +619,7 @@ def main(fd: int, sys_path: Sequence[str], filters: Sequence[Filter] | None) -> 
 def prepare(filters: Sequence[Filter] | None) -> None:
     """Let this process look like a worker to the libraries that it will import."""
     faulthandler.enable()
-    sys.argv = ["rustray-worker"]
+    patches.replace(sys, "argv", ["rustray-worker"])
     if hasattr(time, "tzset"):
         time.tzset()  # the variable TZ may differ from the node's
     if filters is not None:

@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
+from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env import PreparedEnv, forget_shown_warnings
 from rustray._pickling.integrations.asyncio import forget_closed_loop
@@ -54,7 +55,7 @@ class ProcessState:
         self._handlers = {number: signal.getsignal(number) for number in signal.valid_signals()}
         self._revision = process_context.revision
         for name in ("signal", "alarm", "setitimer"):
-            setattr(signal, name, counted(getattr(signal, name), "signal"))
+            patches.replace(signal, name, counted(getattr(signal, name), "signal"))
         self._seeds = RandomSeeds()
         self._of_driver: Mapping[str, str | None] = start.variables
         self._of_setup: dict[str, _SetupVariable] = {}

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from types import ModuleType
 from typing import Any
 
+from rustray._base import patches
 from rustray._pickling.integrations.autoreload import autoreloaded
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.copies import lasting
@@ -39,7 +40,8 @@ class WorkspaceCell:
         if "get_ipython()" in source:  # all cells share one shell, which keeps its extensions
             lasting["get_ipython"] = lasting.setdefault(SHELL_NAME, lasting["get_ipython"]()).get_ipython
         # As in a kernel. SymPy's `init_printing` finds the formatters in this way.
-        vars(builtins).setdefault("get_ipython", display_shell)
+        if not hasattr(builtins, "get_ipython"):
+            patches.replace(builtins, "get_ipython", display_shell)
         self._code = compiled(source, file)
         self._wanted = wanted
         self._waited_for = waited_for

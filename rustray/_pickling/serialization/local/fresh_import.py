@@ -21,6 +21,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from rustray._base import patches
 from rustray._base.advice import advise
 from rustray._base.errors import SerializationError
 from rustray._pickling.integrations import class_name
@@ -89,13 +90,13 @@ def describe_import(names: Sequence[str], sources: bytes) -> None:
     """Run in the new process, and write the answer to its standard output."""
     opened = set()
 
-    def on_audit_event(event: str, args: tuple[Any, ...]) -> None:
-        if event == "open" and isinstance(args[0], str | os.PathLike):
+    def on_open(_event: str, args: tuple[Any, ...], _caller: object) -> None:
+        if isinstance(args[0], str | os.PathLike):
             path, _mode, flags = args
             if flags & os.O_ACCMODE == os.O_RDONLY and not str(path).endswith(".pyc"):
                 opened.add(os.path.realpath(path))
 
-    sys.addaudithook(on_audit_event)
+    patches.listen(["open"], on_open)
     with open(os.dup(1), "wb") as answer:
         os.dup2(2, 1)  # the modules may print
         importer.use_sources(sources)

@@ -1,4 +1,4 @@
-"""`Identities` reads CPython's memory, so each version of Python must pass these tests."""
+"""`Identities` relies on `gc.get_referents`, so each version of Python must pass these tests."""
 
 from __future__ import annotations
 
