@@ -15,6 +15,8 @@ import time
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from rustray._base import patches
+
 
 def module_path() -> list[str]:
     """Return the folders in `sys.path` as text. Programs may also add `pathlib.Path` objects, which Python ignores."""
@@ -272,7 +274,8 @@ def unbuffer_c_output() -> None:
         unbuffered,
         0,
     )
-    os.environ.setdefault("GFORTRAN_UNBUFFERED_PRECONNECTED", "y")
+    if "GFORTRAN_UNBUFFERED_PRECONNECTED" not in os.environ:
+        patches.set_item("os.environ", os.environ, "GFORTRAN_UNBUFFERED_PRECONNECTED", "y")
 
 
 def file_version(path: str | bytes) -> object:
@@ -282,6 +285,23 @@ def file_version(path: str | bytes) -> object:
     except OSError:
         return None
     return status.st_mtime_ns, status.st_size, status.st_ino
+
+
+def open_files() -> set[tuple[int, int]]:
+    """Return the descriptor and the inode of each open regular file. Files without a name do not count."""
+    files = set()
+    try:
+        descriptors = os.listdir("/dev/fd")
+    except OSError:  # no descriptor is free, or a sandbox hides the list
+        descriptors = []
+    for fd in map(int, descriptors):
+        try:
+            status = os.fstat(fd)
+        except OSError:  # it was just closed
+            continue
+        if status.st_nlink and stat.S_ISREG(status.st_mode):
+            files.add((fd, status.st_ino))
+    return files
 
 
 def is_open_for_writing(path: str) -> bool:

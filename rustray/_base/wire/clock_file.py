@@ -63,13 +63,18 @@ def clock_path(folder: str, worker: ClientNumber) -> str:
 
 
 class ClockFile:
-    """The worker's side. `fd` is an empty file, and stays open."""
+    """The worker's side. `fd` is an empty file, and stays open until `close`."""
 
     def __init__(self, fd: int, path: str) -> None:
         self.path = path
+        self._fd = fd
         os.write(fd, bytes(_HEADER_BYTES))
         self._memory = mmap.mmap(fd, _HEADER_BYTES)
         faulthandler.register(STACK_SIGNAL, fd, all_threads=True)
+
+    def close(self) -> None:
+        faulthandler.unregister(STACK_SIGNAL)
+        os.close(self._fd)
 
     def now(self) -> float:
         now = time.monotonic()  # first, so that a suspension between the two lines does not count

@@ -8,7 +8,6 @@ import h5py
 
 from rustray._base.errors import DeserializationError
 from rustray._pickling.integrations import NotSendable, Reduced, Reducer
-from rustray._pickling.serialization.hooks import opened_files
 from rustray.stable import stable_name
 
 _ADVICE = "Pass the path, and open the file in the task or in an actor."
@@ -57,10 +56,4 @@ def _open_item(path: str, version: tuple[int, int], locks: bool, name: str | Non
             f"A value cannot be restored in this process: {reason}. {_ADVICE}", reason=reason
         )
     file = h5py.File(path, "r", locking=None if locks else False)
-    opened_files.note(_any_is_open)
     return file if name is None else file[name]
-
-
-def _any_is_open() -> bool:
-    kinds = h5py.h5f.OBJ_FILE | h5py.h5f.OBJ_GROUP | h5py.h5f.OBJ_DATASET
-    return bool(h5py.h5f.get_obj_count(types=kinds))

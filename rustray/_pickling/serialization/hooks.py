@@ -7,7 +7,6 @@ the session must keep its object. The session installs a hook for this.
 
 from __future__ import annotations
 
-import gc
 import mmap
 import threading
 from collections.abc import Callable
@@ -80,34 +79,6 @@ class NotedCode(threading.local):
 
 noted_code = NotedCode()
 
-
-class OpenedFiles:
-    """The files that unpickled values have opened. An idle worker must not keep them open, because they may be locked.
-
-    Attributes
-    ----------
-    count
-        How many files this process has opened in this way. A function is not cached if loading it increases this.
-    checks
-        Since the last `release`, the functions that return whether such a file may still be open.
-    """
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.checks: set[Callable[[], bool]] = set()
-
-    def note(self, is_open: Callable[[], bool]) -> None:
-        self.count += 1
-        self.checks.add(is_open)
-
-    def release(self) -> None:
-        """Close the files that only garbage refers to, such as the global variables of a finished function."""
-        checks, self.checks = self.checks, set()
-        if any(is_open() for is_open in checks):
-            gc.collect()
-
-
-opened_files = OpenedFiles()
 
 reducers: dict[type, Callable[[object], tuple[object, ...]]] = {}
 """The registered serializers by class, as functions that return the same as `__reduce__`."""

@@ -28,7 +28,6 @@ from rustray._pickling.integrations.settings.cell_settings import with_own_chang
 from rustray._pickling.serialization import Packed, copies, snapshot
 from rustray._pickling.serialization.changes import NarrowWatch, Watch
 from rustray._pickling.serialization.copies import Copy
-from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.local.scopes import Path
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._pickling.serialization.snapshot import PackedSnapshot
@@ -221,10 +220,10 @@ class FreshCopy:
 
     def enter(self) -> Copy:
         kept = {}
-        if self._loaded is not None:
-            copy, watch = self._loaded
-            if self._narrow is not None and copy.is_alone():
-                if self._narrow.change() is None:
+        if (loaded := self._loaded) is not None:
+            copy, watch = loaded
+            if (narrow := self._narrow) is not None and copy.is_alone():
+                if narrow.change() is None:
                     return copy
                 self._narrow = None
             if copy.enter(is_new_task=True):
@@ -236,10 +235,9 @@ class FreshCopy:
                     return copy
                 kept = {variable.name: variable.reader()() for variable in watch.unset}
                 copy.leave()
-            del copy, watch
-            self._loaded = self._narrow = None
-            self._reuses = 0
-        files = opened_files.count
+            del loaded, copy, watch, narrow
+        self._loaded = self._narrow = None
+        self._reuses = 0
         copy = Copy(self._code, self._is_addition)
         watch = Watch(copy.value, copy.generators, in_worker=True)
         if kept:
@@ -247,10 +245,19 @@ class FreshCopy:
                 value = kept.get(variable.name, variable.value)
                 if not isinstance(value, ModuleType):  # the import runs again
                     variable.write(value)
-        # An idle worker must not keep files open.
-        if opened_files.count == files:
-            self._loaded = copy, watch
+        copy.variables = watch.bindings.variables
+        self._loaded = copy, watch
+        copies.add_cache(self)
         return copy
+
+    def copies(self) -> list[Copy]:
+        if (loaded := self._loaded) is None:
+            return []
+        return [loaded[0]]
+
+    def drop(self, dropped: Collection[Copy]) -> None:
+        if any(copy in dropped for copy in self.copies()):
+            self._loaded = self._narrow = None
 
 
 class _Running(threading.local):

@@ -116,7 +116,7 @@ class CellOutput:
 
     def __init__(self, shell: ZMQInteractiveShell, parent: Mapping[str, object], logs: str) -> None:
         self._shell = shell
-        self._parent = parent
+        self._parent = {"header": parent.get("header", {})}  # without the source of the cell
         self._transcript = Transcript(logs)
 
     def take(self, kind: str, text: str, source: OutputSource | None = None) -> None:

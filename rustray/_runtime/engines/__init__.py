@@ -104,6 +104,9 @@ class Engine(Protocol):
     def is_abandoned(self, thread: int) -> bool:
         """Return whether the engine has cancelled the task in this thread, but could not stop it."""
 
+    def has_programs(self) -> bool:
+        """In a worker, return whether any program may still send tasks of RustRay. Called ten times a second."""
+
     def send_events(self, address: str, events: Events) -> None:
         """Send events to the `event_address` of a process, in order. It may block."""
 

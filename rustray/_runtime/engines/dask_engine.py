@@ -25,7 +25,7 @@ from rustray._base import errors
 from rustray._base.runtime_env.versions import installed
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
 from rustray._pickling.integrations import dask_random
-from rustray._runtime.engines import dask_values, package, unsupported
+from rustray._runtime.engines import dask_programs, dask_values, package, unsupported
 from rustray._runtime.engines.dask_graphs import COLLECT_S, GraphSender
 from rustray._runtime.engines.dask_values import DaskValue
 from rustray._runtime.engines.records import (
@@ -118,6 +118,8 @@ class DaskEngine:
         self._id = uuid.uuid4().hex
         self._registered: list[str] = []
         """The names of actors that end with this program."""
+        if not self._worker:
+            dask_programs.register(self._client, self._id)
 
     # -- tasks -----------------------------------------------------------------------------------------
 
@@ -328,6 +330,9 @@ class DaskEngine:
         task = self._worker.state.tasks.get(self._worker.active_threads.get(thread))
         return task is not None and task.state == "cancelled"
 
+    def has_programs(self) -> bool:
+        return dask_programs.any_registered(self._worker)
+
     # -- events ----------------------------------------------------------------------------------------
 
     def send_events(self, address: str, events: Events) -> None:
@@ -423,6 +428,9 @@ class DaskEngine:
                 self._client.unsubscribe_topic(self.event_address)
             for name in self._registered:
                 self._client.unpublish_dataset(name)
+        if self.is_borrowed and not self._worker and self.is_connected():
+            with contextlib.suppress(Exception):  # as above
+                dask_programs.unregister(self._client, self._id)
         if self._disconnect is not None:
             self._disconnect()
 

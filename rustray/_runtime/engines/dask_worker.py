@@ -16,12 +16,13 @@ from rustray._base import errors
 from rustray._base.wire.messages.specs import ActorSpec, HandleSpec
 from rustray._runtime.engines import package
 from rustray._runtime.engines.dask_engine import DaskEngine
+from rustray._runtime.engines.dask_values import DaskValue
 from rustray._runtime.engines.hosted_actor import HostedActor
 from rustray._runtime.engines.records import (
     Request,
     Status,
 )
-from rustray._runtime.engines.worker import run_task, with_stored_values, worker_of_process
+from rustray._runtime.engines.worker import run_task, with_stored_values
 
 TURN_S = 10.0
 """Seconds for which a call of an actor waits for earlier calls that have not arrived."""
@@ -40,7 +41,7 @@ def execute(package_name: str, packed: bytes, buffers: Sequence[memoryview], *re
             threadpoolexecutor.thread_state.proceed = False
     if isinstance(status, list):
         return status
-    return with_stored_values(worker_of_process(DaskEngine, "").engine, status)
+    return with_stored_values(DaskValue.copy_of, status)
 
 
 def create_actor(package_name: str, packed: bytes) -> _DaskActor:
@@ -57,9 +58,9 @@ class _DaskActor:
         self._next = defaultdict[str, int](int)
         """For each process, the number of its next call. Dask does not keep the order of calls."""
         self._moved = asyncio.Condition()
-        self._watcher: asyncio.Task[None] | None = None
         self._worker = get_worker()
         self._key = self._worker.get_current_task()
+        self._worker.loop.add_callback(self._watch)
 
     async def failure(self) -> bytes | None:
         return self._hosted.failure
@@ -68,8 +69,6 @@ class _DaskActor:
         return self._hosted.id, self._hosted.spec["handle"]
 
     async def call(self, caller: str, turn: int, packed: bytes) -> Status:
-        if self._watcher is None:
-            self._watcher = asyncio.create_task(self._watch())
         async with self._moved:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._moved.wait_for(lambda: self._next[caller] >= turn), TURN_S)
@@ -79,13 +78,19 @@ class _DaskActor:
         channel = await asyncio.wrap_future(started)
         await asyncio.wrap_future(channel.status)
         status = self._hosted.finish(channel)
-        return with_stored_values(worker_of_process(DaskEngine, "").engine, status)
+        return with_stored_values(DaskValue.copy_of, status)
 
     async def _watch(self) -> None:
         """Dask does not notify an actor that it has removed."""
-        while self._key in self._worker.state.actors:  # noqa: ASYNC110
+        while self._exists():  # noqa: ASYNC110
             await asyncio.sleep(CHECK_S)
         await asyncio.to_thread(self._hosted.abandon)
+        self._thread.shutdown(wait=False)
+
+    def _exists(self) -> bool:
+        state = self._worker.state
+        is_starting = any(task.key == self._key for task in state.all_running_tasks)
+        return is_starting or self._key in state.actors
 
 
 def _check_build(package_name: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from collections.abc import Callable
 from typing import NoReturn
@@ -15,7 +16,7 @@ from rustray._runtime.client.records import OwnActor
 from rustray._runtime.engines import Engine
 from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.records import Request, Status
-from rustray._runtime.engines.worker import worker_of_process
+from rustray._runtime.engines.worker import using_worker
 from rustray._runtime.worker.actor import ActorHost
 from rustray._runtime.worker.channel import running
 
@@ -26,7 +27,8 @@ class HostedActor:
     def __init__(
         self, make_engine: Callable[[], Engine], actor: bytes, spec: ActorSpec, request: Request
     ) -> None:
-        self._worker = worker = worker_of_process(make_engine, request.namespace)
+        self._lifetime = contextlib.ExitStack()
+        self._worker = worker = self._lifetime.enter_context(using_worker(make_engine, request.namespace))
         self.id = actor
         self.spec = spec
         self.failure: bytes | None = None
@@ -131,6 +133,9 @@ class HostedActor:
             channel.fail(self._killed())
             self._worker.environment.remove(channel.lease)
         self._turn.abandon()
+        self._host.stop_serving()
+        self._worker.discard(self._owner)
+        self._lifetime.close()
 
     def _killed(self) -> ActorDiedError:
         return ActorDiedError(f"Actor {self._host.name} is dead: it was killed.", actor_id=self.id)

@@ -204,6 +204,9 @@ class RayEngine:
             self._awaited = refs
             signal.pthread_kill(thread, signal.SIGURG)
 
+    def has_programs(self) -> bool:
+        return True  # this process runs only RustRay's tasks, and Ray ends it: see `_apart`
+
     def is_abandoned(self, thread: int) -> bool:
         return False
 

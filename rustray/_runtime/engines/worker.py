@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import builtins
 import contextlib
+import gc
 import itertools
+import math
 import os
 import threading
 import time
@@ -14,13 +16,18 @@ from typing import Any, cast
 
 from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
+from rustray._base.system.memory import return_free_memory
+from rustray._base.system.modules import imported
 from rustray._base.system.processes import create_process_file
+from rustray._base.wire.builds import refuse_changed_modules
 from rustray._base.wire.clock_file import ClockFile
 from rustray._base.wire.messages.queries import ReadLine
 from rustray._base.wire.messages.specs import Position
 from rustray._base.wire.messages.tasks import Failure, InStore, TaskAnswer
 from rustray._pickling import serialization
-from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.integrations.logging import save_loggers
+from rustray._pickling.serialization import copies
+from rustray._pickling.serialization.local import importer, layers
 from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.process_context import ProcessContext
@@ -40,9 +47,15 @@ from rustray._runtime.engines.views import SharedBuffers
 from rustray._runtime.worker.channel import IDLE_SHARE, running
 from rustray._runtime.worker.executor import Executor, Exit, Find
 from rustray._runtime.worker.interruption import Interruption
+from rustray._runtime.worker.open_files import OpenFiles
 from rustray._runtime.worker.output import TaskOutput
 from rustray._runtime.worker.time_limits import Clocks
 
+SMALL_FUNCTIONS_KEPT = 200
+LARGE_FUNCTIONS_KEPT = 3
+"""A function that refers to objects may keep large variables, in memory that the engine cannot free."""
+LARGE_CODE_S = 30.0
+"""An idle worker drops these functions after this many seconds. It does not learn when the program drops them."""
 OTHER_ENVIRONMENT = Note(
     "environments",
     "A task waits, because its Dask worker runs a task with other environment variables or settings, or in another "
@@ -51,10 +64,22 @@ OTHER_ENVIRONMENT = Note(
 
 
 class EngineWorker:
-    """The parts of RustRay in a worker process. They are created for its first task."""
+    """The parts of RustRay in a worker process. They exist from its first task until the last program has left."""
 
     def __init__(self, engine: Engine, namespace: str) -> None:
+        refuse_changed_modules()
+        importer.install()
+        patches.register("logging", save_loggers())
         self.engine = engine
+        self.users = 0
+        """The number of tasks and actors. `_creating` guards it."""
+        self._is_closing = False
+        self._small_code = _LoadedCode(SMALL_FUNCTIONS_KEPT)
+        self._large_code = _LoadedCode(LARGE_FUNCTIONS_KEPT)
+        self._idle_since = math.inf
+        self._open_files = OpenFiles()
+        self._task_turns: set[Turn] = set()
+        self._files_lock = threading.Lock()
         self._channels: dict[int, EngineChannel] = {}
         self.environment = WorkerEnvironment(has_threads=not engine.runs_one_task)
         self._turns: dict[int, Turn] = {}
@@ -164,6 +189,43 @@ class EngineWorker:
                 self._abandon(channel)
         self._release_slots()
         self._find_waiting_turns()
+        if self.users or self._is_closing:
+            return
+        if not self.engine.has_programs():
+            self._is_closing = True
+            # The thread of the ticks cannot close its own session.
+            threading.Thread(target=self._close_if_unused, name="rustray-close", daemon=True).start()
+        elif time.monotonic() > self._idle_since + LARGE_CODE_S:
+            self._idle_since = math.inf
+            self._large_code = _LoadedCode(LARGE_FUNCTIONS_KEPT)
+            threading.Thread(target=self._free_if_unused, name="rustray-free", daemon=True).start()
+
+    def _free_if_unused(self) -> None:
+        with _creating:
+            if not self.users:
+                _free_variables()
+
+    def _close_if_unused(self) -> None:
+        """Leave the process as it was before the first task. A later task creates a new `EngineWorker`."""
+        global _worker
+        with _creating:
+            if self.users:
+                self._is_closing = False
+                return
+            _worker = None
+            try:
+                self.session.close()
+                set_current(None)
+                self._clocks.close()
+                self._small_code = self._large_code = _LoadedCode(0)
+                if (loaded_values := imported("rustray._runtime.worker.loaded_values")) is not None:
+                    loaded_values.free_values()
+                if (async_loop := imported("rustray._runtime.maps.async_loop")) is not None:
+                    async_loop.stop_lasting_loop()
+                layers.remove_all()
+                _free_variables()
+            finally:
+                patches.undo(everything=True)
 
     def _release_slots(self) -> None:
         """Let other tasks run while tasks wait without `Engine.lend`, for example for a future or in asyncio.
@@ -219,8 +281,11 @@ class EngineWorker:
         self.environment.resume(channel.lease, on_long_wait=lambda: channel.note(OTHER_ENVIRONMENT))
         self._backend.environments.start = channel.environment
 
-    def close(self, channel: EngineChannel) -> Status:
+    def discard(self, channel: EngineChannel) -> None:
         self._channels.pop(channel.lease, None)
+
+    def close(self, channel: EngineChannel) -> Status:
+        self.discard(channel)
         return channel.status.result()
 
     def run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
@@ -241,12 +306,27 @@ class EngineWorker:
             with self.session.objects.lock:
                 self.session.sharing.entry_of(oid)
                 store.deliver(oid, known)
-        with contextlib.closing(Turn(f"{request.name}()")) as turn:
-            self.run_in_turn(channel, request, lambda _call: _loaded.function(code, request), turn)
-        if opened_files.checks:
-            snapshots.release()
-            opened_files.release()
+        turn = Turn(f"{request.name}()")
+        with self._releasing_files(turn), contextlib.closing(turn):
+            self.run_in_turn(channel, request, lambda _call: self._function(code, request), turn)
         return self.close(channel)
+
+    def _function(self, code: bytes, request: Request) -> Any:
+        if not request.sources:
+            return self._small_code.function(code)
+        return self._large_code.function(code)
+
+    @contextlib.contextmanager
+    def _releasing_files(self, turn: Turn) -> Iterator[None]:
+        with self._files_lock:
+            self._task_turns.add(turn)
+        try:
+            yield
+        finally:
+            self._idle_since = time.monotonic()
+            with self._files_lock:
+                self._task_turns.remove(turn)
+                self._open_files.release(turn.copies or copies.active_copies(), is_alone=not self._task_turns)
 
     def run_in_turn(self, channel: EngineChannel, request: Request, find: Find, turn: Turn) -> None:
         channel.thread = threading.get_ident()
@@ -278,6 +358,12 @@ class EngineWorker:
             channel.answer(end.answer, 0.0)
 
 
+def _free_variables() -> None:
+    snapshots.release()
+    gc.collect()
+    return_free_memory()
+
+
 def _open_clock_file() -> ClockFile:
     return ClockFile(*create_process_file("rustray-clock-"))
 
@@ -298,14 +384,11 @@ class _NoLog:
 class _LoadedCode(threading.local):
     """The last functions of one thread. Tasks that run at the same time must not share their variables."""
 
-    def __init__(self) -> None:
-        self._small = lru_cache(maxsize=200)(_unpickled)
-        # Each of these may keep large variables, in memory that the engine cannot free.
-        self._with_objects = lru_cache(maxsize=3)(_unpickled)
+    def __init__(self, limit: int) -> None:
+        self._load = lru_cache(maxsize=limit)(_unpickled)
 
-    def function(self, code: bytes, request: Request) -> Any:
-        load = self._with_objects if request.sources else self._small
-        loaded = load(code, worker_steps.revision)
+    def function(self, code: bytes) -> Any:
+        loaded = self._load(code, worker_steps.revision)
         return loaded.for_call() if type(loaded) is ReceivedCode else loaded
 
 
@@ -314,17 +397,24 @@ def _unpickled(code: bytes, _setup: int) -> object:
     return serialization.deserialize(code)
 
 
-_loaded = _LoadedCode()
 _worker: EngineWorker | None = None
-_creating = threading.Lock()
+_creating = threading.RLock()
 
 
-def worker_of_process(make_engine: Callable[[], Engine], namespace: str) -> EngineWorker:
+@contextlib.contextmanager
+def using_worker(make_engine: Callable[[], Engine], namespace: str) -> Iterator[EngineWorker]:
+    """Find or create the `EngineWorker` of this process. It stays open during the block."""
     global _worker
     with _creating:
         if _worker is None:
             _worker = EngineWorker(make_engine(), namespace)
-        return _worker
+        worker = _worker
+        worker.users += 1
+    try:
+        yield worker
+    finally:
+        with _creating:
+            worker.users -= 1
 
 
 def run_task(
@@ -332,16 +422,19 @@ def run_task(
 ) -> Status | list[Status]:
     """Run a task of an `EngineFunction`, or a batch of tasks. The large results of a batch are stored."""
     if isinstance(payload, Request):
-        return worker_of_process(make_engine, payload.namespace).run_task(code, payload, ready)
-    worker = worker_of_process(make_engine, payload[0].namespace)
-    return [with_stored_values(worker.engine, worker.run_task(code, request, ())) for request in payload]
+        with using_worker(make_engine, payload.namespace) as worker:
+            return worker.run_task(code, payload, ready)
+    with using_worker(make_engine, payload[0].namespace) as worker:
+        return [
+            with_stored_values(worker.engine.put, worker.run_task(code, request, ())) for request in payload
+        ]
 
 
-def with_stored_values(engine: Engine, status: Status) -> Status:
+def with_stored_values(put: Callable[[LargeValue], Native], status: Status) -> Status:
     """Store the large results of a task. The status gets the references to them."""
     for result in results_of(status.answer.outcome):
         if isinstance(result, InStore):
-            result.location = engine.put(cast(LargeValue, result.location))
+            result.location = put(cast(LargeValue, result.location))
     return status
 
 

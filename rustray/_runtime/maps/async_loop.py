@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import functools
 import gc
@@ -94,11 +95,27 @@ def lasting_loop() -> asyncio.AbstractEventLoop:
                 _loop = asyncio.get_running_loop()
             else:
                 _loop = asyncio.new_event_loop()
-                threading.Thread(target=_loop.run_forever, name="rustray-map-loop", daemon=True).start()
+                threading.Thread(
+                    target=_run_loop, args=(_loop,), name="rustray-map-loop", daemon=True
+                ).start()
             _loop.set_default_executor(_DefaultExecutor())
             report_wakeups(_loop, _on_wakeup)
             _engine_locks.update(_locks())
         return _loop
+
+
+def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
+    with contextlib.closing(loop):
+        loop.run_forever()
+
+
+def stop_lasting_loop() -> None:
+    """End the thread of `lasting_loop` in a Dask worker."""
+    global _loop
+    with _creating:
+        if _loop is not None:
+            _loop.call_soon_threadsafe(_loop.stop)
+            _loop = None
 
 
 async def run_in(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:

@@ -54,7 +54,12 @@ class SharedCopy:
             self._watch = Watch(
                 self.copy.value, self.copy.generators, cell=cell, is_plain=True, in_worker=True
             )
+            self.copy.variables = self._watch.bindings.variables
         self._next_search = 0.0
+
+    @property
+    def copies(self) -> list[Copy]:
+        return [self.copy, *self._additions.values()]
 
     @property
     def values(self) -> list[object]:

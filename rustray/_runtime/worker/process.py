@@ -48,7 +48,7 @@ from rustray._base.wire.messages.tasks import (
 )
 from rustray._base.wire.page import LeasePage
 from rustray._pickling.integrations.settings.task_settings import task_settings
-from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.serialization import copies
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.actor_target import call_name
 from rustray._runtime.client.cancellation import awaits_results
@@ -68,6 +68,7 @@ from rustray._runtime.worker.idle import IdleSleep
 from rustray._runtime.worker.inspection import read_stacks
 from rustray._runtime.worker.interruption import Interruption
 from rustray._runtime.worker.metrics import RunMetrics
+from rustray._runtime.worker.open_files import OpenFiles
 from rustray._runtime.worker.output import TaskOutput
 from rustray._runtime.worker.process_exit import clean_up, exit_process, flush_files
 from rustray._runtime.worker.process_state import ProcessState
@@ -75,6 +76,8 @@ from rustray._runtime.worker.time_limits import Clocks
 
 LAST_SEND_S = 2.0
 """Seconds within which the sockets must take the last messages of a worker that ends."""
+TINY_TASK_S = 5e-5
+"""No library opens a data file this fast. After such a task, the search for open files follows the answer."""
 COLLECT_BYTES = 16 << 20
 """The garbage collector runs at the end of a lease if the peak memory has grown by this much since its last run."""
 SHORT_QUEUE = 16
@@ -88,6 +91,8 @@ class Worker:
         self._channels: dict[int, Channel] = {}
         self._actor: ActorHost | None = None
         self._functions = LoadedFunctions()
+        self._open_files = OpenFiles()
+        self._has_unchecked_task = False
         self._durations: dict[str | bytes, float] = {}
         """How long each function ran the last time, in seconds."""
         self._lease_has_ended = False
@@ -256,6 +261,8 @@ class Worker:
         while True:
             if not queue and not inbox.creates_actor:
                 self._flush()
+                if self._has_unchecked_task:
+                    self._release_files()
                 self._node.leases.offer_idle()
                 while inbox.ending:
                     self._end_lease(inbox.ending.pop())
@@ -288,6 +295,12 @@ class Worker:
     def _release(self) -> None:
         self._found = None
         snapshots.release()
+
+    def _release_files(self) -> None:
+        self._has_unchecked_task = False
+        self._state.restore()  # a signal handler of the task may refer to its variables
+        self._found = None
+        self._open_files.release(copies.active_copies())
 
     def _switch_to(self, channel: Channel) -> None:
         """Prepare for the tasks of another lease."""
@@ -332,11 +345,10 @@ class Worker:
             self._exit_after(end, channel, task)
         if self._lending.waits and is_task:
             self._lending.end_all()
-        if opened_files.checks and is_task:
-            # Before the answer, because the program may open the files for writing as soon as it has the result.
-            self._state.restore()
-            self._release()
-            opened_files.release()
+        self._has_unchecked_task = is_task
+        # Before the answer, because the program may write to the files as soon as it has the last result.
+        if is_task and spent > (FLUSH_S if self._inbox.queue else TINY_TASK_S):
+            self._release_files()
         self._durations[function] = spent
         if is_task and (self._interruption.has_raised or self._executor.retiring):
             self._refuse_tasks(channel)

@@ -55,6 +55,10 @@ class Clocks:
             self._file = self._file or self._open_file()
         return self._file
 
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.close()
+
     def of(self, task: Running, timeout: float = 0.0) -> Clock:
         """Return the clock of a task that runs in this thread. A `timeout` of 0 means no limit."""
         if not isinstance(task.clock, Clock):

@@ -81,12 +81,14 @@ class CellClient:
     ) -> ObjectRef[CellEnd]:
         """Run a cell and show its output. Return the ref of the result of `CellServer.run_cell`.
 
-        `on_output` is called for each output, in any thread.
+        The method `on_output` is called for each output, in any thread, as long as its object exists.
         """
         show = output_here(request.layout.name, None)
+        find_method = weakref.WeakMethod(on_output)
 
         def write(printed: Printed) -> None:
-            on_output()
+            if (method := find_method()) is not None:
+                method()
             show(printed)
 
         return self._outputs.call(write, lambda: self.server.run_cell.remote(request, chunk, timeout))
@@ -165,8 +167,15 @@ def output_here(name: str, state: MapState | None) -> Show:
     logs = f"%rustray logs {shlex.quote(name)}"
     cell = None if shell is None else cells.CellOutput(shell, shell.get_parent(), logs)
 
+    # The table of outputs keeps `show` for thousands of cells, and the state has all inputs and results.
+    find_state = state and weakref.ref(state)
+
     def show(printed: Printed) -> None:
-        source = state.add_output(printed) if state and printed.pid else ""
+        source = ""
+        if find_state and printed.pid:
+            source = name
+            if (present := find_state()) is not None:
+                source = present.add_output(printed)
         if cell is None:
             output.terminal.take(printed, source, None)
         else:

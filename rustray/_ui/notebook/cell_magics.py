@@ -35,7 +35,7 @@ from rustray._ui.notebook.map_cell import (
     CellOptions,
     run_map,
 )
-from rustray._ui.notebook.named_cells import named_cells
+from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, named_cells
 from rustray._ui.notebook.plain_cell import run_cell
 from rustray._ui.notebook.setup_cell import run_setup_cell
 from rustray._ui.notebook.variables.left_behind import left_behind
@@ -135,7 +135,10 @@ def _run(
             cell = Cell(code, file, wanted, name, cell_inputs.for_workspace(shell, code, prepared))
         else:
             cell = Cell(code, file, wanted, name, cell_inputs.for_plain_cell(shell, code), returns_variables)
+        session.cell_repeats.pop(name, None)
         session.cell_repeats[name] = repeat
+        if len(session.cell_repeats) > MAX_NAMED_CELLS:
+            del session.cell_repeats[next(iter(session.cell_repeats))]
         with _sending_to(prepared):
             value = run_cell(shell, session, cell, options.copy(), prepared.ranks if prepared else None)
     has_ranks = prepared is not None and prepared.ranks.gives_lists

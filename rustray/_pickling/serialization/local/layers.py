@@ -23,7 +23,6 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import classes, modules
-from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.local import baseline, dependencies, homes, importer
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import Edit, difference
@@ -146,12 +145,11 @@ class Layer:
         return scope_of(self.names | self.below if self.below else self.names)
 
     def load(self, packed: PackedModules) -> list[Edit]:
-        files = opened_files.count
         unpickler = ReferenceUnpickler(packed.pieces, packed.buffers, shared={})
         with classes.recording() as self.updates:
             edits: list[Edit] = unpickler.read()
         self.shared = unpickler.memo.copy()
-        self.holds_resources = packed.uses_store or opened_files.count != files
+        self.holds_resources = packed.uses_store
         return edits
 
     def is_intact(self) -> bool:
@@ -314,6 +312,12 @@ def _import_again(names: Collection[str], protected: Collection[str]) -> None:
 def release(active: Collection[Layer]) -> None:
     """Remove the layers that keep stored objects or open files. An idle worker must not do that."""
     _remove([layer for layer in _layers if layer.holds_resources and layer not in active])
+
+
+def remove_all() -> None:
+    """Undo all edits, and forget the modules that were imported from the source of a driver."""
+    _remove(list(_layers))
+    _import_again(importer.drop_sources(), protected=())
 
 
 class _SetupEdit(NamedTuple):

@@ -1,0 +1,94 @@
+"""An idle worker has no file open because of a value that the program has sent.
+
+An open file may be locked, and the program may write to it as soon as it has the last result. A worker never closes a
+file itself, because a library or another program may share it. It drops its copies, which close their files as in plain
+Python. The files of actors, imports and `per_worker` values stay open.
+"""
+
+from __future__ import annotations
+
+import gc
+import time
+from collections.abc import Collection, Iterable
+from functools import cache
+
+from rustray._base.system.files import open_files
+from rustray._pickling.integrations import class_name
+from rustray._pickling.serialization import copies
+from rustray._pickling.serialization.bindings import ABSENT
+from rustray._pickling.serialization.changes import is_constant
+from rustray._pickling.serialization.copies import Copy
+from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.pickler import PER_WORKER
+from rustray._runtime.client import snapshots
+from rustray._runtime.worker.kept_values import has_part, is_of_process, must_be_closed
+
+SLOW_SEARCH_S = 0.02
+"""A copy is not searched again if a search of this length has found nothing."""
+
+
+class OpenFiles:
+    """Looks for the files that the tasks of this worker have left open."""
+
+    def __init__(self) -> None:
+        self._of_others = open_files()
+
+    def release(self, ended: list[Copy], *, is_alone: bool = True) -> None:
+        """Drop the copies that may have opened files.
+
+        `ended` has the copies of the last task, and loses the dropped ones. Unless the task `is_alone`, a new file may
+        belong to a task that is still running.
+        """
+        present = open_files()
+        if present <= self._of_others:
+            self._of_others = present
+            return
+        has_dropped = _drop_copies(ended)
+        # A function and its global variables are a cycle. They are usually young, which is much faster to collect.
+        gc.collect(1)
+        if (has_dropped or is_alone) and not open_files() <= self._of_others:
+            gc.collect()
+        if is_alone:
+            self._of_others = open_files()
+
+
+def _drop_copies(ended: list[Copy]) -> bool:
+    caches = copies.all_caches()
+    candidates = set(ended).union(*(kept.copies() for kept in caches))
+    dropped = set(filter(_may_hold_file, candidates))
+    if not dropped:
+        return False
+    for kept in caches:
+        kept.drop(dropped)
+    ended.clear()
+    snapshots.release()
+    return True
+
+
+def _may_hold_file(copy: Copy) -> bool:
+    """Return whether a sent variable, or an edit of a local module, has a part that must be closed."""
+    if copy.is_large_data:
+        return False
+    began = time.thread_time()
+    if copy.layer is not None and _has_resource(copy.layer.shared.values(), ignored=()):
+        copy.layer.holds_resources = True
+        return True
+    # What code has loaded after `if model is None:` was not sent, and may take long to load again.
+    unset = [variable for variable in copy.variables if variable.value is None or variable.value is ABSENT]
+    loaded = {id(variable.reader()()) for variable in unset}
+    sent = [copy.value, *(variable.value for variable in copy.variables)]
+    if _has_resource(sent, ignored=loaded.difference(map(id, sent))):
+        return True
+    copy.is_large_data = time.thread_time() - began > SLOW_SEARCH_S
+    return False
+
+
+def _has_resource(values: Iterable[object], ignored: Collection[int]) -> bool:
+    is_resource = cache(must_be_closed)
+
+    def is_skipped(part: object) -> bool:
+        if id(part) in ignored or id(part) in homes.nodes:
+            return True
+        return is_of_process(part) or is_constant(part) or class_name(type(part)) == PER_WORKER
+
+    return has_part(list(values), is_match=lambda part: is_resource(type(part)), is_skipped=is_skipped)
