@@ -15,6 +15,7 @@ from time import perf_counter
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from rustray._base.system.files import file_version
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.serialization import modules
@@ -22,11 +23,12 @@ from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable,
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting, is_bare_array, writable_map
 from rustray._pickling.serialization.identities import Identities
-from rustray._pickling.serialization.local import baseline, homes
+from rustray._pickling.serialization.local import baseline, homes, memory_maps
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.nodes import (
     ATOMS,
     UNCHANGING,
+    UNKNOWN,
     Kind,
     is_internal,
     layout_of,
@@ -111,6 +113,8 @@ class _Hasher(DigestPickler):
             return self._ordinary[id(kind)](value)
         if self._bindings is None and issubclass(kind, type):
             return int, (id(value),)
+        if (view := memory_maps.view_of(value)) is not None:
+            return int, (*view, file_version(view.path))
         if is_bare_array(value, kind) and value.ndim and value.flags.c_contiguous and not _writes_file(value):
             data: Any = value.view("u1")  # NumPy's annotations know buffers only from Python 3.12
             return int, (value.dtype, value.shape, PickleBuffer(data))
@@ -298,7 +302,8 @@ class Watch:
                 self.scope = scope = imports_for(bindings.modules).scope
                 for node in scope.opaque:
                     self._ignored |= {id(generator): generator for generator in node.generators}
-                    yield str(scope.path_of(node)), node.value
+                    if (value := node.value) is not UNKNOWN:  # an array may have just been freed
+                        yield str(scope.path_of(node)), value
                 for node in scope.unique:  # their parts may have no nodes
                     yield str(scope.path_of(node)), list(read_state(node.value, node.kind).parts())
                 for edit in scope.entry_edits():

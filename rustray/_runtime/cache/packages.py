@@ -86,6 +86,7 @@ class LargePackage:
             (repr(scope.place_of(edit)), type(edit).__name__, edit.key, edit.value) for edit in sent
         ]
         self.generators = [generator.value for generator in scope.generators.values()]
+        self.memory_maps = [node.value for node in scope.opaque if node.has_memory_map]
         self.imported = _describe_import(name, baseline.version)
 
     def path_of(self, value: object) -> str | None:

@@ -23,9 +23,11 @@ from types import FunctionType, ModuleType
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from rustray._base.system.files import file_version, is_open_for_writing
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.local import memory_maps
 from rustray._pickling.serialization.markers import reduce_marker
 from rustray._pickling.serialization.pickler import PER_WORKER, ByValuePickler, dispatch_table
 from rustray._runtime.cache import LIVE_VALUES, Uncacheable, modules
@@ -275,6 +277,9 @@ def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
         return value._opener, value._args, value._mode, value._kwargs
     if name.startswith("scipy.spatial.") and name.endswith("KDTree"):  # its nodes contain addresses
         return value.data, value.indices, value.leafsize, value.boxsize, value.size
+    # Writes through a memory map need not change the time of the file, so then the content counts.
+    if (view := memory_maps.view_of(value)) is not None and not is_open_for_writing(view.path):
+        return *view, file_version(view.path)
     if name == "numpy.ndarray" and value.dtype.names:  # the bytes between fields are random, as in a forest
         return value.dtype, value.shape, *(value[field].copy() for field in value.dtype.names)
     return None

@@ -1,6 +1,6 @@
 """The state of the local modules at the end of their imports. Each later difference is an edit.
 
-The baseline keeps its objects alive, so their ids stay unique.
+The baseline keeps its objects alive, so their ids stay unique. `large_data` has the exceptions.
 """
 
 from __future__ import annotations
@@ -14,15 +14,23 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from types import FunctionType
 from typing import Any
 
+from rustray._pickling.integrations import host
 from rustray._pickling.integrations.functools import MEMOISED, report_clearing
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.identities import Identities
 from rustray._pickling.serialization.local.contents import is_plain_data, read_contents
 from rustray._pickling.serialization.local.edits import is_identical, merged
 from rustray._pickling.serialization.local.homes import belongs_to_library, nodes
+from rustray._pickling.serialization.local.large_data import (
+    ArrayNode,
+    DataModuleNode,
+    exceeds_budget,
+    is_held_weakly,
+)
 from rustray._pickling.serialization.local.nodes import (
     ATOMS,
     CODE_KINDS,
+    UNKNOWN,
     Kind,
     Node,
     State,
@@ -85,6 +93,19 @@ class Batch:
         self._identities = Identities(objects)
 
 
+class _DataModuleBatch(Batch):
+    def __init__(self, node: DataModuleNode) -> None:
+        super().__init__([node])
+        self._node = node
+
+    def changed(self) -> Mapping[Node, State]:
+        with lock:
+            return self._node.changed()
+
+    def record(self) -> None:
+        """Do nothing, because the node compares its variables itself."""
+
+
 def changed_states() -> dict[Node, State]:
     return {node: state for batch in batches for node, state in batch.changed().items()}
 
@@ -112,12 +133,50 @@ def add_modules(added: Sequence[LocalModule], leftovers: Mapping[str, Iterable[s
             node = Node(local.module, Kind.MODULE, local.name, read_state(local.module, Kind.MODULE))
             for name in leftovers.get(local.name, ()):
                 node.state.attributes.pop(name, None)
+            if not host.is_worker and local.is_plain:
+                node = _without_large_data(node)
             nodes[id(local.module)] = node
             new += node, *_add_parts(node, local)
         for batch in _add_batches(new):
             batch.record()
         if any(local.source.reloads for local in added):
             prune()
+
+
+def _without_large_data(node: Node) -> Node:
+    variables = node.state.attributes
+    counted: set[int] = set()
+    deferred = [name for name, value in variables.items() if exceeds_budget(value, counted)]
+    if deferred or any(map(is_held_weakly, variables.values())):
+        return DataModuleNode(node, deferred)
+    return node
+
+
+def has_deferred(local: LocalModule) -> bool:
+    node = nodes.get(id(local.module))
+    return isinstance(node, DataModuleNode) and bool(node.deferred)
+
+
+def record_deferred(local: LocalModule) -> list[str]:
+    """Record the deferred variables of a module as they are now, perhaps with edits. Return their names."""
+    with _changing():
+        node = nodes[id(local.module)]
+        assert isinstance(node, DataModuleNode)
+        names = node.deferred
+        node.deferred = []
+        present = read_state(local.module, Kind.MODULE).attributes
+        variables = node.state.attributes | {name: present.get(name, UNKNOWN) for name in names}
+        # In another order, the module would count as changed.
+        node.state = State({name: variables[name] for name in present if name in variables} | variables)
+        _add_batches(_add_parts(node, local))
+        return names
+
+
+def _on_freed(key: int) -> None:
+    """The garbage collector may call this at any moment, so it must not wait for the lock."""
+    global version
+    if nodes.pop(key, None) is not None:
+        version += 1
 
 
 def adopt_unseen() -> None:
@@ -211,10 +270,14 @@ def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> Nod
     contents = read_contents(value)
     if contents.digest is None:
         kind = Kind.HANDLE
-    node = Node(value, kind, module, read_state(value, kind), contents.digest)
+    node = Node(value, kind, module, read_state(value, kind))
+    if kind is Kind.OPAQUE and not host.is_worker and is_held_weakly(value):
+        node = ArrayNode(value, module, _on_freed)
+    node.digest = contents.digest
     if kind is Kind.OPAQUE:
         node.generators = contents.generators
         node.is_unique = contents.is_unique
+        node.has_memory_map = contents.has_memory_map
     return node
 
 
@@ -224,9 +287,10 @@ def _is_mutable(node: Node) -> bool:
     return node.kind in _MUTABLE_KINDS and type(node.value) not in (tuple, frozenset)
 
 
-def _add_batches(new: Iterable[Node]) -> list[Batch]:
-    mutable = list(filter(_is_mutable, new))
+def _add_batches(new: Sequence[Node]) -> list[Batch]:
+    mutable = [node for node in new if _is_mutable(node) and not isinstance(node, DataModuleNode)]
     added = [Batch(mutable[start : start + BATCH_NODES]) for start in range(0, len(mutable), BATCH_NODES)]
+    added += [_DataModuleBatch(node) for node in new if isinstance(node, DataModuleNode)]
     batches.extend(added)
     return added
 
@@ -250,6 +314,6 @@ def prune() -> None:
                         found.append(node)
             groups.setdefault(local.spec.parent or local.name, []).extend(found)
         for key in nodes.keys() - reached.keys():
-            del nodes[key]
+            nodes.pop(key, None)  # an array is freed with its container
         for group in groups.values():
             _add_batches(group)

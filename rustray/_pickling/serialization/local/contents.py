@@ -10,7 +10,9 @@ from typing import Any, NamedTuple
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization.hashing import Hash, fast_hash
 from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.local import memory_maps
 from rustray._pickling.serialization.local.labels import describe_leaf
+from rustray._pickling.serialization.local.nodes import layout_of
 from rustray._pickling.serialization.pickler import PER_WORKER, DigestPickler
 from rustray._pickling.serialization.random_generators import GeneratorSearch
 
@@ -21,6 +23,7 @@ class Contents(NamedTuple):
     digest: bytes | None
     generators: Sequence[object] = ()
     is_unique: bool = False
+    has_memory_map: bool = False
 
 
 class _ContentPickler(DigestPickler):
@@ -28,18 +31,27 @@ class _ContentPickler(DigestPickler):
         super().__init__(digest)
         self.search = GeneratorSearch()
         self.has_recipe = False
+        self.has_memory_map = False
+        self._record_class: type | None = None
 
     def reducer_override(self, value: Any) -> object:
         cls = type(value)
-        if value is str:
+        if value is str or cls is self._record_class:
             return NotImplemented
+        memory_maps.note_imported(value)
+        if (view := memory_maps.view_of(value)) is not None:
+            self.has_memory_map = True
+            return str, tuple(view)
         if cls is object or issubclass(cls, FunctionType | type | ModuleType):
             return str, (describe_leaf(value),)
         if self.search.visit(value):
             return str, (class_name(type(getattr(value, "bit_generator", value))),)
         if class_name(cls) == PER_WORKER:
             self.has_recipe = True
-        return super().reducer_override(value)
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented and _is_record(cls):
+            self._record_class = cls  # thousands more may follow
+        return reduced
 
 
 def read_contents(value: object, new_hash: Callable[[], Hash] = fast_hash) -> Contents:
@@ -51,18 +63,37 @@ def read_contents(value: object, new_hash: Callable[[], Hash] = fast_hash) -> Co
             pickler.dump(value)
     except Exception:  # reducers run the code of users and libraries
         return Contents(None)
-    return Contents(digest.digest(), pickler.search.found, is_unique=bool(refs) or pickler.has_recipe)
+    return Contents(
+        digest.digest(),
+        pickler.search.found,
+        is_unique=bool(refs) or pickler.has_recipe,
+        has_memory_map=pickler.has_memory_map,
+    )
+
+
+def _is_record(cls: Any) -> bool:
+    """Return whether this is a local class whose instances are compared by their fields, such as a dataclass."""
+    layout = layout_of(cls)
+    return (
+        layout.is_local
+        and layout.is_readable
+        and not layout.has_own_pickle
+        and cls.__eq__ is not object.__eq__
+    )
 
 
 class _PlainPickler(pickle.Pickler):
     def reducer_override(self, value: object) -> Any:
+        cls = type(value)
+        if _is_record(cls) or cls.__module__ in ("datetime", "decimal") or issubclass(cls, type):
+            return NotImplemented
         raise pickle.PicklingError
 
 
 def is_plain_data(value: object) -> bool:
-    """Return whether a value has only numbers, strings and built-in containers."""
+    """Return whether a value has only numbers, strings, dates, records and built-in containers."""
     try:
         _PlainPickler(SimpleNamespace(write=len), 5).dump(value)
-    except (pickle.PicklingError, RecursionError):
+    except Exception:  # pickle has several errors for a class that has no name
         return False
     return True

@@ -1,17 +1,19 @@
 """Corrects a baseline that may differ from a worker's import. A new process imports the modules, and describes them.
 
-This is needed in four cases:
+This is needed in five cases:
 
 1. The module was imported before RustRay, and the driver may have edited it in between.
 2. Its import may have read an edit, as `from config import RATE` does after `config.RATE = 10`.
 3. It still has objects from the old version of a reloaded module.
 4. Its `inputs` have changed since the import.
+5. It has deferred variables: see `large_data`. Only these variables are corrected.
 
 Each entry that differs becomes `UNKNOWN` in the baseline, so it is an edit from then on.
 """
 
 from __future__ import annotations
 
+import gc
 import os
 import pickle
 import subprocess
@@ -24,9 +26,9 @@ from typing import Any, NamedTuple
 from rustray._base import patches
 from rustray._base.advice import advise
 from rustray._base.errors import SerializationError
-from rustray._pickling.integrations import class_name
+from rustray._pickling.integrations import class_name, host
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline, homes, importer, inputs
+from rustray._pickling.serialization.local import baseline, dependencies, homes, importer, inputs
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.labels import Step, describe_leaf, label_of, members, named_parts
 from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, Node, State
@@ -39,6 +41,9 @@ NOTABLE_S = 10.0
 SLOW_IMPORT = (
     "A new process is importing {}, to find what your program has changed in it. To avoid this, import rustray first, "
     "and change your modules only after all imports."
+)
+SLOW_DATA = (
+    "A new process is importing {}, to find what your program has changed in its data. This happens once."
 )
 _PROGRAM = f"""
 import pickle, sys
@@ -66,6 +71,7 @@ class _Answer(NamedTuple):
     descriptions: dict[int, _Description]
     errors: dict[str, str]
     opened: set[str]
+    changed_by: dict[str, set[str]]
 
 
 def _with_tokens(state: State, token: Callable[[object], Token]) -> State:
@@ -88,6 +94,7 @@ def _digest(node: Node) -> bytes | None:
 
 def describe_import(names: Sequence[str], sources: bytes) -> None:
     """Run in the new process, and write the answer to its standard output."""
+    host.is_worker = True  # the baseline must be complete
     opened = set()
 
     def on_open(_event: str, args: tuple[Any, ...], _caller: object) -> None:
@@ -106,6 +113,7 @@ def describe_import(names: Sequence[str], sources: bytes) -> None:
                 importer.import_all([name], required=[name])
             except Exception as error:
                 errors[name] = str(error)
+        gc.disable()  # it would visit the many new objects again and again
         baseline.adopt_unseen()
         nodes = homes.nodes.copy()
         descriptions = {
@@ -122,15 +130,24 @@ def describe_import(names: Sequence[str], sources: bytes) -> None:
             for key, node in nodes.items()
         }
         roots = {local.name: id(local.module) for local in modules.all_local()}
-        pickle.dump(_Answer(roots, descriptions, errors, opened), answer, 5)
+        changed_by = {local.name: local.changed_by for local in modules.all_local()}
+        pickle.dump(_Answer(roots, descriptions, errors, opened, changed_by), answer, 5)
     os._exit(0)  # the modules may have started threads
 
 
 def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes) -> None:
     """Compare the `doubted` modules with a new import of all `names`. Raises SerializationError."""
     opened: set[str] = set()
+    for local in filter(baseline.has_deferred, doubted):
+        baseline.record_deferred(local)
     if any(homes.nodes[id(local.module)].state.attributes for local in doubted):
-        roots, descriptions, _errors, opened = _ask_new_process(doubted, names, sources)
+        notice = SLOW_IMPORT.format(doubted[0].package)
+        roots, descriptions, errors, opened, _changed_by = _ask_new_process(
+            doubted[0], names, sources, notice
+        )
+        for local in doubted:
+            if local.name in errors:
+                raise SerializationError(errors[local.name])
         doubted_names = {local.name for local in doubted}
         with baseline.lock:
             pairs = _pair(roots, descriptions)
@@ -143,31 +160,78 @@ def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes
         inputs.record(local, opened)
 
 
-def _ask_new_process(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes) -> _Answer:
+def complete(incomplete: Sequence[LocalModule], names: Sequence[str], sources: bytes) -> None:
+    """Record the deferred variables of modules, and compare them with a new import. Raises SerializationError."""
+    answer = _ask_new_process(incomplete[0], names, sources, SLOW_DATA.format(incomplete[0].name))
+    with baseline.lock:
+        for local in incomplete:
+            local.is_in_doubt = True  # it stays after an interrupt
+        recorded = {local: baseline.record_deferred(local) for local in incomplete}
+        pairs = _pair(answer.roots, answer.descriptions)
+        edited = []
+        for local, variables in recorded.items():
+            if _correct_variables(homes.nodes[id(local.module)], variables, answer, pairs):
+                edited.append(local)
+            local.changed_by |= answer.changed_by.get(local.name, set()).intersection(names)
+            local.is_in_doubt = False
+        # A later import may have read an edit.
+        for local in edited:
+            for other in filter(None, map(modules.find, dependencies.dependents([local.name]))):
+                other.is_in_doubt |= other.is_plain and other.number > local.number
+        baseline.prune()
+
+
+def _correct_variables(module: Node, names: Sequence[str], answer: _Answer, pairs: dict[Node, int]) -> bool:
+    """Correct some variables of a module, and the objects in them. Return whether anything has differed."""
+    variables = module.state.attributes
+    expected = {}
+    if module in pairs:  # otherwise its import has failed
+        expected = answer.descriptions[pairs[module]].state.attributes
+    replaced = [name for name in names if _token(variables[name], pairs) != expected.get(name, UNKNOWN)]
+    module.state = State(variables | dict.fromkeys(replaced, UNKNOWN))
+    has_differed = bool(replaced)
+    parts = [variables[name] for name in names]
+    seen = set()
+    while parts:
+        node = homes.nodes.get(id(parts.pop()))
+        if node is None or node in seen or node not in pairs or node.kind in (Kind.MODULE, Kind.CLASS):
+            continue
+        seen.add(node)
+        before = node.state
+        parts += before.parts()
+        _correct_node(node, answer.descriptions[pairs[node]], pairs)
+        has_differed |= node.is_unique or node.state is not before
+    return has_differed
+
+
+def _token(value: object, pairs: dict[Node, int]) -> Token:
+    if _is_leaf(value):
+        return describe_leaf(value)
+    return pairs.get(homes.nodes[id(value)])
+
+
+def _ask_new_process(subject: LocalModule, names: Sequence[str], sources: bytes, notice: str) -> _Answer:
     import tempfile
 
     request = pickle.dumps((sys.path, (names, sources)))
     # With a pipe, a child process of a module could delay the end.
     with tempfile.TemporaryFile() as answer, tempfile.TemporaryFile() as log:
         command = [sys.executable, "-P", "-c", _PROGRAM]
-        notice = threading.Timer(NOTABLE_S, advise, [SLOW_IMPORT.format(doubted[0].package)])
-        notice.start()
+        timer = threading.Timer(NOTABLE_S, advise, [notice])
+        timer.start()
         try:
             status = subprocess.run(command, input=request, stdout=answer, stderr=log).returncode
         finally:
-            notice.cancel()
+            timer.cancel()
         if status != 0:
             log.seek(0)
             raise SerializationError(
-                f"RustRay imports {doubted[0].name} in a new process, to find what your program has changed in it. "
+                f"RustRay imports {subject.name} in a new process, to find what your program has changed in it. "
                 f"This process has ended with status {status}. Import rustray before local modules, and change "
                 f"them only after all imports.\n{log.read()[-2000:].decode(errors='replace')}"
             )
         answer.seek(0)
         described: _Answer = pickle.load(answer)
-    for local in doubted:
-        if local.name in described.errors:
-            raise SerializationError(described.errors[local.name])
     return described
 
 
@@ -201,7 +265,7 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[
 
 def _correct_node(node: Node, fresh: _Description, pairs: dict[Node, int]) -> None:
     def token(value: object) -> Token:
-        return describe_leaf(value) if _is_leaf(value) else pairs.get(homes.nodes[id(value)])
+        return _token(value, pairs)
 
     def checked(value: object, expected: Token) -> object:
         return value if token(value) == expected else UNKNOWN

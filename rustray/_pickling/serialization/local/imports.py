@@ -59,6 +59,10 @@ def imports_for(roots: Iterable[str]) -> Imports:
     if outdated := [local.name for local in imports.scope.modules if inputs.have_changed(local)]:
         for local in filter(None, map(modules.find, dependencies.dependents(outdated))):
             local.is_in_doubt |= local.is_plain
+    deferring = filter(baseline.has_deferred, imports.scope.modules)
+    if incomplete := [local for local in deferring if not local.is_in_doubt]:
+        fresh_import.complete(incomplete, imports.names, imports.pack_sources())
+        return imports_for(roots)  # the data may lead to further modules
     doubted = [local for local in imports.scope.modules if local.is_in_doubt]
     # A worker has run all its imports itself, so they have no edits.
     if doubted and not importer.in_use:

@@ -125,6 +125,7 @@ class Node:
     digest: bytes | None = None
     generators: Sequence[object] = ()
     is_unique: bool = False
+    has_memory_map: bool = False  # see `memory_maps`
     cleared_at: int = 0
     is_of_library: bool | None = None  # see `homes.belongs_to_library`
 

@@ -88,7 +88,7 @@ def reduce_library_marker(value: object) -> Reduced | None:
 def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
     path = scope.path_of(node)
     if node.kind in (Kind.OBJECT, Kind.OPAQUE) and not scope.belongs_to_library(node):
-        if (signature := signature_of(node)) is not None:
+        if (signature := signature_of(node, is_for_copy=True)) is not None:
             with contextlib.suppress(SerializationError):
                 packed = serialization.serialize(node.value)
                 if not packed.refs:
@@ -98,13 +98,16 @@ def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
     return Imported(path)
 
 
-def signature_of(root: Node) -> bytes | None:
-    """Hash the data that the import has put into an object. Return None if a copy could not replace it."""
+def signature_of(root: Node, *, is_for_copy: bool = False) -> bytes | None:
+    """Hash the data that the import has put into an object. Return None if a copy could not replace it.
+
+    With `is_for_copy`, also return None if the copy would contain a memory map.
+    """
     digest = portable_hash()
     found = [root]
     seen = {root}
     for node in found:  # the list grows during the loop
-        if node.generators or node.is_unique:
+        if node.generators or node.is_unique or (is_for_copy and node.has_memory_map):
             return None
         digest.update(label_of(node).encode())
         if node.kind is Kind.OPAQUE:

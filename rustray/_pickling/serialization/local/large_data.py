@@ -1,0 +1,132 @@
+"""Keeps the driver's import of a module with much data as cheap as it is without RustRay.
+
+1. The baseline refers only weakly to an array or a table in a module's variable. A freed one becomes `UNKNOWN`.
+2. A variable beyond the budget is *deferred*: the baseline knows only its name. When code that uses the module is first
+   sent, `fresh_import` records the variable, and finds the edits that the driver has made in the meantime.
+
+A worker does neither, because it must be able to return to its baseline.
+"""
+
+from __future__ import annotations
+
+import gc
+import weakref
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local.edits import is_identical
+from rustray._pickling.serialization.local.nodes import ATOMS, UNKNOWN, Kind, Node, State, kind_of, read_state
+
+MAX_OBJECTS = 5_000
+MAX_ENTRIES = 100_000
+"""The budget of a variable: its containers and instances, and all their items and attributes."""
+
+
+def exceeds_budget(value: object, counted: set[int]) -> bool:
+    """`counted` has the ids of the objects in earlier variables. It gets those of this variable if they fit."""
+    found: set[int] = set()
+    entries: list[Any] = [value]
+    for part in entries:  # the list grows during the loop
+        if type(part) in ATOMS:
+            continue
+        key = id(part)
+        if key in found or key in counted or key in homes.nodes or kind_of(part) is not Kind.OBJECT:
+            continue
+        found.add(key)
+        if type(part) in (list, dict, set, tuple) and len(part) > MAX_ENTRIES:
+            return True
+        entries += gc.get_referents(part)
+        if len(found) > MAX_OBJECTS or len(entries) > MAX_ENTRIES:
+            return True
+    counted |= found
+    return False
+
+
+def is_held_weakly(value: object) -> bool:
+    """Return whether this is an array, a tensor or a table."""
+    cls = type(value)
+    return cls.__weakrefoffset__ != 0 and any("__array__" in vars(base) for base in cls.__mro__)
+
+
+class _Weak(weakref.ref[Any]):
+    """Has its own class, because a variable of the user may also be a weak reference."""
+
+    def read(self) -> object:
+        value = self()
+        if value is None:
+            return UNKNOWN
+        return value
+
+
+class _WeakState:
+    """The state of a module, with weak references to its arrays."""
+
+    def __init__(self, state: State) -> None:
+        self._weak = {name: _Weak(part) for name, part in state.attributes.items() if is_held_weakly(part)}
+        self._attributes = state.attributes | self._weak
+
+    def read(self) -> State:
+        return State(self._attributes | {name: weak.read() for name, weak in self._weak.items()})
+
+
+class ArrayNode(Node):
+    """Does not keep its object alive. `on_freed` gets the object's id, in any thread."""
+
+    def __init__(self, value: object, module: str, on_freed: Callable[[int], None]) -> None:
+        self._on_freed = on_freed
+        super().__init__(value, Kind.OPAQUE, module, State({}))
+
+    @property
+    def value(self) -> Any:
+        return self._value.read()
+
+    @value.setter
+    def value(self, value: Any) -> None:
+        key = id(value)
+        on_freed = self._on_freed
+        self._value = _Weak(value, lambda _reference: on_freed(key))
+
+
+class DataModuleNode(Node):
+    """A module with arrays, or with `deferred` variables. Its states leave out the deferred variables."""
+
+    def __init__(self, plain: Node, deferred: list[str]) -> None:
+        self.deferred = deferred
+        self._changed: Mapping[Node, State] = {}
+        super().__init__(plain.value, Kind.MODULE, plain.module, self._without_deferred(plain.state))
+
+    @property
+    def state(self) -> State:
+        return self._state.read()
+
+    @state.setter
+    def state(self, state: State) -> None:
+        self._state = _WeakState(state)
+
+    def _without_deferred(self, state: State) -> State:
+        return State({name: part for name, part in state.attributes.items() if name not in self.deferred})
+
+    def changed(self) -> Mapping[Node, State]:
+        """Do the same as `baseline.Batch.changed`, which would keep the values of all variables alive."""
+        present = self._without_deferred(read_state(self.value, Kind.MODULE))
+        if is_identical(self.state, present):
+            if self._changed:
+                self._changed = {}
+        elif not self._changed or not is_identical(self._changed[self], present):
+            self._changed = _ChangedModule(self, present)
+        return self._changed
+
+
+class _ChangedModule(Mapping[Node, State]):
+    def __init__(self, node: Node, state: State) -> None:
+        self._states = {node: _WeakState(state)}
+
+    def __getitem__(self, node: Node) -> State:
+        return self._states[node].read()
+
+    def __iter__(self) -> Iterator[Node]:
+        return iter(self._states)
+
+    def __len__(self) -> int:
+        return len(self._states)

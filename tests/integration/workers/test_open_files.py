@@ -1,0 +1,73 @@
+"""When the program has the last result, no idle worker has a file open because of a sent value."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import rustray
+from tests.support import local_modules
+from tests.support.fixtures import cluster_fixture
+from tests.support.local_modules import Load
+from tests.support.open_files import LIBRARIES, check_that_workers_close, has_open, open_sample
+
+folder = local_modules.folder
+load = local_modules.load
+
+cluster = cluster_fixture(num_cpus=1)
+
+
+@pytest.mark.parametrize(
+    "library", ["own class", *(pytest.param(name, marks=pytest.mark.slow) for name in LIBRARIES)]
+)
+def test_workers_close_the_files_of_sent_values(library: str, tmp_path: Path) -> None:
+    check_that_workers_close(library, tmp_path)
+
+
+def test_workers_close_the_files_in_the_edits_of_a_module(load: Load, tmp_path: Path) -> None:
+    module = load("import os\nDATA = None\ndef run(_): return DATA.read() and os.getpid()")
+    module.DATA, _read = open_sample("own class", tmp_path / "sample", contextlib.ExitStack())
+    assert not has_open(rustray.map(module.run, [0])[0], tmp_path / "sample")
+
+
+def test_workers_close_the_files_that_methods_read(tmp_path: Path) -> None:
+    data, _read = open_sample("own class", tmp_path / "sample", contextlib.ExitStack())
+
+    class Model:
+        def run(self, _: int) -> int:
+            return data.read() and os.getpid()
+
+    assert not has_open(rustray.map(Model().run, [0])[0], tmp_path / "sample")
+
+
+def test_what_a_worker_has_loaded_itself_stays(tmp_path: Path) -> None:
+    log = rustray.per_worker(open, tmp_path / "log", "a")
+    table: Any = None
+
+    @rustray.remote
+    def use() -> tuple[int, bool]:
+        nonlocal table
+        log()
+        is_new = table is None
+        table = table or (tmp_path / "table").open("a")
+        return os.getpid(), is_new
+
+    calls = [rustray.get(use.remote()) for _ in range(5)]
+    assert sum(is_new for _pid, is_new in calls) == len(dict(calls))
+    assert has_open(calls[-1][0], tmp_path / "log")
+
+
+def test_an_actor_keeps_its_files(tmp_path: Path) -> None:
+    data, _read = open_sample("own class", tmp_path / "sample", contextlib.ExitStack())
+
+    @rustray.remote
+    class Server:
+        def run(self) -> int:
+            return data.read() and os.getpid()
+
+    server = Server.remote()
+    assert has_open(rustray.get(server.run.remote()), tmp_path / "sample")
