@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from types import FunctionType
 from typing import Any
 
+from rustray._base.system.memory import without_garbage_collection
 from rustray._pickling.integrations import host
 from rustray._pickling.integrations.functools import MEMOISED, report_clearing
 from rustray._pickling.serialization import modules
@@ -116,7 +117,7 @@ def changed_states() -> dict[Node, State]:
 @contextlib.contextmanager
 def _changing() -> Iterator[None]:
     global version
-    with lock:
+    with lock, without_garbage_collection():
         try:
             yield
         finally:

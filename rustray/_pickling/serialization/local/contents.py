@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
+from rustray._base.system.memory import without_garbage_collection
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization.hashing import Hash, fast_hash
 from rustray._pickling.serialization.hooks import collecting
@@ -59,7 +60,7 @@ def read_contents(value: object, new_hash: Callable[[], Hash] = fast_hash) -> Co
     digest = new_hash()
     pickler = _ContentPickler(digest)
     try:
-        with collecting() as refs:
+        with collecting() as refs, without_garbage_collection():
             pickler.dump(value)
     except Exception:  # reducers run the code of users and libraries
         return Contents(None)

@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 from rustray._base import patches
 from rustray._base.advice import advise
 from rustray._base.errors import SerializationError
+from rustray._base.system.memory import without_garbage_collection
 from rustray._pickling.integrations import class_name, host
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local import baseline, dependencies, homes, importer, inputs
@@ -160,6 +161,7 @@ def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes
         inputs.record(local, opened)
 
 
+@without_garbage_collection()
 def complete(incomplete: Sequence[LocalModule], names: Sequence[str], sources: bytes) -> None:
     """Record the deferred variables of modules, and compare them with a new import. Raises SerializationError."""
     answer = _ask_new_process(incomplete[0], names, sources, SLOW_DATA.format(incomplete[0].name))
@@ -178,7 +180,8 @@ def complete(incomplete: Sequence[LocalModule], names: Sequence[str], sources: b
         for local in edited:
             for other in filter(None, map(modules.find, dependencies.dependents([local.name]))):
                 other.is_in_doubt |= other.is_plain and other.number > local.number
-        baseline.prune()
+        if edited:
+            baseline.prune()
 
 
 def _correct_variables(module: Node, names: Sequence[str], answer: _Answer, pairs: dict[Node, int]) -> bool:
