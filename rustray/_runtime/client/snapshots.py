@@ -28,6 +28,7 @@ from rustray._pickling.integrations.settings.cell_settings import with_own_chang
 from rustray._pickling.serialization import Packed, copies, snapshot
 from rustray._pickling.serialization.changes import NarrowWatch, Watch
 from rustray._pickling.serialization.copies import Copy
+from rustray._pickling.serialization.local import baseline
 from rustray._pickling.serialization.local.notes import left_behind_text
 from rustray._pickling.serialization.local.scopes import Path
 from rustray._pickling.serialization.pickler import OnArrival
@@ -86,6 +87,7 @@ class Snapshots:
         """A new cell begins. Drop the snapshots, because they keep values that the cell may delete."""
         self.modules.expire()
         self._parts.age()
+        baseline.release_old_edits()
         self._additions = {}
         note_change()
         owners = list(self._owners)

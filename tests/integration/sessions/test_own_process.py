@@ -29,7 +29,7 @@ for value in "ab":
 assert len(hooks) == 1
 """
 INTERRUPT = """
-import asyncio, signal, sys
+import asyncio, os, signal, sys
 import rustray
 
 async def with_asyncio():
@@ -37,6 +37,15 @@ async def with_asyncio():
     signal.raise_signal(signal.SIGINT)
     print("postponed")
     await asyncio.sleep(600)
+
+async def with_own_handler():
+    received = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGINT, received.set)
+    rustray.get(rustray.remote(lambda pid: os.kill(pid, signal.SIGINT)).remote(os.getpid()))
+    await received.wait()
+    received.clear()
+    signal.raise_signal(signal.SIGINT)
+    await received.wait()
 
 async def with_trio():
     rustray.get(task.remote())
@@ -55,6 +64,7 @@ try:
         asyncio.run(with_asyncio())
 except KeyboardInterrupt:
     print("interrupted")
+asyncio.run(with_own_handler())
 """
 
 

@@ -79,6 +79,11 @@ class Batch:
                     self._changed = changed
             return self._changed
 
+    @property
+    def has_edits(self) -> bool:
+        """Whether the last comparison has found any."""
+        return bool(self._changed)
+
     def expire(self) -> None:
         self._identities = None
 
@@ -103,12 +108,24 @@ class _DataModuleBatch(Batch):
         with lock:
             return self._node.changed()
 
+    @property
+    def has_edits(self) -> bool:
+        return bool(self._node.last_changed)
+
     def record(self) -> None:
         """Do nothing, because the node compares its variables itself."""
 
 
 def changed_states() -> dict[Node, State]:
     return {node: state for batch in batches for node, state in batch.changed().items()}
+
+
+def release_old_edits() -> None:
+    """Stop referring to the values of edits that were undone or replaced since the last comparison."""
+    with lock:
+        for batch in batches:
+            if batch.has_edits:
+                batch.changed()
 
 
 # -- recording -----------------------------------------------------------------------------------------------

@@ -277,6 +277,7 @@ def _correct_node(node: Node, fresh: _Description, pairs: dict[Node, int]) -> No
         return
     if _digest(node) != fresh.digest:
         node.is_unique = True
+        node.state = State({})  # a worker has only a hash of this object, and no paths to its parts
         return
     ours = _with_tokens(node.state, token)
     items: Any = node.state.items

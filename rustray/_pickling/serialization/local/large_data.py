@@ -93,7 +93,7 @@ class DataModuleNode(Node):
 
     def __init__(self, plain: Node, deferred: list[str]) -> None:
         self.deferred = deferred
-        self._changed: Mapping[Node, State] = {}
+        self.last_changed: Mapping[Node, State] = {}
         super().__init__(plain.value, Kind.MODULE, plain.module, self._without_deferred(plain.state))
 
     @property
@@ -111,11 +111,11 @@ class DataModuleNode(Node):
         """Do the same as `baseline.Batch.changed`, which would keep the values of all variables alive."""
         present = self._without_deferred(read_state(self.value, Kind.MODULE))
         if is_identical(self.state, present):
-            if self._changed:
-                self._changed = {}
-        elif not self._changed or not is_identical(self._changed[self], present):
-            self._changed = _ChangedModule(self, present)
-        return self._changed
+            if self.last_changed:
+                self.last_changed = {}
+        elif not self.last_changed or not is_identical(self.last_changed[self], present):
+            self.last_changed = _ChangedModule(self, present)
+        return self.last_changed
 
 
 class _ChangedModule(Mapping[Node, State]):

@@ -304,6 +304,7 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
             spoiled |= late & dependencies.dependents(layer.names)
         layer.shared = {}
         layer.guard = None
+        baseline.release_old_edits()
         if spoiled:
             import_again(spoiled, protected)
 
