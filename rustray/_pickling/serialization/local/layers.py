@@ -23,7 +23,6 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import classes, modules
-from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.local import baseline, dependencies, homes, importer
 from rustray._pickling.serialization.local.arrays import EditedArrays
 from rustray._pickling.serialization.local.contents import read_contents
@@ -161,13 +160,12 @@ class Layer:
         return scope_of(self.names | self.below if self.below else self.names)
 
     def load(self, packed: PackedModules) -> list[Edit]:
-        files = opened_files.count
         unpickler = ReferenceUnpickler(packed.pieces, packed.buffers, shared={})
         unplaced = unpickler.unplaced = []
         with classes.recording() as self.updates:
             edits: list[Edit] = unpickler.read()
         self.shared = unpickler.memo.copy()
-        self.holds_resources = packed.uses_store or opened_files.count != files
+        self.holds_resources = packed.uses_store
         if unplaced:
             return placeable(edits, unplaced, self.scope)
         return edits
@@ -306,6 +304,7 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
             spoiled |= late & dependencies.dependents(layer.names)
         layer.shared = {}
         layer.guard = None
+        baseline.release_old_edits()
         if spoiled:
             import_again(spoiled, protected)
 
@@ -339,6 +338,12 @@ def import_again(names: Collection[str], protected: Collection[str]) -> None:
 def release(active: Collection[Layer]) -> None:
     """Remove the layers that keep stored objects or open files. An idle worker must not do that."""
     _remove([layer for layer in _layers if layer.holds_resources and layer not in active])
+
+
+def remove_all() -> None:
+    """Undo all edits, and forget the modules that were imported from the source of a driver."""
+    _remove(list(_layers))
+    import_again(importer.drop_sources(), protected=())
 
 
 class _SetupEdit(NamedTuple):
