@@ -17,11 +17,13 @@ SIDES = {
     "frisky": "Frisky",
     "gather": "`asyncio.gather`",
     "processes": "100 worker processes",
+    "kernel": "a local cell",
     "numbers": "a map of numbers",
 }
 PROGRAMS = {
     "cached": "cached_map",
     "waiting": "waiting_map",
+    "cell": "remote_cell",
     "on_dask": "engines dask",
     "on_threads": "engines threads",
     "on_ray": "engines ray",
@@ -141,6 +143,10 @@ SECTIONS = {
             reason="A worker starts, and each answer is sent to the program and saved."),
         Row("waiting_memory", "memory of all processes during 2,000 HTTP calls", "MiB", "waiting", "gather processes",
             reason="`gather` needs no cluster."),
+    ],
+    "A remote cell": [
+        Row("cell_matrices", "a cell that multiplies two matrices of 5,000 x 5,000", "s", "cell", "kernel",
+            reason="The cell is sent to a worker, and its variables come back."),
     ],
     "The cost of a task": [
         Row("first_result", "from `import` to the first result", "s", "tasks", ALL, in_readme=True, reason=FORKS),

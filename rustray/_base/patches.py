@@ -8,9 +8,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -65,14 +66,26 @@ def set_item(name: str, table: Any, key: str, value: object) -> None:
 
 def add_import_hook(finder: Any, *, outlives_session: bool = False) -> None:
     """Put a finder in front of `sys.meta_path`, unless the list has it."""
-
-    def remove() -> None:
-        # A new list, because an import in another thread would skip a finder of the old list.
-        sys.meta_path = [other for other in sys.meta_path if other is not finder]
-
     if finder not in sys.meta_path:
         sys.meta_path.insert(0, finder)
-        _patches.append(_Patch("sys.meta_path", remove, outlives_session))
+        _patches.append(
+            _Patch("sys.meta_path", functools.partial(_remove_import_hook, finder), outlives_session)
+        )
+
+
+@contextlib.contextmanager
+def using_import_hook(finder: Any) -> Iterator[None]:
+    """Put a finder in front of `sys.meta_path`, until the end of the block."""
+    sys.meta_path.insert(0, finder)
+    try:
+        yield
+    finally:
+        _remove_import_hook(finder)
+
+
+def _remove_import_hook(finder: Any) -> None:
+    # A new list, because an import in another thread would skip a finder of the old list.
+    sys.meta_path = [other for other in sys.meta_path if other is not finder]
 
 
 def finders_after(finder: Any) -> list[Any]:

@@ -145,9 +145,8 @@ class WorkerPool:
         if setting.shares_node:
             for name in FOLLOWING_OPENMP:  # the user's limit holds, as in the kernel
                 env.setdefault(name, env.get("OMP_NUM_THREADS", threads))
-            env.setdefault(
-                "NUMEXPR_MAX_THREADS", str(max(64, setting.threads))
-            )  # by default, it refuses more than 64
+            # By default, NumExpr refuses more than 64 threads.
+            env.setdefault("NUMEXPR_MAX_THREADS", str(max(64, setting.threads)))
         for name in THREAD_VARIABLES:
             env.setdefault(name, threads)
         devices = ",".join(map(str, _gpu_names(setting))) or VISIBLE_DEVICES

@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import math
+import sys
 import time
 import uuid
 from typing import TYPE_CHECKING, Any
@@ -38,7 +39,7 @@ from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import left_behind
 from rustray._ui.notebook.variables.random_states import STATES_NAME, read_states
-from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
+from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS, IMPORTED_NAME, OUTPUTS
 from rustray._ui.notebook.worker_cell import PlainCell, ReturningCell
 from rustray._ui.notebook.workspace_cell import WorkspaceCell
 
@@ -58,6 +59,12 @@ def run_cell(
     if not cell.returns_variables or options.get("background"):
         return _run(shell, session, cell, options, ranks)
     cell.variables[STATES_NAME] = read_states()
+    modules = (
+        name
+        for entry in cell.code.targets.imports
+        for name in (entry.module, f"{entry.module}.{entry.member}")
+    )
+    cell.variables[IMPORTED_NAME] = [name for name in modules if name in sys.modules]
     try:
         return _run(shell, session, cell, options, ranks)
     except BaseException:

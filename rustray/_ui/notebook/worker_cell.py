@@ -6,6 +6,7 @@ import ast
 import builtins
 import contextlib
 import functools
+import importlib
 import inspect
 import linecache
 import traceback
@@ -27,7 +28,7 @@ from rustray._runtime.worker.process_state import after_task
 from rustray._ui.notebook.variables import pickles
 from rustray._ui.notebook.variables.packing import Packer
 from rustray._ui.notebook.variables.random_states import STATES_NAME, continued
-from rustray._ui.notebook.variables.records import FORWARDED_NAME, Targets
+from rustray._ui.notebook.variables.records import FORWARDED_NAME, IMPORTED_NAME, Targets
 from rustray._ui.notebook.workspace_value import Output, format_value
 
 VALUE_NAME = "__cell_value__"
@@ -135,6 +136,10 @@ class ReturningCell(PlainCell):
     ) -> None:
         super().__init__(source, file, wanted, waited_for, variables)
         self._targets = targets
+        # In the notebook, these imports would have no effect. So they must come before the notebook's settings.
+        for module in variables.pop(IMPORTED_NAME, ()):
+            with contextlib.suppress(Exception):  # the cell reports it at the line of the import
+                importlib.import_module(module)
 
     def __call__(self, _element: object) -> tuple[str, ...]:
         """Run the cell. Return the names of its variables, so that its card need not download their values."""

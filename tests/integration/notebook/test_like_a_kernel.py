@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import ast
+
 import pytest
 
+from tests.support import eventually, is_running
 from tests.support.notebook import Notebook
 
 THREADS = "import os\nint(os.environ['LOKY_MAX_CPU_COUNT'])"
@@ -51,6 +54,24 @@ def test_the_worker_of_a_cell_is_warm_and_keeps_the_limits_of_the_user() -> None
         assert notebook.run(f"%%remote\n{THREADS}, os.environ['OPENBLAS_NUM_THREADS']").value == "(3, '2')"
     finally:
         notebook.close()
+
+
+@pytest.mark.slow
+def test_the_processes_of_joblib_run_functions_of_the_cell_and_end() -> None:
+    notebook = Notebook()
+    try:
+        notebook.run(
+            "%load_ext rustray\n%rustray init --num-cpus 2\nimport joblib, os\ndef pid(): return os.getpid()"
+        )
+        shown = notebook.run(
+            "%%remote\ndef job(): return pid()\npid(), *joblib.Parallel(-1)([joblib.delayed(job)()])"
+        )
+        assert shown.error + shown.text["stderr"] == ""
+        worker, child = ast.literal_eval(shown.value or "")
+        assert worker != child
+    finally:
+        notebook.close()
+    eventually(lambda: not is_running(child))
 
 
 def test_a_bare_init_uses_the_connection(notebook: Notebook) -> None:

@@ -254,6 +254,15 @@ def test_settings_come_back(cells: Cells, setting: str, value: str, undo: str) -
     assert "inline" in (cells.value("plt.get_backend()") or "")
 
 
+def test_a_repeated_import_does_not_undo_a_later_setting(cells: Cells, tmp_path: Path) -> None:
+    (tmp_path / "house_style.py").write_text("import decimal\ndecimal.getcontext().prec = 7")
+    cells.value(
+        f"import decimal, sys\nsys.path.append('{tmp_path}')\nimport house_style\ndecimal.getcontext().prec = 28"
+    )
+    assert cells.value("%%remote\nimport house_style\ndecimal.getcontext().prec") == "28"
+    assert cells.value("decimal.getcontext().prec") == "28"
+
+
 def test_the_seed_counts_if_a_library_imports_numpy_late(cells: Cells) -> None:
     cells.value("import numpy as np\nnp.random.seed(0)")
     # No other test asks for three CPUs, so this worker is new, and not warm.

@@ -22,6 +22,7 @@ from rustray._ui.notebook.variables.parts import SIMPLE, Part, connected, parts_
 from rustray._ui.notebook.variables.pickles import Writer
 from rustray._ui.notebook.variables.process_changes import ProcessWatch
 from rustray._ui.notebook.variables.records import Bundle, Import, Reason, Returned, Stayed, Targets
+from rustray.stable import stable_name
 
 MAX_BYTES = 100_000_000
 """The most that a cell sends to the notebook without being asked."""
@@ -267,6 +268,7 @@ def _has_given(entry: Import, value: object) -> bool:
     return value is module or value is sys.modules.get(entry.module.partition(".")[0])
 
 
+@stable_name("cell_imports")
 def _run_imports(source: str) -> dict[str, object]:
     variables: dict[str, object] = {}
     exec(source, {}, variables)

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from functools import partial
 
+from rustray._base import patches
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations.random_numbers import dump_state, load_state
 from rustray._pickling.integrations.worker_setup import AfterImport
@@ -50,12 +51,11 @@ def continued(states: States) -> Iterator[States]:
         use_state(name)
     # The cell, or a library that it calls, may import the other modules at any time.
     hook = AfterImport({name: partial(use_state, name) for name in states.keys() - own.keys()})
-    sys.meta_path.insert(0, hook)
     result: States = {}
     try:
-        yield result
+        with patches.using_import_hook(hook):
+            yield result
         first = own | states
         result.update({name: state for name, state in read_states().items() if state != first.get(name)})
     finally:
-        sys.meta_path.remove(hook)
         write_states(own)  # otherwise the next task would draw the same numbers as the notebook

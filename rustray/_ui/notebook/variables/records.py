@@ -10,11 +10,14 @@ from typing import NamedTuple
 from rustray._runtime.maps.records import Item
 from rustray._ui.notebook.variables.parts import Place
 from rustray._ui.notebook.variables.random_states import States
+from rustray.stable import stable_name
 
 OUTPUTS = "<returned>", "<stored>"
 """The results of a cell without `-o`, after its value: a `Returned`, and the list of the bundles that stay behind."""
 BACKGROUND_OUTPUTS = "<waiting>", "<stored>"
 """The same results of a background cell. A later kernel knows by these names that they wait for `%rustray get`."""
+IMPORTED_NAME = "__cell_imported__"
+"""The variable of a cell with the modules that it imports, and that the notebook has already imported."""
 FORWARDED_NAME = "__cell_forwarded__"
 """The variable of a cell with its list of `Forwarded`."""
 
@@ -47,6 +50,7 @@ class Targets(NamedTuple):
     imports: Sequence[Import]
 
 
+@stable_name("CellBundle")
 class Bundle(NamedTuple):
     """Variables in one pickle.
 
@@ -74,8 +78,9 @@ class Bundle(NamedTuple):
         return self.item.size + self.copies.size
 
 
+@stable_name("CellReason")
 class Reason(Enum):
-    """Why the notebook does not get a value."""
+    """Why the notebook does not get a value. Saved runs have the numbers of the members, so add new ones at the end."""
 
     LARGE = auto()
     ON_GPU = auto()
@@ -88,6 +93,7 @@ class Reason(Enum):
     """The cell has changed a module, an object of a module, or a class."""
 
 
+@stable_name("CellStayed")
 class Stayed(NamedTuple):
     """Variables that have stayed behind together. `position` is the index of their bundle, if they have one."""
 
@@ -98,6 +104,7 @@ class Stayed(NamedTuple):
     reads: frozenset[str] = frozenset()
 
 
+@stable_name("CellReturned")
 @dataclass
 class Returned:
     """What a cell has done to its variables.
