@@ -15,9 +15,9 @@ from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
 from rustray._runtime.workspaces.workspace import Prepared
 from rustray._ui.notebook.cell_source import CellCode
-from rustray._ui.notebook.variables.arrival import user_variables
+from rustray._ui.notebook.variables.arrival import NEAR_PARTS, user_variables
 from rustray._ui.notebook.variables.left_behind import left_behind
-from rustray._ui.notebook.variables.parts import SIMPLE
+from rustray._ui.notebook.variables.parts import SIMPLE, parts_of
 from rustray._ui.notebook.variables.records import FORWARDED_NAME
 from rustray._ui.notebook.worker_cell import GLOBALS_NAME
 from rustray._ui.notebook.workspace_cell import AUTORELOAD_NAME
@@ -37,14 +37,27 @@ def for_plain_cell(shell: InteractiveShell, code: CellCode) -> dict[str, object]
     mentions.update(*(group.stayed.reads for group in needed.values()))
     reads = [name for name in code.reads if name not in needed]
     variables = _collect(shell, reads, mentions - needed.keys())
-    # If the cell changes an object, all its names must get the copy. A further name adds only a few bytes.
-    sent = {id(value) for value in variables.values() if type(value) not in (*SIMPLE, ModuleType)}
-    aliases = {name: value for name, value in user_variables(shell).items() if id(value) in sent}
+    aliases = _aliases(shell, variables)
     outdated = table.needed_by(aliases.keys() - variables.keys())
     variables |= {name: value for name, value in aliases.items() if name not in outdated}
     if forwarded:
         variables[FORWARDED_NAME] = forwarded
     return variables
+
+
+def _aliases(shell: InteractiveShell, variables: dict[str, object]) -> dict[str, object]:
+    """Return the other names of these objects and of their parts, such as the scaler in a pipeline.
+
+    If the cell changes an object, all its names must get the copy. A further name adds only a few bytes.
+    """
+    sent = {id(value) for value in variables.values() if type(value) not in (*SIMPLE, ModuleType)}
+    parts = {key for name, value in variables.items() for key in parts_of({name: value}, NEAR_PARTS)}
+    return {
+        name: value
+        for name, value in user_variables(shell).items()
+        # An object may leave a part out of its pickle, such as a connection.
+        if id(value) in sent or (id(value) in parts and can_be_pickled(value))
+    }
 
 
 def for_map(shell: InteractiveShell, code: CellCode, own: Collection[str]) -> dict[str, object]:

@@ -47,6 +47,7 @@ def run_notebook(notebook: Notebook, name: str, *magics: str) -> tuple[list[obje
         pytest.param("classifier", [], marks=pytest.mark.slow),
         pytest.param("epidemic", [], marks=pytest.mark.slow),
         pytest.param("training", [], marks=pytest.mark.slow),
+        pytest.param("pipeline", [], marks=pytest.mark.slow),
         pytest.param("oscillator", [], marks=pytest.mark.slow),
         pytest.param("figures", ["left"], marks=pytest.mark.slow),
     ],

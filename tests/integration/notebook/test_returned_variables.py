@@ -54,6 +54,7 @@ def cells(notebook: Notebook) -> Cells:
         ("a = [1]", "b = a\nc = {'a': a}", "b is a is c['a']"),
         ("a = [1]", "b = a\nb.append(2)", "a, b is a"),
         ("a = b = []\ndef add(): a.append(1)", "add()\nb.append(2)", "a, b is a"),
+        ("a, b = [], []\nboth = [a, b]", "both[0].append(1)", "a, both[0] is a, both[1] is b"),
         ("numbers = iter([1, 2, 3])", "next(numbers)", "list(numbers)"),
         (
             "import random\nsim = {'rng': random.Random(1)}",
