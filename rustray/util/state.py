@@ -138,9 +138,13 @@ def list_objects(
     (of a named value), "held_by" (processes and nodes).
     """
     found = [
-        (row["node"], one) for row in _ask(timeout, queries.ListObjects(limit)) for one in row["objects"]
+        (row["node"], object_row)
+        for row in _ask(timeout, queries.ListObjects(limit))
+        for object_row in row["objects"]
     ]
-    rows = [{**one, "node": node} for node, one in sorted(found, key=lambda pair: -pair[1]["size"])]
+    rows = [
+        {**object_row, "node": node} for node, object_row in sorted(found, key=lambda pair: -pair[1]["size"])
+    ]
     return _table(rows, OBJECTS, filters, limit, detail, "The object stores are empty.")
 
 
@@ -150,7 +154,7 @@ def list_files() -> Table:
     The fields are "path", "size" (bytes, or None if the file was left out) and "note" (the reason).
     """
     program = current().project.program
-    found = sorted(program.list_files() if program else (), key=lambda one: one[1] is None)
+    found = sorted(program.list_files() if program else (), key=lambda entry: entry[1] is None)
     rows = [{"path": path, "size": size, "note": note} for path, size, note in found]
     columns = {"path": Column("path"), "size": Column("size", byte_size), "note": Column("note")}
     return Table(rows, columns, "No files were sent.")
@@ -168,11 +172,11 @@ def summarize_objects(*, timeout: float = TIMEOUT_S) -> Table:
 def sum_objects(nodes: Iterable[StoreRow]) -> Table:
     """Return the table of `summarize_objects` from the answer to the query "objects"."""
     copies: dict[str, list[ObjectRow]] = {}
-    for one in (one for node in nodes for one in node["objects"]):
-        copies.setdefault(one["id"], []).append(one)
+    for copy in (copy for node in nodes for copy in node["objects"]):
+        copies.setdefault(copy["id"], []).append(copy)
     groups: dict[tuple[str, str], list[list[ObjectRow]]] = {}
     for same in copies.values():
-        groups.setdefault((max(one["origin"] for one in same), same[0]["name"]), []).append(same)
+        groups.setdefault((max(copy["origin"] for copy in same), same[0]["name"]), []).append(same)
     sizes = {key: sum(same[0]["size"] for same in group) for key, group in groups.items()}
     return Table(
         [
@@ -181,9 +185,9 @@ def sum_objects(nodes: Iterable[StoreRow]) -> Table:
                 "name": name,
                 "count": len(group),
                 "size": sizes[origin, name],
-                "on_disk": sum(one["size"] for same in group for one in same if one["place"] == "disk"),
+                "on_disk": sum(copy["size"] for same in group for copy in same if copy["place"] == "disk"),
                 "copies": sum(len(same) - 1 for same in group),
-                "held_by": sorted({holder for same in group for one in same for holder in one["holders"]}),
+                "held_by": sorted({holder for same in group for copy in same for holder in copy["holders"]}),
             }
             for (origin, name), group in sorted(groups.items(), key=lambda item: -sizes[item[0]])
         ],
@@ -301,8 +305,8 @@ def _table(
     if_empty: str,
 ) -> Table:
     selected = [{name: field.value(row) for name, field in fields.items()} for row in rows]
-    for one in filters:
-        selected = _filtered(selected, one)
+    for condition in filters:
+        selected = _filtered(selected, condition)
     columns = {
         name: Column(field.heading, field.show)
         for name, field in fields.items()
@@ -311,13 +315,15 @@ def _table(
     return Table(selected[:limit], columns, if_empty)
 
 
-def _filtered(rows: list[dict[str, object]], one: tuple[str, str, object]) -> list[dict[str, object]]:
+def _filtered(rows: list[dict[str, object]], condition: tuple[str, str, object]) -> list[dict[str, object]]:
     try:
-        field, relation, value = one
+        field, relation, value = condition
     except (TypeError, ValueError):
-        raise OptionError(f"The filter {one!r} is not valid. Use (field, '=' or '!=', value).") from None
+        raise OptionError(
+            f"The filter {condition!r} is not valid. Use (field, '=' or '!=', value)."
+        ) from None
     if relation not in ("=", "!="):
-        raise OptionError(f"The filter {one!r} has the unknown relation {relation!r}. Use '=' or '!='.")
+        raise OptionError(f"The filter {condition!r} has the unknown relation {relation!r}. Use '=' or '!='.")
     if rows and field not in rows[0]:
         raise unknown_name("field of these rows", field, rows[0])
     return [row for row in rows if (_plain(row[field]) == _plain(value)) == (relation == "=")]

@@ -165,10 +165,10 @@ def pack_task_error(
         text=text,
         pid=error.pid,
         task_id=error.task_id,
-        sections=[(_plain(each.frames), each.message, each.after) for each in trace.sections],
+        sections=[(_plain(section.frames), section.message, section.after) for section in trace.sections],
         arguments=trace.arguments,
         kept=trace.kept and (trace.kept.worker, trace.kept.key),
-        callers=[(each.function_name, each.pid, _plain(each.frames)) for each in callers],
+        callers=[(caller.function_name, caller.pid, _plain(caller.frames)) for caller in callers],
         imports=imports,
     )
     return _pack(error.cause, cause, task, trace.sections)

@@ -47,7 +47,9 @@ def _is_shown(file: str) -> bool:
 def failed_frames(error: BaseException) -> list[FailedFrame]:
     """Return the frames of the user's code and its libraries. The outermost frame comes first."""
     space, values = vars(error).pop(ENDED_GLOBALS, (None, None))
-    shown = [one for one in traceback.walk_tb(error.__traceback__) if _is_shown(one[0].f_code.co_filename)]
+    shown = [
+        entry for entry in traceback.walk_tb(error.__traceback__) if _is_shown(entry[0].f_code.co_filename)
+    ]
     del shown[FIRST_FRAMES:-LAST_FRAMES]
     frames = []
     for frame, line in shown:
@@ -70,10 +72,12 @@ def read_traceback(
     if hide_cause:
         summary.__cause__ = summary.__context__ = None
     summaries = [summary]
-    for one in summaries:
-        one.stack[:] = _frames_to_show(one.stack, not (hide_rustray and one is summary))
-        summaries += [other for other in (one.__cause__, one.__context__, *(one.exceptions or ())) if other]
-    with as_imported(frame.filename for one in summaries for frame in one.stack) as changed:
+    for linked in summaries:
+        linked.stack[:] = _frames_to_show(linked.stack, not (hide_rustray and linked is summary))
+        summaries += [
+            other for other in (linked.__cause__, linked.__context__, *(linked.exceptions or ())) if other
+        ]
+    with as_imported(frame.filename for linked in summaries for frame in linked.stack) as changed:
         text = _shorten("".join(summary.format()))
         sections = _sections(summary, "", frames)
     for file in changed:
@@ -101,7 +105,7 @@ def _sections(summary: TracebackException, after: str, frames: list[FailedFrame]
 
 def source_lines(stack: list[FrameSummary], frames: list[FailedFrame]) -> tuple[SourceLine, ...]:
     """Return the lines of a stack. If `frames` are the same frames, the user's lines get their variables."""
-    lines = [SourceLine(one.filename, one.lineno or 0, one.name, one.line or "") for one in stack]
+    lines = [SourceLine(entry.filename, entry.lineno or 0, entry.name, entry.line or "") for entry in stack]
     places = [index for index, line in enumerate(lines) if not line.file.endswith("not shown>")]
     for index, frame in zip(places, frames, strict=False):
         if is_own_file(lines[index].file):

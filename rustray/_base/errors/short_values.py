@@ -55,15 +55,15 @@ def _text(value: Any, depth: int) -> str:
         return str(value) if is_scalar else f"<{kind.__name__} {' × '.join(map(str, value.shape)) or '()'}>"
     if kind in _BRACKETS:
         first = list(islice(value, MAX_ITEMS if depth else 0))
-        parts = [short(one, depth - 1) for one in first]
+        parts = [short(item, depth - 1) for item in first]
         if kind is dict:
             pairs = zip(parts, first, strict=True)
             parts = [f"{text}: {_unless_secret(key, value[key], depth - 1)}" for text, key in pairs]
         parts += [f"… {len(value):,} items"] if len(first) < len(value) else []
         return ", ".join(parts).join(_BRACKETS[kind])
     if depth and (dataclasses.is_dataclass(kind) or hasattr(kind, "_fields")):
-        names = getattr(kind, "_fields", None) or [one.name for one in dataclasses.fields(kind) if one.repr]
-        return (
-            f"{kind.__name__}({', '.join(named(((one, getattr(value, one)) for one in names), depth - 1))})"
-        )
+        names = getattr(kind, "_fields", None) or [
+            field.name for field in dataclasses.fields(kind) if field.repr
+        ]
+        return f"{kind.__name__}({', '.join(named(((name, getattr(value, name)) for name in names), depth - 1))})"
     return f"<{kind.__name__}>"

@@ -183,10 +183,12 @@ class Functions:
         """Return the metrics of all functions, or only of functions with reports since the previous call."""
         since, self._sent_until = (
             self._sent_until,
-            max((each.last for each in self._metrics.values()), default=0.0),
+            max((metrics.last for metrics in self._metrics.values()), default=0.0),
         )
-        changed = {name: each for name, each in self._metrics.items() if everything or each.last >= since}
-        return {name: each.pack() for name, each in {**changed, OTHER: self._other}.items()}
+        changed = {
+            name: metrics for name, metrics in self._metrics.items() if everything or metrics.last >= since
+        }
+        return {name: metrics.pack() for name, metrics in {**changed, OTHER: self._other}.items()}
 
     def apply(self, changes: dict[str, PackedMetrics]) -> None:
         """Apply the result of `changes` from the leader."""
@@ -306,7 +308,7 @@ class FunctionMetrics:
 
     def row(self, name: str, present: list[OwnerMetrics], histograms: bool) -> FunctionRow:
         """`present` has the unfinished tasks of this function."""
-        maps = [one.map for one in present] or [self.map]
+        maps = [owner.map for owner in present] or [self.map]
         run = self.run
         wait = self.wait
         longest = self.longest or None
@@ -320,8 +322,8 @@ class FunctionMetrics:
             "failed": self.failed,
             "cancelled": self.cancelled,
             "retried": self.retried,
-            "running": sum(sum((*one.running.values(), *one.suspended.values())) for one in present),
-            "waiting": sum(one.waiting for one in present),
+            "running": sum(sum((*owner.running.values(), *owner.suspended.values())) for owner in present),
+            "waiting": sum(owner.waiting for owner in present),
             "ahead": self.ahead,
             "maps": list(filter(None, maps)),
             "last": self.last,

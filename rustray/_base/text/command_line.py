@@ -93,7 +93,7 @@ class Parser(argparse.ArgumentParser):
 
     @property
     def options(self) -> dict[str, argparse.Action]:
-        return {flag: one for flag, one in self._option_string_actions.items() if one.dest != "help"}
+        return {flag: action for flag, action in self._option_string_actions.items() if action.dest != "help"}
 
     @property
     def positionals(self) -> list[argparse.Action]:

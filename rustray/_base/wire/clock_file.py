@@ -115,7 +115,9 @@ def request_stacks(path: str, receiver: int) -> list[ThreadStack]:
         parts = _read(path).split("hread 0x")[:0:-1] if _signal(path, receiver) else []
         stacks = (user_lines(StackLine(*frame) for frame in _frames(part)) for part in parts)
         return [
-            ThreadStack(f"thread {at}" if at else "MainThread", one) for at, one in enumerate(stacks) if one
+            ThreadStack(f"thread {at}" if at else "MainThread", stack)
+            for at, stack in enumerate(stacks)
+            if stack
         ]
     return []
 

@@ -100,10 +100,10 @@ class Autoscaler:
         ended_at_once = max(0, self._started - new)
         self._started = 0
         gone = self._joined.keys() - {node.id for node in nodes}
-        failed = ended_at_once + sum(not self._joined[one] for one in gone - self._draining)
-        for one in gone:
-            del self._joined[one]
-            self._idle_since.pop(one, None)
+        failed = ended_at_once + sum(not self._joined[node_id] for node_id in gone - self._draining)
+        for node_id in gone:
+            del self._joined[node_id]
+            self._idle_since.pop(node_id, None)
         self._draining -= gone
         for node in nodes:
             if node.leases is not None and not self._joined.get(node.id):

@@ -110,16 +110,16 @@ class Cluster:
     def log_files(self, process: str | None = None) -> dict[str, str]:
         """Return the paths and headings of all logs, or of one process. Raises OptionError if it does not exist."""
         group = self._members()
-        chosen = [one for one in group if process in (None, one.name, str(one.pid))]
+        chosen = [member for member in group if process in (None, member.name, str(member.pid))]
         if process is not None and not chosen:
-            names = ", ".join(one.name for one in group)
+            names = ", ".join(member.name for member in group)
             raise OptionError(
                 f"The cluster {self.name!r} has no process {process!r}. Its processes: {names}."
             )
         return {
-            path: f"==> {one.name}, process {one.pid}: {path} <=="
-            for one in chosen
-            for path in registry.log_files(one.folder, one.role)
+            path: f"==> {member.name}, process {member.pid}: {path} <=="
+            for member in chosen
+            for path in registry.log_files(member.folder, member.role)
         }
 
     @property
@@ -274,7 +274,7 @@ class Cluster:
         """Return the cluster's current state as plain values, without the token."""
         names = ("name", "state", "remark", "address", "started", "heads", "nodes")
         fields = ("pid", "role", "name", "folder")
-        processes = [{field: getattr(one, field) for field in fields} for one in self.processes]
+        processes = [{field: getattr(process, field) for field in fields} for process in self.processes]
         return {**{name: getattr(self, name) for name in names}, "processes": processes}
 
     def details(self) -> list[tuple[str, str]]:

@@ -97,7 +97,9 @@ def find_remaining_server(notebook: str) -> processes.AdoptedServer | None:
 
 def ssh_address(address: str) -> str:
     """Return "ssh://..." if this is the address or the name of a cluster behind an SSH login. Otherwise return ""."""
-    return address if address.startswith(SSH) else next((one.ssh for one in find_processes(address)), "")
+    return (
+        address if address.startswith(SSH) else next((process.ssh for process in find_processes(address)), "")
+    )
 
 
 def start_gateway(address: str) -> processes.StartedProcess:

@@ -254,7 +254,7 @@ class StartedProcess:
         if self._predecessor is not None:
             registry.update(self.folder, pid=pid, create_time=create_time(pid), address="", leads=False)
             return
-        shared = {one.name for one in fields(self.settings)} & set(registry.Process._fields)
+        shared = {setting.name for setting in fields(self.settings)} & set(registry.Process._fields)
         registry.register(
             registry.Process(
                 pid=pid,
@@ -398,12 +398,12 @@ def start_all(settings: Sequence[Settings], started: list[StartedProcess]) -> No
     `started` receives each process at its start, so the caller can stop them after an error or an interruption.
     """
     registry.sweep()
-    if not all(isinstance(one, HeadSettings) for one in settings):
+    if not all(isinstance(process_settings, HeadSettings) for process_settings in settings):
         warn_without_memfd()
     for first in range(0, len(settings), PARALLEL_STARTS):
         batch = len(started)
-        for one in settings[first : first + PARALLEL_STARTS]:
-            started.append(StartedProcess(one))
+        for process_settings in settings[first : first + PARALLEL_STARTS]:
+            started.append(StartedProcess(process_settings))
             started[-1].begin()
         for process in started[batch:]:
             process.wait_until_ready()

@@ -366,7 +366,11 @@ class ClientSessions(dict[bytes, ClientSession]):
         return session
 
     def remove_expired(self, now: float) -> list[ClientSession]:
-        expired = [each for each in self.values() if not each.calls and now - each.last_call > each.lease_s]
+        expired = [
+            session
+            for session in self.values()
+            if not session.calls and now - session.last_call > session.lease_s
+        ]
         return [self.pop(session.id) for session in expired]
 
 

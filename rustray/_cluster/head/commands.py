@@ -152,7 +152,9 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
     reason = f"its node {node} was lost: {cause}"
     result: Result = {"restarting": [], "dead": []}
     for actor in [
-        each for each in state.actors.values() if each.state == records.ALIVE and each.node == node
+        candidate
+        for candidate in state.actors.values()
+        if candidate.state == records.ALIVE and candidate.node == node
     ]:
         _restart_or_end(state, actor, reason)
         result["restarting" if actor.state == records.RESTARTING else "dead"].append(actor.id)

@@ -286,7 +286,7 @@ class NodeConnections:
         self._refusals.close()
         for check in self._checks.values():
             check.cancel()
-        for channel in (*self._joining, *(each.channel for each in self._connections.values())):
+        for channel in (*self._joining, *(connection.channel for connection in self._connections.values())):
             channel.close("this head is no longer the leader")
         self._joining.clear()
         self._connections.clear()

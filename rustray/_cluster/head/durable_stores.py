@@ -97,9 +97,11 @@ class DurableStores(Part):
         members = self._state.member_numbers()
         for (namespace, name), record in list(self._state.versions.names.items()):
             versions = [
-                each for each in record.versions if not each.ended and state.is_stranded(each, members)
+                version
+                for version in record.versions
+                if not version.ended and state.is_stranded(version, members)
             ]
-            if not (stranded := {(each.key, each.store) for each in versions}) <= self._rewritten:
+            if not (stranded := {(version.key, version.store) for version in versions}) <= self._rewritten:
                 self._rewritten |= stranded
                 change = new_change(CommitVersions(namespace, ClientNumber(0)), self._wall(), rewrites=[name])
                 self._commits.submit_own(version_commands.commit_versions(change))
@@ -115,7 +117,7 @@ class DurableStores(Part):
         name = query.name
         number = query.version
         versions = self._state.versions.names.get((namespace, name), Name()).versions
-        version = next((each for each in versions if each.number == number), None)
+        version = next((candidate for candidate in versions if candidate.number == number), None)
         if version is None:
             answer.fail(VersionGoneError(f"Version {number} of {name!r} was removed."))
         elif not self._nodes.by_number.keys().isdisjoint(version.nodes):

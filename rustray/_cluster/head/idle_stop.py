@@ -21,7 +21,9 @@ class IdleStop(Part):
     def _users(self) -> list[str]:
         """Describe what needs the cluster. A cell server ends when its results are delivered or on disk."""
         state = self._state
-        actors = [one.name for one in state.actors.values() if one.detached and one.state != records.DEAD]
+        actors = [
+            actor.name for actor in state.actors.values() if actor.detached and actor.state != records.DEAD
+        ]
         servers = sum(map(is_internal_name, actors))
         counts = {"program": sum(job.end is None for job in state.jobs.values())}
         counts["detached actor"] = len(actors) - servers

@@ -136,7 +136,7 @@ class Jobs(Part):
         if job in self._ended and all(actor.job != job for actor in living):
             self._ended.discard(job)
             self._step(events.JobEnded(job))
-            removed = [key for key, each in self._classes.items() if each.job == job]
+            removed = [key for key, record in self._classes.items() if record.job == job]
             self._classes.remove(removed)
             for link in self._nodes.by_name.values():
                 link.classes.difference_update(removed)
@@ -182,7 +182,7 @@ class TaskClasses(dict[bytes, TaskClass]):
                     self.unused[key] = None
 
     def used_on(self, node: str) -> list[bytes]:
-        return [key for key, each in self.items() if node in each.users]
+        return [key for key, record in self.items() if node in record.users]
 
 
 # -- run times -----------------------------------------------------------------------------------------------
@@ -280,7 +280,7 @@ class FunctionEstimates(Part):
         """Return the functions of running jobs for `rustray.status`. The function that ran last comes first."""
         specs = {
             spec["function"]: spec
-            for spec in (each.spec for each in self._classes.values())
+            for spec in (record.spec for record in self._classes.values())
             if spec.get("function")
         }
         latest = [function for function in reversed(self._functions) if function in specs]
@@ -294,5 +294,7 @@ class FunctionEstimates(Part):
         """Return the mean run time in seconds of each of these classes whose function has run before."""
         estimates = {key: self.estimate(self._classes.spec_of(key)) for key in keys}
         return {
-            key: each.run_s for key, each in estimates.items() if each is not None and each.run_s is not None
+            key: estimate.run_s
+            for key, estimate in estimates.items()
+            if estimate is not None and estimate.run_s is not None
         }

@@ -105,7 +105,7 @@ class PlacementGroups(Part):
         answer(FoundGroup(group.id, _amounts(group)))
 
     def _list(self, query: ListGroups, answer: Responder) -> None:
-        answer([self._row(each) for each in self._state.groups.values() if query.group in (None, each.id)])
+        answer([self._row(group) for group in self._state.groups.values() if query.group in (None, group.id)])
 
     def _row(self, group: records.GroupRecord) -> GroupRow:
         is_waiting = group.state in (records.PENDING, records.RESCHEDULING)

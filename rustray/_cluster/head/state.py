@@ -141,7 +141,7 @@ class ClusterState:
         """Return a copy of the state as plain values, for a snapshot."""
         return {
             **{name: deepcopy(getattr(self, name)) for name in _VALUES},
-            **{name: [asdict(each) for each in getattr(self, name).values()] for name in _RECORDS},
+            **{name: [asdict(record) for record in getattr(self, name).values()] for name in _RECORDS},
             **{name: list(getattr(self, name)) for name in _FINISHED},
             "versions": self.versions.to_dict(),
             "durable": asdict(self.durable),

@@ -224,7 +224,7 @@ def _choose_writer(state: ClusterState, change: Change) -> NodeNumber:
     if durable.problems:  # the unreadable store may have these names
         raise CommandRefused("not_written", next(iter(durable.problems.values())))
     stores = [durable.stores[node] for node in sorted(nodes) if durable.stores.get(node)]
-    store = next((each for each in stores if each in homes), stores[0] if stores else "")
+    store = next((candidate for candidate in stores if candidate in homes), stores[0] if stores else "")
     nodes = [node for node in nodes if durable.stores.get(node, "") == store]
     return change["node"] if change["node"] in nodes else min(nodes)
 
@@ -258,9 +258,9 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
                 place = "" if is_missing or version.store == store else version.store
                 entries.append(_entry(version, place, after.aliases_of(namespace, name, version.number)))
         old = [
-            each
-            for each in index.names.get((namespace, name), Name()).versions
-            if each.key and not each.ended
+            candidate
+            for candidate in index.names.get((namespace, name), Name()).versions
+            if candidate.key and not candidate.ended
         ]
         numbers = {entry["number"] for entry in entries}
         load |= {

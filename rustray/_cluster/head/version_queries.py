@@ -76,7 +76,7 @@ class VersionQueries(Part):
         """Answer the clients that wait for a version that exists now."""
         if self._watched_commit != self._state.versions.commit:
             self._watched_commit = self._state.versions.commit
-            self._waiting = [each for each in self._waiting if not each[1]()]
+            self._waiting = [waiter for waiter in self._waiting if not waiter[1]()]
 
     def _check_stores(self) -> None:
         """Raise DurableStoreError if a store cannot be read. An answer could then lack names or versions."""
@@ -146,16 +146,16 @@ class VersionQueries(Part):
     def _find_safety(self, query: queries.FindSafety, answer: Responder) -> None:
         def find() -> list[queries.Safety]:
             newest = [self._state.versions.find(query.namespace, name) for name in query.names]
-            if any(each is None for each in newest):
+            if any(version is None for version in newest):
                 self._check_stores()  # the name may be durable
-            found = [each for each in newest if each is not None]
+            found = [version for version in newest if version is not None]
             # A transaction may move a value to a new name, so a new name is as safe as all others.
             safest = queries.Safety(
-                any(each.key for each in found), max((each.replicas for each in found), default=1)
+                any(version.key for version in found), max((version.replicas for version in found), default=1)
             )
             return [
-                queries.Safety(bool(each.key), each.replicas) if each is not None else safest
-                for each in newest
+                queries.Safety(bool(version.key), version.replicas) if version is not None else safest
+                for version in newest
             ]
 
         _answer(answer, {}, find)
@@ -189,7 +189,9 @@ class VersionQueries(Part):
                 return []
             return [
                 {**row, "aliases": self._state.versions.aliases_of(namespace, name, row["version"])}
-                for row in self._rows([(name, each) for each in record.versions if not each.ended], 0)
+                for row in self._rows(
+                    [(name, version) for version in record.versions if not version.ended], 0
+                )
             ]
 
         self._read(answer, find)
@@ -204,7 +206,7 @@ class VersionQueries(Part):
             if last < first:
                 return False
             record = self._state.versions.names.get((namespace, name), Name())
-            later = [each for each in record.versions if not each.ended and each.number >= first]
+            later = [version for version in record.versions if not version.ended and version.number >= first]
             answer(queries.NewVersions(last, self._rows([(name, version) for version in later])))
             return True
 
@@ -221,7 +223,7 @@ class VersionQueries(Part):
         for deadline, _look, answer in self._waiting:
             if now >= deadline:
                 answer(queries.NewVersions(0, []))
-        self._waiting = [each for each in self._waiting if now < each[0]]
+        self._waiting = [waiter for waiter in self._waiting if now < waiter[0]]
 
     def _rows(
         self, named: Iterable[tuple[str, Version]], values_bytes: float = math.inf

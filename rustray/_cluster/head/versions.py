@@ -384,7 +384,7 @@ class VersionIndex:
         """Release the replaced objects that no snapshot contains."""
         oldest = min((commit for commit, _client in self.snapshots.values()), default=self.commit)
         self.released += [(oid, nodes) for commit, oid, nodes in self.replaced if commit <= oldest]
-        self.replaced = [each for each in self.replaced if each[0] > oldest]
+        self.replaced = [entry for entry in self.replaced if entry[0] > oldest]
 
     def merge(self, stored: DurableRecord, store: str) -> None:
         """Make the durable versions of a name equal to a record of this store. Other versions stay.
@@ -404,11 +404,11 @@ class VersionIndex:
             # A value that was stored again has a new key. It is a new version if this cluster has one in between.
             same = [
                 position
-                for position, each in enumerate(unmatched)
-                if each.key == entry["key"]
+                for position, candidate in enumerate(unmatched)
+                if candidate.key == entry["key"]
                 or (
-                    (each.number, each.digest) == (entry["number"], entry["digest"])
-                    and not any(each.time < time < entry["time"] for time in in_memory)
+                    (candidate.number, candidate.digest) == (entry["number"], entry["digest"])
+                    and not any(candidate.time < time < entry["time"] for time in in_memory)
                 )
             ]
             if same:
@@ -493,9 +493,13 @@ class VersionIndex:
                 self.released.append((version.object, version.nodes))
         record.versions = kept
         if not snapshots:
-            record.aliases = {alias: each[-1:] for alias, each in record.aliases.items() if each[-1][1]}
+            record.aliases = {
+                alias: history[-1:] for alias, history in record.aliases.items() if history[-1][1]
+            }
         self._retained.pop(key, None)
-        if any(version.ended for version in kept) or any(len(each) > 1 for each in record.aliases.values()):
+        if any(version.ended for version in kept) or any(
+            len(history) > 1 for history in record.aliases.values()
+        ):
             self._retained[key] = None
         if not kept:
             self.deleted[key] = record.last

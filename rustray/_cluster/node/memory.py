@@ -69,28 +69,30 @@ class Candidate(NamedTuple):
 def choose_victim(candidates: Sequence[Candidate], limit: int) -> Candidate | None:
     """Return the worker to kill, or None if that would not help. Tasks that wait for other tasks are killed later."""
 
-    def rank(each: Candidate) -> tuple[bool, bool, bool, float]:
+    def rank(candidate: Candidate) -> tuple[bool, bool, bool, float]:
         return (
-            each.demand is not None,
-            not each.blocked,
-            each.retriable,
-            each.started if each.retriable else each.size,
+            candidate.demand is not None,
+            not candidate.blocked,
+            candidate.retriable,
+            candidate.started if candidate.retriable else candidate.size,
         )
 
     return max(
-        (each for each in candidates if each.size >= min(WORTH_KILLING, limit // 50)), key=rank, default=None
+        (candidate for candidate in candidates if candidate.size >= min(WORTH_KILLING, limit // 50)),
+        key=rank,
+        default=None,
     )
 
 
 def rivals_of(victim: Candidate, candidates: Sequence[Candidate]) -> list[Candidate]:
     """Return the tasks that would leave the victim more space if they ended. They must not wait for the victim."""
     return [
-        each
-        for each in candidates
-        if each.worker != victim.worker
-        and each.demand is not None
-        and each.size > min(SMALL_BYTES, victim.size // 4)
-        and (each.demand == victim.demand or not (each.blocked or victim.blocked))
+        candidate
+        for candidate in candidates
+        if candidate.worker != victim.worker
+        and candidate.demand is not None
+        and candidate.size > min(SMALL_BYTES, victim.size // 4)
+        and (candidate.demand == victim.demand or not (candidate.blocked or victim.blocked))
     ]
 
 
@@ -235,7 +237,7 @@ class MemoryGuard:
             return
         self._measure(now)
         candidates = self._candidates()
-        victim = next((each for each in candidates if each.worker == worker.client), None)
+        victim = next((candidate for candidate in candidates if candidate.worker == worker.client), None)
         if victim is not None and now - self._kernel_killed_at < KERNEL_KILL_S:
             worker.termination = self._verdict(worker, victim, candidates)
 
@@ -259,7 +261,7 @@ class MemoryGuard:
             # Other tasks of the same class will show how much it really needs.
             if not rivals:
                 more = 1.5
-            elif any(each.demand == victim.demand for each in rivals):
+            elif any(rival.demand == victim.demand for rival in rivals):
                 more = 1.0
             else:
                 more = 1.25
@@ -268,7 +270,11 @@ class MemoryGuard:
             killed_at, factor = self._kills.get(key, (-inf, 1.0))
             if (since_kill := victim.started - killed_at) > 0:
                 factor = 1.5 * factor if since_kill < AGAIN_S else 1.0
-            self._kills = {each: kill for each, kill in self._kills.items() if each in self._classes.by_key}
+            self._kills = {
+                class_key: kill
+                for class_key, kill in self._kills.items()
+                if class_key in self._classes.by_key
+            }
             self._kills[key] = now, factor
             size = WorkerSize(key, int(factor * more * (worker.size - worker.baseline)), growing=False)
             self._report(now, dict.fromkeys(worker.leases, size))

@@ -82,7 +82,9 @@ class MetricsCollector:
         reported = self._running.get(client, [])
         task = self._started.get(client)
         is_silent = (
-            task is not None and self._now > task.start and all(one.task != task.task for one in reported)
+            task is not None
+            and self._now > task.start
+            and all(running.task != task.task for running in reported)
         )
         return [task] if task is not None and is_silent else reported
 

@@ -203,7 +203,7 @@ class NamedObjects:
         def read(position: int, place: FileRange | None) -> None:
             places[position] = place
             if len(places) == len(oids):
-                then([places[each] for each in range(len(oids))])
+                then([places[index] for index in range(len(oids))])
 
         for position, oid in enumerate(oids):
             self._read(oid, partial(read, position))

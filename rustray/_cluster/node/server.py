@@ -180,7 +180,9 @@ class NodeProcess(Daemon[NodeSettings]):
             report = self._host.agent.report()
             report.draining = self._accepts_no_tasks
             unacknowledged = self._link.session.unacknowledged()
-            report.exits = tuple(each.process for each in unacknowledged if isinstance(each, ActorExited))
+            report.exits = tuple(
+                message.process for message in unacknowledged if isinstance(message, ActorExited)
+            )
         return Join(VERSIONS, spec, report)
 
     def on_joined(self, joined: Joined) -> None:

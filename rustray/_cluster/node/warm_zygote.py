@@ -109,8 +109,8 @@ class WarmZygote:
                     assert isinstance(message, Preload)
                     self._import(fds[0], message)
                     break
-                for each in fds:
-                    os.close(each)
+                for received_fd in fds:
+                    os.close(received_fd)
 
     def _become_worker(self, fork: Fork, fd: int, adoption: int) -> NoReturn:
         zygote.ask_for_adoption(adoption)
@@ -203,7 +203,7 @@ class WarmZygote:
         signal.alarm(HANG_S)
         self._searched.add(name.partition(".")[0])
         finders = (
-            getattr(each, "find_spec", None) for each in sys.meta_path[sys.meta_path.index(self) + 1 :]
+            getattr(finder, "find_spec", None) for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]
         )
         spec: ModuleSpec | None = next(
             filter(None, (find(name, path, target) for find in finders if find)), None

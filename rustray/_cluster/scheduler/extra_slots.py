@@ -37,7 +37,7 @@ def grant_extra(ledger: Ledger, demand: Demand, node: Node) -> bool:
     job = cls.job
     if cls.level == LOWEST or (cls.running and not has_short_tasks(cls)):
         return False  # a class gets more than one slot only if it is known to be short
-    reservation = next((each for each in demand.reservations if each.node is node), None)
+    reservation = next((reserved for reserved in demand.reservations if reserved.node is node), None)
     if reservation is None and demand.need <= 0:
         return False
     leases = node.unsuspended_leases()

@@ -90,7 +90,9 @@ class Reclaimer:
     def _pass_patient(self, demand: Demand) -> bool:
         """Grant an extra slot where the job's other demands already wait for long tasks. They keep their places."""
         nodes = {
-            each.node: None for each in islice(demand.cls.job.reservations, NODES_SEARCHED) if each.patient
+            reservation.node: None
+            for reservation in islice(demand.cls.job.reservations, NODES_SEARCHED)
+            if reservation.patient
         }
         return any(grant_extra(self._ledger, demand, node) for node in nodes)
 
@@ -296,7 +298,7 @@ class Reclaimer:
                 rank = (*shape.jobs.ranks[job], *demand.rank)
                 if (best is None or rank < best[0]) and (request := SlotRequest(demand)).allows(node):
                     best = rank, request
-        waiting = (each for each in node.suspended.values() if each.reservation is None)
+        waiting = (candidate for candidate in node.suspended.values() if candidate.reservation is None)
         for suspended in islice(waiting, SUSPENDED_COMPARED):
             rank = suspended_rank(suspended)
             if best is None or rank < best[0]:

@@ -55,16 +55,17 @@ class Recording:
                 frames = [Frame(match[2], int(match[3] or 0), match[1]) for match in matches]
                 tops = [
                     at
-                    for at, one in enumerate(frames)
-                    if one.file == top.file and one.function in top.function
+                    for at, frame in enumerate(frames)
+                    if frame.file == top.file and frame.function in top.function
                 ]
                 if text.startswith(f"thread ({self._thread})") and tops and count.isdigit():
                     counts[_without_lock(tuple(frames[tops[-1] + 1 :]))] += int(count)
         if not counts:
             return samples
-        each = (sum(samples.values()) - sum(self._before.values())) / counts.total()
+        sample_s = (sum(samples.values()) - sum(self._before.values())) / counts.total()
         return {
-            stack: self._before.get(stack, 0.0) + each * counts[stack] for stack in {*self._before, *counts}
+            stack: self._before.get(stack, 0.0) + sample_s * counts[stack]
+            for stack in {*self._before, *counts}
         }
 
 

@@ -424,8 +424,8 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
     >>> rustray.cancel(ref)
     """
     if isinstance(ref, list | tuple):
-        for one in ref:
-            cancel(one, force=force, recursive=recursive)
+        for item in ref:
+            cancel(item, force=force, recursive=recursive)
         return None
     session = current()
     force = bool(force)

@@ -231,7 +231,7 @@ class Explainer:
         path = path | {explanation.task: explanation} if is_blocked else {}
         for id in dict.fromkeys(id[:TASK_ID_DIGITS] for id in blockers[:SHOWN]):
             if id in path and (id != explanation.task or facts["state"] == "running"):
-                self._deadlock = _deadlock_text([path[one] for one in dropwhile(id.__ne__, path)])
+                self._deadlock = _deadlock_text([path[member] for member in dropwhile(id.__ne__, path)])
             elif id not in self._seen and len(self._seen) < MAX_RELATED:
                 with contextlib.suppress(SessionError):  # its owner has ended, or is in compiled code
                     explanation.related.append(self._follow(self._query(ExplainTask(id)), path))
@@ -240,10 +240,12 @@ class Explainer:
 
 def _deadlock_text(cycle: list[Explanation]) -> str:
     """Name the tasks that wait for each other. If two have the same name, add the processes."""
-    repeats = len({one.function for one in cycle}) < len(cycle)
-    names = [f"{one.function}(){f' in process {one.pid}' if repeats and one.pid else ''}" for one in cycle]
+    repeats = len({task.function for task in cycle}) < len(cycle)
+    names = [
+        f"{task.function}(){f' in process {task.pid}' if repeats and task.pid else ''}" for task in cycle
+    ]
     text = f" Deadlock: {names[0]} waits for {', which waits for '.join([*names[1:], names[0]])}."
-    if any(one.state == "sent" and "actor" in one.facts for one in cycle):
+    if any(task.state == "sent" and "actor" in task.facts for task in cycle):
         text += " A call cannot start while its actor is busy. Do not wait in the actor, or raise max_concurrency."
     return text
 

@@ -185,18 +185,25 @@ class Explanation:
 
     def plain(self) -> dict[str, object]:
         values = {name: value for name, value in vars(self).items() if name != "facts" and name[0] != "_"}
-        return values | {"related": [one.plain() for one in self.related], "details": dict(self.details())}
+        return values | {
+            "related": [explanation.plain() for explanation in self.related],
+            "details": dict(self.details()),
+        }
 
     def __repr__(self) -> str:
         rows = (f"  {name:<10}{indent(value, ' ' * 12).lstrip()}" for name, value in self.details())
-        return "\n".join([self.text, *rows, *(f"\n{indent(repr(one), '  ')}" for one in self.related)])
+        return "\n".join(
+            [self.text, *rows, *(f"\n{indent(repr(explanation), '  ')}" for explanation in self.related)]
+        )
 
     def _repr_html_(self) -> str:
         rows = "".join(
             f'<span style="opacity:.7">{escape(name)}</span><span style="{_VALUE}">{escape(value)}</span>'
             for name, value in self.details()
         )
-        related = "".join(f'<div style="{_RELATED}">{one._repr_html_()}</div>' for one in self.related)
+        related = "".join(
+            f'<div style="{_RELATED}">{explanation._repr_html_()}</div>' for explanation in self.related
+        )
         headline = (
             f'<div style="white-space:pre-wrap"><b>{escape(self.state)}</b> · {escape(self.text)}</div>'
         )

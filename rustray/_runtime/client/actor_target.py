@@ -101,8 +101,10 @@ class Method(NamedTuple):
             del parameters[0]  # self or cls
             least = max(0, least - 1)
             most = most - 1
-        kinds = {each.name: int(each.kind) for each in parameters}
-        optional = tuple(each.name for each in parameters if each.default is not each.empty)
+        kinds = {parameter.name: int(parameter.kind) for parameter in parameters}
+        optional = tuple(
+            parameter.name for parameter in parameters if parameter.default is not parameter.empty
+        )
         method = cls(
             num_returns_of(None, function), least=least, most=most, parameters=kinds, optional=optional
         )

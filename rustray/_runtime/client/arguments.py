@@ -128,7 +128,11 @@ class Arguments:
         if pins:
             self._objects.pin(pins)
         weight = size + len(context) + len(deps) * 1024
-        own_classes = classes.union(one for one in definitions if isinstance(one, type)) if added else classes
+        own_classes = (
+            classes.union(definition for definition in definitions if isinstance(definition, type))
+            if added
+            else classes
+        )
         return PackedArguments(together, tuple(deps), pins, weight, context, own_classes)
 
     def _entry_of(self, ref: ObjectRef) -> Entry:

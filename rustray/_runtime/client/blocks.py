@@ -88,7 +88,9 @@ class Blocks:
         if len(values) > 1:
             with self._lock:
                 self._last = clock.now()
-                self._send(*[self._request(shared_memory.size_of(one.pickle, one.buffers)) for one in values])
+                self._send(
+                    *[self._request(shared_memory.size_of(value.pickle, value.buffers)) for value in values]
+                )
         locations: list[Location] = []
         try:
             for packed in values:

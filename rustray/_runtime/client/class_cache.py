@@ -81,7 +81,11 @@ class ClassCache:
         for target in self._remove([target for target in large if now - target.unused_since > RELEASE_S]):
             self._released[target.key] = ref(target)
         if (excess := len(self._classes) - CLASSES_KEPT) > 0:
-            old = [one for one in unused if one.key in self._classes and now - one.unused_since > UNUSED_S]
+            old = [
+                candidate
+                for candidate in unused
+                if candidate.key in self._classes and now - candidate.unused_since > UNUSED_S
+            ]
             old.sort(key=lambda target: target.unused_since)
             gone += [target.key for target in self._remove(old[:excess])]
         if gone:

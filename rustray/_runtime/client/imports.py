@@ -74,7 +74,7 @@ def used_modules() -> tuple[list[str], list[str]]:
             mentioned = set(origins(variables))
             if package in own:  # a function may import a package
                 mentioned.update(*(code.co_names for code in code_of(name, variables)))
-            used += sorted(packages.keys() & {each.partition(".")[0] for each in mentioned})
+            used += sorted(packages.keys() & {module_name.partition(".")[0] for module_name in mentioned})
     return modules, sorted(own)
 
 

@@ -311,7 +311,7 @@ class LeaseManager:
             if lease.in_flight:
                 lease.connection.send([ReturnTasks()])
             # The scheduler knows how many leases are idle, but not which ones. It must not wait for a long task.
-            idle = (each for each in (lease, *lease.target.leases) if not each.in_flight)
+            idle = (candidate for candidate in (lease, *lease.target.leases) if not candidate.in_flight)
             if (unused := next(idle, None)) is not None:
                 self._return(unused)
 

@@ -109,9 +109,9 @@ class Reader:
                 self._wait_for_next(awaited[0], missing[0], entries, timeout, deadline, keep_slot_s)
                 continue
             with _UntilFailure(self._table, entries) as until_failure:
-                for one, entry in zip(awaited, missing, strict=True):
-                    if entry.state != VALUE and not one.ready:
-                        until_failure.awaited = one
+                for awaited_value, entry in zip(awaited, missing, strict=True):
+                    if entry.state != VALUE and not awaited_value.ready:
+                        until_failure.awaited = awaited_value
                         self._wait_for_next(until_failure, entry, entries, timeout, deadline, keep_slot_s)
                         if until_failure.has_failed:
                             return
@@ -289,7 +289,7 @@ class ReadAhead:
         self._refs.pop(group[0], None)
         self._table.settle_drops()  # removes the entries, because the objects may have moved
         with self._sharing.reading():
-            refs = self._refs[group[0]] = [self._sharing.ref_of(each) for each in group]
+            refs = self._refs[group[0]] = [self._sharing.ref_of(member) for member in group]
         self._table.want_pending(refs)
 
     def _was_requested(self, oid: bytes) -> bool:

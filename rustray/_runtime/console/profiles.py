@@ -80,7 +80,9 @@ class Profile:
         for stack, seconds in self._stacks.copy().items():
             if own := [frame for frame in stack if is_own_file(frame.file)]:
                 times[own[-1]] += seconds
-        lines = (HotLine(time, line_text(one.file, one.line), one.source) for one, time in times.items())
+        lines = (
+            HotLine(time, line_text(frame.file, frame.line), frame.source) for frame, time in times.items()
+        )
         return sorted(lines, reverse=True)
 
     def boxes(self, min_share: float = MIN_SHARE) -> list[Box]:

@@ -228,7 +228,7 @@ class Calls:
     # -- tasks that do not stop at their time limits ---------------------------------------------------
 
     def check_time_limits(self, now: float) -> None:
-        for submission in [one for one, due in self._checks.items() if now > due]:
+        for submission in [candidate for candidate, due in self._checks.items() if now > due]:
             assert submission.timed is not None
             self._checks[submission] = math.inf
             task = self.session.client, submission.task.number
@@ -278,7 +278,7 @@ class Calls:
 
     def finish_overdue(self) -> None:
         """Handle the statuses whose events were lost, for example because the worker has died."""
-        for submission in [one for one in self._early if clock.now() > one.due]:
+        for submission in [candidate for candidate in self._early if clock.now() > candidate.due]:
             self._finish(submission)
 
     def _take_events(self, task: Task | None, events: Sequence[Event]) -> None:
@@ -511,7 +511,7 @@ class EngineActor(EngineTarget):
     def dispatch(self) -> None:
         passes = self._out_of_order and not self.dead  # whether calls pass those that wait for arguments
         while task := next(
-            (one for one in self.queue.values() if not (passes and one.state is WAITING)), None
+            (queued for queued in self.queue.values() if not (passes and queued.state is WAITING)), None
         ):
             error = self.dead or failed_argument(task.deps)
             if not (error or task.ended) and (task.state is WAITING or not self._exists()):

@@ -311,7 +311,7 @@ class DaskEngine:
         if not isinstance(pool, threadpoolexecutor.ThreadPoolExecutor):
             return  # `distributed.secede` does not work either
         with threadpoolexecutor.threads_lock:
-            found = next((one for one in pool._threads if one.ident == thread), None)
+            found = next((pool_thread for pool_thread in pool._threads if pool_thread.ident == thread), None)
             if found is None or key is None:  # the task has ended, or it has left the pool in `lend`
                 return
             pool._threads.remove(found)

@@ -163,7 +163,8 @@ class EngineStore:
             if known.sources:
                 self.add_sources(known.sources)
                 objects.set_contents(
-                    entry, tuple(objects.entries.get(one) or objects.enter(one) for one in known.sources)
+                    entry,
+                    tuple(objects.entries.get(source) or objects.enter(source) for source in known.sources),
                 )
             entry.asked = True
             state, payload, _contains = unpack_result(known.result)

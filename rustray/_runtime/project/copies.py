@@ -237,7 +237,7 @@ class Copy:
 
     def _report(self, writes: list[tuple[Written, Stamp | None]], contents: Contents) -> None:
         self.record.written = self._server.call(
-            ProjectFileServer.add_written, [one for one, _ in writes], contents
+            ProjectFileServer.add_written, [write for write, _ in writes], contents
         )
         for written, stamp in writes:
             self.record.files.pop(written.path, None)
@@ -261,7 +261,7 @@ class Copy:
                 elif stat.S_ISDIR(status.st_mode) and not os.path.islink(target):
                     watch.add(target)
                     inner = [f"{target}/{name}" for name in os.listdir(target)]
-                    targets += [one for one in inner if one not in tops]
+                    targets += [child for child in inner if child not in tops]
                     if f"{path}/" in known or (path and not inner):
                         yield f"{path}/", status
 

@@ -190,7 +190,8 @@ class ProjectFileServer:
             waiting = self._index.undelivered
             contents = self.contents(written.file.digest for written in waiting if written.file)
             has_content = (
-                not (one.file and one.file.digest) or one.file.digest in contents for one in waiting
+                not (written.file and written.file.digest) or written.file.digest in contents
+                for written in waiting
             )
             writes = waiting[: sum(itertools.takewhile(bool, has_content))]
             return Collected(writes, contents, len(writes) < len(waiting), *self.changes(since))

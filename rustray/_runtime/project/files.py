@@ -42,9 +42,9 @@ class Written(NamedTuple):
     host: str
 
 
-def same(one: File | None, other: File | None) -> bool:
+def same(file: File | None, other: File | None) -> bool:
     """Return whether two versions are equal, regardless of their authors."""
-    return one is other or (one is not None and other is not None and one[:-1] == other[:-1])
+    return file is other or (file is not None and other is not None and file[:-1] == other[:-1])
 
 
 def stamp_of(status: os.stat_result) -> Stamp:

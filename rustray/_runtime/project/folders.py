@@ -169,7 +169,7 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
         )
         paths = [(os.path.join(top, ""), False), *found]
         if is_home and root.name:
-            paths = [one for one in paths if one[0].endswith(_MODULES)]
+            paths = [entry for entry in paths if entry[0].endswith(_MODULES)]
             yield os.path.join(top, ""), (None, AT_HOME)
     own = os.path.join(projects_folder(), "")
     files = []

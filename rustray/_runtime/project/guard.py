@@ -142,7 +142,11 @@ class Guard:
 
     def _folder_of(self, path: str) -> str:
         """Return the program's folder that has this path, if this machine uses a copy of it. Otherwise return ""."""
-        folder = max((one for one in list(self._is_shared) if is_inside(path, one)), key=len, default="")
+        folder = max(
+            (candidate for candidate in list(self._is_shared) if is_inside(path, candidate)),
+            key=len,
+            default="",
+        )
         return "" if self._is_shared.get(folder, True) else folder
 
     def _refusal(self, path: str, problem: str) -> RuntimeEnvSetupError:

@@ -315,19 +315,25 @@ class ProgramFiles:
         real = os.path.realpath(path)
         own = [os.path.realpath(root.folder) for root in self._roots if not root.name]
         parts = [os.path.relpath(real, folder).split("/") for folder in own if is_inside(real, folder)]
-        is_allowed = any(not any(part.startswith(".") and part != "." for part in one) for one in parts)
+        is_allowed = any(
+            not any(part.startswith(".") and part != "." for part in path_parts) for path_parts in parts
+        )
         if path.endswith("/"):
             with contextlib.suppress(OSError):  # a file has this name, or the folder is not empty
                 if is_allowed and file is not None:
                     os.makedirs(real, exist_ok=True)
-                elif is_allowed and all(one is None or one.is_written for one in written.before):
+                elif is_allowed and all(earlier is None or earlier.is_written for earlier in written.before):
                     os.rmdir(real)
             return None
         stamp = files.stamp_of(os.stat(real)) if os.path.isfile(real) else None
-        known = [one for one in written.before if one and stamp and self._is_unchanged(real, stamp, one)]
+        known = [
+            earlier
+            for earlier in written.before
+            if earlier and stamp and self._is_unchanged(real, stamp, earlier)
+        ]
         if file is None:
             with contextlib.suppress(OSError):  # the folder is read-only
-                if is_allowed and any(one.is_written for one in known):
+                if is_allowed and any(earlier.is_written for earlier in known):
                     return os.unlink(real)
             if stamp:
                 self._say(f"A task on {host} has deleted its copy of {path}. Your file stays.")
@@ -347,7 +353,7 @@ class ProgramFiles:
 
     def _keep_ignored(self, path: str, stamp: Stamp | None, written: Written) -> bool:
         """Return whether a task may replace an ignored file. It has not seen the content, so that gets another name."""
-        is_ignored = any(one and one.note == folders.IGNORED for one in written.before)
+        is_ignored = any(earlier and earlier.note == folders.IGNORED for earlier in written.before)
         if not is_ignored or stamp is None or stamp[0] > folders.MAX_FILE_BYTES:
             return False
         try:

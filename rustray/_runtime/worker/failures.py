@@ -65,12 +65,12 @@ class KeptFailures:
     @property
     def is_in_use(self) -> bool:
         """Whether a debugger is open, or is about to be opened."""
-        return any(one.debugger or one.has_all for one in list(self._failures.values()))
+        return any(failure.debugger or failure.has_all for failure in list(self._failures.values()))
 
     @property
     def is_large(self) -> bool:
         """Whether the frames may use much memory. Then `tick` must not be late."""
-        return any(one.size > LARGE_BYTES for one in list(self._failures.values()))
+        return any(failure.size > LARGE_BYTES for failure in list(self._failures.values()))
 
     def add(self, task: Running, frames: list[FailedFrame]) -> Kept | None:
         if not (self.worker and frames) or is_internal_code(task.name):
@@ -83,7 +83,7 @@ class KeptFailures:
             if (
                 now < self._busy_until
                 and not has_all
-                and any(kind == one.kind for one in self._failures.values())
+                and any(kind == kept.kind for kept in self._failures.values())
             ):
                 return None
         started = time.thread_time()
@@ -104,12 +104,16 @@ class KeptFailures:
         return Kept(self.worker, key)
 
     def _drop_some(self, now: float, size: int) -> None:
-        for key, one in list(self._failures.items()):
-            if now > one.ends or (one.debugger is None and LARGE_BYTES < one.size < size - LARGE_BYTES):
+        for key, failure in list(self._failures.items()):
+            if now > failure.ends or (
+                failure.debugger is None and LARGE_BYTES < failure.size < size - LARGE_BYTES
+            ):
                 self._drop(key)
         if len(self._failures) > MAX_FAILURES:
             # `get` and a map raise the first of many failures. So the first failure of each kind stays longest.
-            unused = [(key, one.kind) for key, one in self._failures.items() if one.debugger is None]
+            unused = [
+                (key, failure.kind) for key, failure in self._failures.items() if failure.debugger is None
+            ]
             firsts = {kind: key for key, kind in reversed(unused)}.values()
             self._drop(min(unused[:-1] or unused, key=lambda pair: pair[0] in firsts)[0])
 
@@ -161,8 +165,14 @@ def _with_variables(frames: list[FailedFrame], keep: Callable[[Variables], Varia
             if id(space) not in kept:
                 kept[id(space)] = space if is_of_module(space) else keep(space)
     return [
-        FailedFrame(one.f_code, one.f_lineno, one.f_lasti, kept[id(one.f_globals)], kept[id(one.f_locals)])
-        for one in frames
+        FailedFrame(
+            original.f_code,
+            original.f_lineno,
+            original.f_lasti,
+            kept[id(original.f_globals)],
+            kept[id(original.f_locals)],
+        )
+        for original in frames
     ]
 
 

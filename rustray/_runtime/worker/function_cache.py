@@ -60,7 +60,9 @@ class LoadedFunctions:
         self._has_changed = False
         before = self._functions
         leased = set(self._leases.values())
-        self._functions = {key: one for key, one in before.items() if one.class_keys or key in leased}
+        self._functions = {
+            key: function for key, function in before.items() if function.class_keys or key in leased
+        }
         return len(self._functions) < len(before)
 
     def load(self, key: bytes, process_context: object = None) -> Callable[..., object]:

@@ -81,7 +81,7 @@ def _value_of_program(name: str) -> object:
 def _received_value(name: str) -> object:
     """Return a function or class that this process has received, or None."""
     received: list[Any] = [*received_functions.values(), *received_classes()]
-    return next((each for each in received if each.__qualname__ == name), None)
+    return next((definition for definition in received if definition.__qualname__ == name), None)
 
 
 def _input(prompt: object = "") -> str:

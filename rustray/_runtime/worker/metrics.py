@@ -135,11 +135,11 @@ class RunMetrics:
             function.stopped += not elements
         else:
             runs = elements or 1
-            each = spent / runs
-            function.counts[bisect_left(SECONDS, each)] += runs
+            mean_s = spent / runs
+            function.counts[bisect_left(SECONDS, mean_s)] += runs
             function.seconds += spent
             function.elements += elements
-            function.longest = max(function.longest, each)
+            function.longest = max(function.longest, mean_s)
             function.errors += error and not elements
         self._ended += 1
         if self._reported:

@@ -60,13 +60,15 @@ class Results:
             raise OptionError(
                 f"{name}() has num_returns={returns} but returned {got}. Return exactly {returns} values."
             )
-        pickles = [serialization.serialize(one, self._describe(index)) for index, one in enumerate(values)]
-        large = [index for index, one in enumerate(pickles) if packed_size(one) >= self._inline_limit]
+        pickles = [
+            serialization.serialize(returned, self._describe(index)) for index, returned in enumerate(values)
+        ]
+        large = [index for index, pickled in enumerate(pickles) if packed_size(pickled) >= self._inline_limit]
         locations = dict(
             zip(large, self._session.store.write_results([pickles[at] for at in large]), strict=True)
         )
         return Several(
-            [self._publish(one, locations.get(at), self._id(at)) for at, one in enumerate(pickles)]
+            [self._publish(pickled, locations.get(at), self._id(at)) for at, pickled in enumerate(pickles)]
         )
 
     def add(self, value: object) -> bool:

@@ -126,9 +126,13 @@ class Sampler:
 def _shown(stack: Stack) -> list[tuple[str, int, str, str]]:
     """Return the frames without RustRay and the import system, as the fields of `SourceLine`."""
     frames = [
-        one for one in stack if not (is_rustray_file(one.file) or one.file.startswith("<frozen importlib"))
+        frame
+        for frame in stack
+        if not (is_rustray_file(frame.file) or frame.file.startswith("<frozen importlib"))
     ]
-    frames = list(dropwhile(lambda one: one.file and (is_standard_file(one.file) or not one.line), frames))
+    frames = list(
+        dropwhile(lambda frame: frame.file and (is_standard_file(frame.file) or not frame.line), frames)
+    )
     del frames[MAX_DEPTH // 2 : -MAX_DEPTH // 2]
     lines: list[tuple[str, int, str, str]] = []
     for file, line, function in frames:

@@ -202,8 +202,8 @@ def close(name: str, namespace: str = "") -> None:
     if namespace == session.info["namespace"]:
         _used.pop(name, None)
     remove_placement_group(PlacementGroup(session.requests.query(FindGroup(key, namespace))[0]))
-    for one in kv.keys(f"{key}/", namespace=namespace):
-        kv.delete(one, namespace=namespace)
+    for inner_key in kv.keys(f"{key}/", namespace=namespace):
+        kv.delete(inner_key, namespace=namespace)
 
 
 def variables_by_workspace() -> dict[str, set[str]]:
@@ -300,13 +300,13 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
     names: list[Names] = core.get(refs)
     if ranks.gives_lists:
         # Each run gets a new port. On the old one, `init_process_group` would read the addresses of the old group.
-        machines = [one.machine for one in names]
+        machines = [rank_names.machine for rank_names in names]
         is_local = len({machine.host for machine in machines}) == 1
         core.get(
             [actor.join.remote(rank_variables(machines, at), is_local) for at, actor in enumerate(actors)]
         )
     _used[name] = options
-    own = {name for one in names for name in one.own}
+    own = {name for rank_names in names for name in rank_names.own}
     read = {name for rank in names for name in rank.read} - own
     modules = list(dict.fromkeys(name for rank in names for name in rank.modules))
     return Prepared(ranks, own, read, modules, is_new)
@@ -377,7 +377,7 @@ def _check_size(name: str, options: Options) -> None:
 
     def free_capacity(size: Mapping[str, float]) -> int:
         # The small addition undoes the rounding of fractions such as 0.1.
-        fitting = (math.floor(size.get(one, 0) / amount + 1e-9) for one, amount in bundle.items())
+        fitting = (math.floor(size.get(resource, 0) / amount + 1e-9) for resource, amount in bundle.items())
         return min(fitting, default=count)
 
     fitting = sum(free_capacity(node["resources"]) for node in query(ListNodes()))

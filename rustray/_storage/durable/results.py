@@ -129,16 +129,16 @@ class ResultTable:
 
         def read(snapshot: TreeView) -> list[Function]:
             tables = [unwritten, *(index.functions for index in snapshot.indexes().values())]
-            named = [one for table in tables for one in table.values() if one.name == encoded]
-            return [one for one in named if not sorted_files.is_cleared(one, snapshot.cleared)]
+            named = [record for table in tables for record in table.values() if record.name == encoded]
+            return [record for record in named if not sorted_files.is_cleared(record, snapshot.cleared)]
 
         with state.errors():
             functions = state.tree.run(read)
-        with_entries = {one.digest for one in functions if one.size}
-        functions = [one for one in functions if one.digest in with_entries]
+        with_entries = {record.digest for record in functions if record.size}
+        functions = [record for record in functions if record.digest in with_entries]
         if not functions:
             return {}
-        best = max(functions, key=lambda one: (one.digest == function, one.used))
+        best = max(functions, key=lambda record: (record.digest == function, record.used))
         return {part: bytes.fromhex(digest) for part, digest in json.loads(best.parts).items()}
 
     def summary(self) -> list[Summary]:
@@ -161,7 +161,10 @@ class ResultTable:
                     entries[row.name] += 1
                     sizes[row.name] += row.size
             functions = sorted_files.last_uses([unwritten, *(index.functions for index in indexes.values())])
-            last = {short_hash(one.name): one for one in sorted(functions.values(), key=lambda one: one.used)}
+            last = {
+                short_hash(record.name): record
+                for record in sorted(functions.values(), key=lambda record: record.used)
+            }
             return [
                 Summary(
                     function=last[name].name.decode(errors="surrogatepass"),
@@ -174,7 +177,7 @@ class ResultTable:
             ]
 
         with state.errors():
-            return sorted(state.tree.run(read), key=lambda one: -one.used)
+            return sorted(state.tree.run(read), key=lambda record: -record.used)
 
     def clear(self, names: Sequence[str]) -> None:
         state = self._state

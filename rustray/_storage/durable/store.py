@@ -129,8 +129,10 @@ class DurableStore:
 
     def has(self, records: Iterable[DurableRecord]) -> bool:
         """Return whether the store had exactly these records at the last call of `changes`."""
-        found = [(self._index.records.get((each["namespace"], each["name"])), each) for each in records]
-        return all(version is not None and version.time == each["time"] for version, each in found)
+        found = [
+            (self._index.records.get((record["namespace"], record["name"])), record) for record in records
+        ]
+        return all(version is not None and version.time == record["time"] for version, record in found)
 
     # -- reading
 

@@ -197,7 +197,9 @@ class TreeView:
         wasteful = sorted_files.choose_wasteful(files, self.cleared)
         for file in {file.name: file for file in wasteful + damaged}.values():
             self.merge([file])
-        in_use = {short_hash(one.name) for file in files for one in file.contents.functions.values()}
+        in_use = {
+            short_hash(function.name) for file in files for function in file.contents.functions.values()
+        }
         for name in self._names:
             match = _CLEARED.fullmatch(name)
             if match and int(match[1]) < self.cleared[int(match[2])]:

@@ -136,12 +136,13 @@ class SmoothedHistory(SampleHistory):
         while len(measured) > 2 and measured[1]["time"] <= now - SMOOTH_S:
             measured.popleft()
         # The rate of a sample is the mean since the sample before it.
-        shares = [_weight_within(now - one["time"]) for one in measured]
+        shares = [_weight_within(now - measurement["time"]) for measurement in measured]
         weights = [shares[at - 1] - shares[at] if at else 0.0 for at in range(len(shares))]
         smoothed = sample.copy()
         for name in ("tasks_per_s", "failed_per_s") if shares[0] else ():
             smoothed[name] = (
-                sum(one[name] * weight for one, weight in zip(measured, weights, strict=True)) / shares[0]
+                sum(measurement[name] * weight for measurement, weight in zip(measured, weights, strict=True))
+                / shares[0]
             )
         return smoothed
 

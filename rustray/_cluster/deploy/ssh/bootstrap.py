@@ -307,7 +307,7 @@ class Environment:
         if (
             status
             and re.search(r"Failed to fetch:? `?http", output)
-            and not any(" @ " in one for one in requirements)
+            and not any(" @ " in requirement for requirement in requirements)
         ):
             raise NoIndexError(f"The server cannot reach its package index. {WITHOUT_INDEX}\n{output}")
         if status and re.search("No space left|[Qq]uota exceeded", output):

@@ -47,7 +47,11 @@ def installed() -> dict[str, str]:
     RustRay, and packages from a folder of this machine, are sent as files.
     """
     packages = versions.packages().items()
-    return {name: one.metadata for name, one in packages if name != "rustray" and not versions.is_local(one)}
+    return {
+        name: package.metadata
+        for name, package in packages
+        if name != "rustray" and not versions.is_local(package)
+    }
 
 
 def stamp(packages: Mapping[str, str]) -> str:
@@ -77,7 +81,8 @@ def plan(
             name = str(canonicalize_name(requirement.name))
             marker = requirement.marker
             is_here, is_there = (
-                not marker or marker.evaluate({**(one or {}), "extra": ""}) for one in (here, there)
+                not marker or marker.evaluate({**(environment or {}), "extra": ""})
+                for environment in (here, there)
             )
             needed_here |= {name} if is_here else set()
             needed_there |= {name} if is_there else set()
