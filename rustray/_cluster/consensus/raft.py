@@ -138,7 +138,13 @@ class RaftThread:
         def make_transport(raft: Raft, _own: object, others: Any) -> RaftTransport:
             on_broadcast = partial(self._emit, replica.on_broadcast)
             self._transport = RaftTransport(
-                raft, others, self._membership, self._journal, token, bind, on_broadcast
+                raft=raft,
+                others=others,
+                membership=self._membership,
+                journal=self._journal,
+                token=token,
+                bind=bind,
+                on_broadcast=on_broadcast,
             )
             return self._transport
 

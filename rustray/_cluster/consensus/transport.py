@@ -153,7 +153,14 @@ class RaftTransport(Transport):  # type: ignore[misc]
     def _add(self, sock: socket.socket, link: SecureLink, peer: str) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection = PeerConnection(
-            self._raft.poller, sock, link, self._now, self._on_open, self._on_message, self._on_closed, peer
+            poller=self._raft.poller,
+            sock=sock,
+            link=link,
+            now=self._now,
+            on_open=self._on_open,
+            on_message=self._on_message,
+            on_closed=self._on_closed,
+            peer=peer,
         )
         self._unauthenticated.add(connection)
 

@@ -88,7 +88,16 @@ class Head:
         status = self.scheduler.status
         step = self.step
         self.status = status
-        shared = Shared(log.state, now, wall, commits, nodes, status, step, wake_at)
+        shared = Shared(
+            state=log.state,
+            now=now,
+            wall=wall,
+            commits=commits,
+            nodes=nodes,
+            status=status,
+            step=step,
+            wake_at=wake_at,
+        )
         classes = TaskClasses()
         metrics = self.metrics = NodeMetrics(shared, history or History(), epoch)
         run_times = self.run_times = FunctionEstimates(shared, classes)
@@ -97,9 +106,24 @@ class Head:
         starts = self.starts = ActorStarts(shared, jobs, lambda actor: self._leases.check_actor(actor))
         callers = self.callers = ActorCallers(shared)
         actors = self.actors = ActorRegistry(shared, jobs, starts, callers)
-        leases = self._leases = Leases(shared, classes, run_times, jobs, starts, actors, may_grow)
+        leases = self._leases = Leases(
+            shared=shared,
+            classes=classes,
+            run_times=run_times,
+            jobs=jobs,
+            starts=starts,
+            actors=actors,
+            may_grow=may_grow,
+        )
         members = self.members = NodeMembership(
-            shared, metrics, jobs, leases, actors, starts, accepts_connections, disconnect
+            shared=shared,
+            metrics=metrics,
+            jobs=jobs,
+            leases=leases,
+            actors=actors,
+            starts=starts,
+            accepts_connections=accepts_connections,
+            disconnect=disconnect,
         )
         launches = Launches(shared, leases)
         remote = self._remote = RemoteQueries(shared, classes, actors, run_times, metrics, launches)

@@ -186,7 +186,15 @@ class Ledger:
         job = self.job(event.job)
         priority = event.priority + job.priority
         cls = SchedulingClass(
-            event.key, job, event.name, event.pinned, shape, priority, event.retriable, is_bundle, event.limit
+            key=event.key,
+            job=job,
+            name=event.name,
+            pinned=event.pinned,
+            shape=shape,
+            priority=priority,
+            retriable=event.retriable,
+            is_bundle=is_bundle,
+            limit=event.limit,
         )
         cls.tier = -priority
         cls.used_at = self.now

@@ -305,7 +305,15 @@ def put(
     if type(value) is ObjectRef:
         raise TypeError("put() takes a value, not an ObjectRef. Pass the ObjectRef itself to tasks.")
     if name is not None:
-        return named_values.put(value, name, namespace, keep, expect, durable, replicas)
+        return named_values.put(
+            value=value,
+            name=name,
+            namespace=namespace,
+            keep=keep,
+            expect=expect,
+            durable=durable,
+            replicas=replicas,
+        )
     if durable or keep is not None or expect is not None or namespace is not None:
         raise OptionError(
             "put(): durable=, keep=, expect= and namespace= need name=, for example put(value, name='model')."

@@ -330,13 +330,13 @@ class Lineage:
 
 def _copy(task: Task, number: int) -> Task:
     copy = Task(
-        number,
-        task.target,
-        task.method,
-        task.returns,
-        task.retries,
-        task.retry_exceptions,
-        task.thread,
+        number=number,
+        target=task.target,
+        method=task.method,
+        returns=task.returns,
+        retries=task.retries,
+        retry_exceptions=task.retry_exceptions,
+        thread=task.thread,
         timeout=task.timeout,
         limit=task.limit,
         state=WAITING,

@@ -77,7 +77,17 @@ class _FunctionRuns:
         self._counts = counts
         self._totals = totals
         memory, self.memory = self.memory, 0
-        return Ran(name, runs, seconds, errors, self.longest, cpu, memory, stopped, elements)
+        return Ran(
+            name=name,
+            runs=runs,
+            seconds=seconds,
+            errors=errors,
+            longest=self.longest,
+            cpu=cpu,
+            memory=memory,
+            stopped=stopped,
+            elements=elements,
+        )
 
 
 class RunMetrics:

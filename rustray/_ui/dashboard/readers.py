@@ -243,7 +243,15 @@ class TaskTimeline(AnswerReader[EventPage]):
         self.running = {}
         for since, node, pid, function, task in answer["running"]:
             if not is_internal_code(function):
-                bar = TaskBar(min(since, now), now, max(0.0, now - since), function, RUNNING, 1, task)
+                bar = TaskBar(
+                    start=min(since, now),
+                    end=now,
+                    busy=max(0.0, now - since),
+                    function=function,
+                    outcome=RUNNING,
+                    tasks=1,
+                    task=task,
+                )
                 self.running.setdefault((node, pid), []).append(bar)
         self.last_task = max((bar.end for bar in self.bars()), default=now)
         self._remove_older(self.end(now) - STREAM_S)
@@ -270,7 +278,17 @@ class TaskTimeline(AnswerReader[EventPage]):
             last.tasks += 1
             last.task = task
         else:
-            bars.append(TaskBar(start, start + seconds, seconds, function, outcome, 1, task))
+            bars.append(
+                TaskBar(
+                    start=start,
+                    end=start + seconds,
+                    busy=seconds,
+                    function=function,
+                    outcome=outcome,
+                    tasks=1,
+                    task=task,
+                )
+            )
 
     def _remove_older(self, limit: float) -> None:
         for worker, bars in list(self.workers.items()):
