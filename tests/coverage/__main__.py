@@ -1,4 +1,4 @@
-"""`python -m tests.coverage ARGUMENTS` runs pytest, and reports which lines of RustRay its processes have executed.
+"""`python -m tests.coverage ARGUMENTS` runs pytest, and reports which lines and branches its processes have executed.
 
 The data is saved in the format of coverage.py, so `coverage html` and `coverage report -m` show the missing lines.
 """
@@ -7,34 +7,69 @@ from __future__ import annotations
 
 import marshal
 import os
+import struct
 import subprocess
 import sys
 import sysconfig
 import tempfile
 from pathlib import Path
+from typing import NamedTuple
 
 from coverage import Coverage
+
+from tests.coverage.branches import Arc, BranchTable
+from tests.coverage.recorder import HAS_BRANCHES
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("rustray", "jupyter_ext/rustray_jupyter")
 
 
-def measure(command: list[str]) -> tuple[int, dict[str, list[int]]]:
-    """Run a command. Return its exit status, and the executed lines of each source file."""
+class Measurement(NamedTuple):
+    """The exit status of a command, and what it has executed in each source file."""
+
+    status: int
+    lines: dict[str, list[int]]
+    branches: dict[str, set[Arc]]
+
+    def add_to(self, coverage: Coverage) -> None:
+        data = coverage.get_data()
+        if not HAS_BRANCHES:
+            data.add_lines(self.lines)
+            return
+        for path, lines in self.lines.items():
+            # coverage.py stores either lines or arcs. An arc from a line to itself marks this line as executed.
+            data.add_arcs({path: self.branches[path] | {(line, line) for line in lines}})
+        data.touch_files(self.lines)  # files that never ran also count
+
+
+def source_files() -> list[str]:
+    return [str(path) for package in PACKAGES for path in (ROOT / package).rglob("*.py")]
+
+
+def measure(command: list[str], paths: list[str]) -> Measurement:
+    """Run a command, and record what its processes execute in these source files."""
     ranges, size = {}, 0
-    for path in (path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
-        length = len(path.read_bytes().splitlines()) + 2  # lines count from 1, and an empty file has one line
-        ranges[str(path)] = slice(size, size + length)
+    for path in paths:
+        # Lines count from 1, and an empty file has one line.
+        length = len(Path(path).read_bytes().splitlines()) + 2
+        ranges[path] = slice(size, size + length)
         size += length
+    offsets = {path: part.start for path, part in ranges.items()}
+    table = BranchTable(paths)
     with tempfile.TemporaryDirectory(prefix="rr-coverage-") as name:
         folder = Path(name)
-        (folder / "offsets").write_bytes(marshal.dumps({path: part.start for path, part in ranges.items()}))
+        (folder / "offsets").write_bytes(marshal.dumps((offsets, table.starts)))
         (folder / "lines").write_bytes(bytes(size))
+        (folder / "jumps").write_bytes(bytes(table.length * struct.calcsize("I")))
         status = run_with_recorder(command, folder)
-        lines = (folder / "lines").read_bytes()
-    return status, {
-        path: [line for line, executed in enumerate(lines[part]) if executed] for path, part in ranges.items()
-    }
+        marks = (folder / "lines").read_bytes()
+        jumps = memoryview((folder / "jumps").read_bytes()).cast("I")
+    lines, branches = {}, {}
+    for path, part in ranges.items():
+        lines[path] = [line for line, executed in enumerate(marks[part]) if executed]
+        if HAS_BRANCHES:
+            branches[path] = table.arcs(path, jumps)
+    return Measurement(status, lines, branches)
 
 
 def run_with_recorder(command: list[str], folder: Path) -> int:
@@ -55,12 +90,14 @@ def run_with_recorder(command: list[str], folder: Path) -> int:
 
 
 def main() -> int:
-    status, executed = measure([sys.executable, "-m", "pytest", *sys.argv[1:]])
+    measurement = measure([sys.executable, "-m", "pytest", *sys.argv[1:]], source_files())
     coverage = Coverage()
     coverage.erase()
-    coverage.get_data().add_lines(executed)
+    measurement.add_to(coverage)
     coverage.report()
-    return status
+    if not HAS_BRANCHES:
+        print("This report counts only lines. To measure branches, use Python 3.14 or newer.")
+    return measurement.status
 
 
 if __name__ == "__main__":
