@@ -41,6 +41,13 @@ class KeptFiles(NamedTuple):
     undecided: Stamps
 
 
+class ImportedFiles(NamedTuple):
+    """`sources` is described at `Baseline`. `data` has the files that the imports of local modules have read."""
+
+    sources: Stamps
+    data: Stamps
+
+
 class FileReport(NamedTuple):
     """What the elements of a batch have done with files.
 
@@ -58,6 +65,8 @@ class FileReport(NamedTuple):
         The reasons why the values at some positions must not be saved.
     has_unseen_reads, has_unseen_writes
         Whether the process has read or written bytes that the files from Python's `open` do not explain.
+    imported
+        The files of the worker's local modules.
     """
 
     batch: bytes
@@ -68,6 +77,7 @@ class FileReport(NamedTuple):
     kept: KeptFiles | None = None
     has_unseen_reads: bool = False
     has_unseen_writes: bool = False
+    imported: ImportedFiles | None = None
 
 
 class Observer:
@@ -84,6 +94,7 @@ class Observer:
         if waits:
             time.sleep(FINE_TICK_S)
         self.loaded: Stamps = {}
+        self.imported: Callable[[], ImportedFiles | None] = lambda: None
         self.memos: dict[CodeType | None, Memo] = {}
         self._id = os.urandom(8)
         self._holders: set[Holder] = set()
@@ -167,6 +178,7 @@ class BatchFiles:
         self._refused: dict[int, str] = {}
         self._counters = io_counters()
         self._modules = len(sys.modules)
+        self._connections = events.connections
         self.opened: Counter[str] = Counter()
         """How often Python has opened each file for reading, also for a library, a traceback or `per_worker`."""
 
@@ -206,6 +218,7 @@ class BatchFiles:
             kept=self.observer.kept_files(_inputs(stamps.values()), has_changed),
             has_unseen_reads=has_unseen_reads,
             has_unseen_writes=has_unseen_writes,
+            imported=self.observer.imported(),
         )
 
     def _unseen(self, elements: set[ElementFiles]) -> tuple[bool, bool]:
@@ -235,7 +248,8 @@ class BatchFiles:
                 with contextlib.suppress(OSError):
                     read -= count * os.path.getsize(path)
         # Imports, fonts and TLS connections are read too.
-        has_unseen_reads = read > 0 and len(sys.modules) == self._modules and not has_open_stream()
+        has_other_reads = len(sys.modules) != self._modules or events.connections != self._connections
+        has_unseen_reads = read > 0 and not has_other_reads and not has_open_stream()
         if 0 < written <= _WRITE_SLACK:
             return has_unseen_reads, any(files.has_changed_file(most_bytes=written) for files in elements)
         return has_unseen_reads, abs(written) > _WRITE_SLACK
