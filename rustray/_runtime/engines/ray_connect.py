@@ -90,7 +90,7 @@ def _start(given: Mapping[str, object]) -> None:
         try:
             ray.init("local", **given)
             return
-        except Exception:
+        except Exception:  # Ray has no class for a slow start. The last attempt raises its error
             for process in set(this.children()) - set(present):  # otherwise they run until this program ends
                 send_signal([*process.children(recursive=True), process], signal.SIGKILL)
             if attempt == START_ATTEMPTS:
