@@ -234,6 +234,7 @@ case "$*" in
         add_servers
         failed=0
         run_tests --need-packages || failed=$?
+        "$venv/bin/python" -m tests.dask_types || failed=$?
         "$venv/bin/python" -m pytest "${in_parallel[@]}" -p tests.support.jumping_clock -m "not slow" tests/unit || failed=$?
         # pytest runs the following tests only if their folders are named. Those of Slurm mostly wait for time limits.
         "$venv/bin/python" -m pytest --need-packages tests/launchers >"$venv/launchers.log" 2>&1 &

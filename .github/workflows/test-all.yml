@@ -22,3 +22,24 @@ jobs:
           python-version: "3.14"
       # Without root, the tests of partitions, SSH and Slurm would be skipped.
       - run: sudo env "PATH=$PATH" PYTHON=python3.14 ./install.sh test all
+
+  coverage:
+    if: github.event_name != 'push'  # a release does not wait for it
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.14"  # older versions measure no branches
+      - run: python -m venv .venv
+      - run: .venv/bin/pip install -c constraints.txt -e ".[jupyter,examples,test,docs]"
+      - run: .venv/bin/python -m tests.coverage -n 4 --dist loadfile --max-worker-restart=0 -m "not slow"
+      - run: .venv/bin/coverage report --format=markdown --sort=cover >> "$GITHUB_STEP_SUMMARY"
+      - run: .venv/bin/coverage html
+      - uses: actions/upload-artifact@v4
+        with:
+          name: coverage
+          path: build/coverage

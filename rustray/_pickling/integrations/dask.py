@@ -82,7 +82,7 @@ def _uses_target(node: object) -> bool:
     return any(map(_uses_target, (*inner, *node.args, *node.kwargs.values())))
 
 
-def _unfuse(key: Key, node: GraphNode) -> Graph:
+def _unfuse(key: Key, node: Any) -> Graph:
     """Return tasks that compute `key`. No task that uses a target is fused with another task."""
     if not _uses_target(node):
         return {key: node}
@@ -91,13 +91,13 @@ def _unfuse(key: Key, node: GraphNode) -> Graph:
     inner, result, parameters, *arguments = node.args
     # Other fused tasks have the same inner keys.
     names: dict[Key, Key] = {name: f"{key_split(name)}-{uuid.uuid4().hex}" for name in inner}
-    replacements = names.copy()
+    replacements: dict[Key, Any] = names.copy()
     for name, argument in zip(parameters, arguments, strict=True):
         if isinstance(argument, TaskRef):
             replacements[name] = argument.key
         else:
             replacements[name] = argument if isinstance(argument, GraphNode) else DataNode(None, argument)
-    parts = {key: Alias(key, names[result])}
+    parts: Graph = {key: Alias(key, names[result])}
     for name, task in inner.items():
         parts |= _unfuse(names[name], task.substitute(replacements, key=names[name]))
     return parts
@@ -113,12 +113,12 @@ def _separate_arguments(key: Key, node: Task) -> Graph:
         parts.update(_unfuse(name, argument))
         return TaskRef(name)
 
-    keywords = {name: separate(value) for name, value in node.kwargs.items()}
+    keywords: dict[str, Any] = {name: separate(value) for name, value in node.kwargs.items()}
     parts[key] = Task(key, node.func, *map(separate, node.args), **keywords)
     return parts
 
 
-def _needs_program(node: GraphNode, graph: Graph) -> bool:
+def _needs_program(node: Any, graph: Graph) -> bool:
     if not _uses_target(node):
         return _closes_target(node)
     is_write = node.func is sys.modules["dask.array.core"].load_store_chunk

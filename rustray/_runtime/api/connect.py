@@ -49,6 +49,7 @@ from rustray._runtime.console.output import Output, terminal
 
 if TYPE_CHECKING:
     import distributed
+    import distributed.deploy.cluster
 
     from rustray._cluster.deploy.job_cluster import JobCluster
 
@@ -101,7 +102,7 @@ class Context(dict[str, Any]):
 
 
 def init(
-    address: str | distributed.Client | distributed.deploy.Cluster | None = None,
+    address: str | distributed.Client | distributed.deploy.cluster.Cluster | None = None,
     *,
     num_cpus: float | None = None,
     num_gpus: float | None = None,
@@ -243,7 +244,7 @@ def init(
             None,
         ) * 6
         if address in (None, "auto"):
-            address = _default_address(address, needs_new_cluster)
+            address = _default_address(address, needs_new_cluster)  # type: ignore[arg-type, unused-ignore]
         if address in (None, "auto") and not needs_new_cluster and engine_addresses.is_in_ray_job():
             address = "ray"
             cells.writer()(
@@ -279,7 +280,7 @@ def init(
             )
             _server = processes.start(settings)
             path = settings.socket
-        elif ssh_address := discovery.ssh_address(address):
+        elif ssh_address := discovery.ssh_address(address):  # type: ignore[arg-type, unused-ignore]
             from rustray._cluster.deploy.ssh.login import SshCluster
 
             remote = SshCluster(ssh_address)
@@ -287,9 +288,9 @@ def init(
             path = _server.socket
             update_packages = None if remote.target.python else remote.update_packages
         else:
-            path = discovery.find_node(address) or ""
+            path = discovery.find_node(address) or ""  # type: ignore[arg-type, unused-ignore]
             if not path:
-                _server = discovery.start_gateway(address)
+                _server = discovery.start_gateway(address)  # type: ignore[arg-type, unused-ignore]
                 path = _server.socket
         try:
             session = _connect(

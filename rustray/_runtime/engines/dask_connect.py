@@ -59,7 +59,7 @@ def connect(target: Any, options: Mapping[str, Any]) -> DaskEngine:
 def _new_client(target: Any) -> distributed.Client:
     if isinstance(target, str):
         address = target.replace("dask://", "tcp://")
-        security = distributed.Security()  # from Dask's configuration
+        security: Any = distributed.Security()  # from Dask's configuration
         if address.startswith("tls://") and not (security.tls_ca_file and security.tls_client_cert):
             raise errors.ClusterStartError(
                 f"Cannot connect to Dask at {address!r}: Dask's configuration has no certificates. Set "
@@ -81,16 +81,17 @@ def _prepare(client: distributed.Client) -> None:
         )
     this_module = __name__
     this_process = os.getpid(), id(sys.modules[this_module])
-    if client.scheduler.address.startswith("inproc://"):
+    if client.scheduler.address.startswith("inproc://"):  # type: ignore[union-attr, unused-ignore]
         raise errors.ClusterStartError(_IN_DRIVER)
     # Workers with another version of Python cannot read our code, so this check comes before any code is sent.
-    for report in client.get_versions()["workers"].values():
+    for report in client.get_versions()["workers"].values():  # type: ignore[index, unused-ignore]
         version = ".".join(report["packages"]["python"].split(".")[:3])
         differences(installed(), {PYTHON: version}, DaskEngine.name)
     archive = package.archive()
     install = package.installer()
 
-    class Package(distributed.WorkerPlugin):  # type: ignore[misc]  # defined here, so that its code is sent
+    # The class is defined here, so that its code is sent.
+    class Package(distributed.WorkerPlugin):  # type: ignore[misc, unused-ignore]
         def setup(self, worker: distributed.Worker) -> None:
             if (os.getpid(), id(sys.modules.get(this_module))) == this_process:
                 raise OSError(_IN_DRIVER)

@@ -51,7 +51,7 @@ class _Ref:
     Dask replaces the futures in lists and dicts by their values, but not the futures in other objects.
     """
 
-    def __init__(self, future: distributed.Future) -> None:
+    def __init__(self, future: distributed.Future[Any]) -> None:
         self.future = future
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -64,7 +64,7 @@ _client: distributed.Client | None = None
 
 def _received(key: str) -> _Ref:
     client = _client or distributed.get_client()
-    future = distributed.Future(key, client)
+    future: distributed.Future[Any] = distributed.Future(key, client)
     # Without this message, the scheduler does not report the state of a future that was created from a key.
     client._send_to_scheduler({"op": "client-desires-keys", "keys": [key], "client": client.id})
     return _Ref(future)
@@ -113,7 +113,7 @@ class DaskEngine:
             dask_random.use_own_generator()
         self._graphs = GraphSender(self._client)
         self._events = deque[tuple[str, Events]]()
-        self._placeholders: list[distributed.Future] = []
+        self._placeholders: list[distributed.Future[Any]] = []
         self._downloads = 0
         self._id = uuid.uuid4().hex
         self._registered: list[str] = []
@@ -234,7 +234,7 @@ class DaskEngine:
             except (Exception, asyncio.CancelledError) as error:
                 reply.set_exception(_ActorLost(f"the actor was killed or its process has ended ({error!r})"))
 
-        self._client.loop.add_callback(run)
+        self._client.loop.add_callback(run)  # type: ignore[union-attr, unused-ignore]
         return _CallResult(reply)
 
     def kill(self, actor: Native, no_restart: bool) -> None:
@@ -272,7 +272,7 @@ class DaskEngine:
         if isinstance(ref, _CallResult):
             ref.reply.add_done_callback(lambda reply: call(reply.exception() or reply.result()))
         else:
-            self._client.loop.add_callback(download)
+            self._client.loop.add_callback(download)  # type: ignore[union-attr, unused-ignore]
 
     def error(self, error: BaseException, name: str) -> errors.RustRayError:
         """Return RustRay's error for an error of Dask."""
@@ -316,7 +316,7 @@ class DaskEngine:
                 return
             pool._threads.remove(found)
             pool._adjust_thread_count()
-        event = SecedeEvent(key=key, compute_duration=None, stimulus_id=f"secede-{time.time()}")
+        event = SecedeEvent(key=key, compute_duration=None, stimulus_id=f"secede-{time.time()}")  # type: ignore[arg-type, unused-ignore]
         worker.loop.add_callback(worker.handle_stimulus, event)
 
     def is_abandoned(self, thread: int) -> bool:

@@ -8,7 +8,7 @@ import uuid
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import dask
 import distributed
@@ -24,7 +24,8 @@ class _Unsent(NamedTuple):
     task: Task
     priority: int
     resources: Mapping[str, float]
-    futures: Sequence[distributed.Future]  # Dask must not forget the task's inputs before it knows the task
+    # Dask must not forget the task's inputs before it knows the task.
+    futures: Sequence[distributed.Future[Any]]
 
 
 class GraphSender:
@@ -38,15 +39,15 @@ class GraphSender:
     def add(
         self,
         task: Task,
-        inputs: Sequence[distributed.Future],
+        inputs: Sequence[distributed.Future[Any]],
         *,
         priority: int,
         resources: Mapping[str, float],
-    ) -> distributed.Future:
-        future = distributed.Future(task.key, self._client)
+    ) -> distributed.Future[Any]:
+        future: distributed.Future[Any] = distributed.Future(task.key, self._client)
         with self._lock:
             if not self._unsent:
-                loop = self._client.loop
+                loop: Any = self._client.loop  # a connected client always has one
                 loop.add_callback(loop.call_later, COLLECT_S, self.flush)
             self._unsent.append(_Unsent(task, priority, resources, [future, *inputs]))
         return future

@@ -37,7 +37,7 @@ class DaskValue:
         self._data = data
         self._sizes = sizes
         self._sources = sources
-        self._future: distributed.Future | None = None
+        self._future: distributed.Future[Any] | None = None
 
     @staticmethod
     def copy_of(value: LargeValue) -> DaskValue:
@@ -49,7 +49,7 @@ class DaskValue:
         bounds = pairwise(accumulate(self._sizes, initial=0))
         return LargeValue([Buffer(self._data[start:stop]) for start, stop in bounds], self._sources)
 
-    def upload(self, client: distributed.Client) -> distributed.Future:
+    def upload(self, client: distributed.Client) -> distributed.Future[Any]:
         """Return the future of the bytes. It does not block."""
         with _lock:
             # `Client.restart` cancels all futures, and Dask gives up a task that was on several lost workers.
@@ -75,7 +75,7 @@ def _for_scheduler(data: memoryview) -> OnArrival:
     return OnArrival(pickle.PickleBuffer, copy)
 
 
-def pack(client: distributed.Client, payload: object) -> tuple[bytes, list[distributed.Future]]:
+def pack(client: distributed.Client, payload: object) -> tuple[bytes, list[distributed.Future[Any]]]:
     """Pickle the payload of a task without the bytes of its values. Also return the futures of these bytes.
 
     The worker passes the results of the futures to `pickle.loads`, as `buffers`.
