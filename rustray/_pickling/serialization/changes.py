@@ -7,13 +7,13 @@ into a hash. Local modules are compared with their baseline.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, takewhile
 from pickle import PickleBuffer, PicklingError
 from time import perf_counter
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, TypeGuard
 
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
@@ -57,8 +57,13 @@ _PLAIN = frozenset(
 """The classes of libraries whose instances do not change themselves when they are read."""
 _DECIDED_BY_VALUE = frozenset({*GENERATORS, "ndarray", "function"})
 """The pickler treats the instances of these classes differently from each other."""
+MANY_ITEMS = 10_000
 LONG_ITEMS = 1000
 """From this length, a container of numbers and strings is compared by identity, which is faster than its hash."""
+
+
+def is_large_container(value: Any) -> TypeGuard[Collection[Any]]:
+    return type(value) in (list, dict, set) and len(value) >= MANY_ITEMS
 
 
 def is_constant(value: Any) -> bool:
@@ -200,6 +205,7 @@ class Watch:
         Objects whose changes do not count.
     is_plain
         Ignore changes inside the objects of libraries. A tokenizer or a table changes itself when it is read.
+        Also compare only the length of a large container. So such a watch must decide only about a note.
     in_worker
         Ignore the variables that have no value. Code may load one, as after `if model is None:`. Also ignore the local
         modules, which have a `local.guard.Guard`.
@@ -230,6 +236,7 @@ class Watch:
         self._is_plain = is_plain
         self._on_hashed = on_hashed
         self._flat: list[tuple[str, Identities]] = []
+        self._lengths: list[tuple[str, Any, int]] = []
         self._mutable: list[tuple[str, object]] = []
         self._digests: list[bytes | None] = []
         self._immutable: list[object] = []
@@ -274,7 +281,9 @@ class Watch:
         for name, value in chain([("the function", root)], self._values(with_modules=with_modules)):
             if is_constant(value) or is_code(value):
                 continue
-            if (identities := _flat_identities(value)) is not None:
+            if self._is_plain and is_large_container(value):
+                self._lengths.append((name, value, len(value)))
+            elif (identities := _flat_identities(value)) is not None:
                 self._flat.append((name, identities))
             else:
                 self._mutable.append((name, value))
@@ -329,6 +338,9 @@ class Watch:
         for read, value, variable in self._readers:
             if read() is not value:
                 return variable.name
+        for name, container, length in self._lengths:
+            if len(container) != length:
+                return name
         for namespace in self._namespaces:
             if len(namespace.variables) != namespace.size:
                 if names := _visible(namespace.variables) ^ namespace.names:

@@ -19,10 +19,11 @@ from rustray._base.errors import RustRayError
 from rustray._base.system.buffers import pickle_buffer
 from rustray._pickling import serialization
 from rustray._pickling.serialization import Packed
+from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import with_bases
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client.objects import ObjectRef, ObjectTable
-from rustray._runtime.client.records import INLINE_LIMIT, Entry, packed_size
+from rustray._runtime.client.records import ERROR, INLINE_LIMIT, Entry, packed_size
 from rustray._runtime.client.values import Writer
 
 MIN_PART = 16 << 10
@@ -59,6 +60,8 @@ class RepeatedParts:
     """The objects of the last snapshots, with their ages."""
     _kept: dict[bytes, tuple[Keep, ObjectRef]] = field(default_factory=dict)
     """The copies that `Keep` has made, by the id of the original."""
+    _rests: dict[bytes, Entry] = field(default_factory=dict)
+    """The objects of `_put_rest`, by the hashes of their contents."""
 
     def put(self, packed: Packed, contained: tuple[Entry, ...]) -> Entry:
         """Do the same as `Writer.put_packed`, and remember the parts for later calls."""
@@ -105,8 +108,32 @@ class RepeatedParts:
         packed = _shortened(packed, parts, stored)
         if packed_size(packed) < INLINE_LIMIT:
             return packed
-        ref = self._writer.put_pickled(packed) if keep is None else keep(packed)
+        ref = self._put_rest(packed) if keep is None else keep(packed)
         return serialization.serialize(OnArrival(load_stored, ref))
+
+    def _put_rest(self, packed: Packed) -> ObjectRef:
+        """Store a snapshot without its large parts, unless an equal one is still stored.
+
+        The id of the object is a part of the code. So a new object would need new leases.
+        """
+        content = fast_hash()
+        for part in (memoryview(packed.pickle), *packed.buffers):
+            content.update(len(part).to_bytes(8))
+            content.update(part)
+        digest = content.digest()
+        with self._table.lock:
+            entry = self._rests.get(digest)
+            if entry is not None and entry.count and entry.state != ERROR:
+                return self._table.new_ref(entry)
+        ref = self._writer.put_pickled(packed)
+        with self._table.lock:
+            self._rests[digest] = ref._entry
+            self._table.on_forgotten[ref.binary()] = partial(self._forget_rest, digest, ref._entry)
+        return ref
+
+    def _forget_rest(self, digest: bytes, entry: Entry) -> None:
+        if self._rests.get(digest) is entry:
+            del self._rests[digest]
 
     def age(self) -> None:
         self._recent = {ref: age + 1 for ref, age in self._recent.copy().items() if age < MAX_AGE}

@@ -164,6 +164,12 @@ def map(  # noqa: A001
             {**options, **{key: value for key, value in named.items() if value is not None}}
         )
     except OptionError as error:
+        if foreign := options.keys() & {"n_jobs", "max_workers", "processes", "num_workers"}:
+            raise OptionError(
+                f"map() has no option {min(foreign)}. It uses all CPUs of the cluster. To run fewer elements at a "
+                "time, use max_concurrency. To pass this argument to each call, map over "
+                f"functools.partial({_name_of(function)}, {min(foreign)}=...)."
+            ) from None
         if unknown := options.keys() - TaskOptions.__dataclass_fields__.keys():
             raise OptionError(
                 "To pass an argument to each call, map over "

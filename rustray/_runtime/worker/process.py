@@ -77,6 +77,8 @@ LAST_SEND_S = 2.0
 """Seconds within which the sockets must take the last messages of a worker that ends."""
 COLLECT_BYTES = 16 << 20
 """The garbage collector runs at the end of a lease if the peak memory has grown by this much since its last run."""
+COLLECT_SHARE = 0.05
+"""A worker with a lease spends at most this share of its time on freeing old functions."""
 SHORT_QUEUE = 16
 """If fewer calls than this wait for an actor, each result is sent immediately. Otherwise, results are sent together."""
 
@@ -94,6 +96,7 @@ class Worker:
         self._is_spent = False
         """Whether this process takes no further task. It ends when no other process needs it."""
         self._collected_at = peak_memory()
+        self._next_collection = 0.0
         self._find: Find = self._find_function
         self._found: Any = None
         """The function of the last task."""
@@ -488,13 +491,18 @@ class Worker:
                 if self._interruption.current is None:
                     self._release()
         self._lease_has_ended = False
+        # In a loop of maps with changing variables, each map leaves old code. An idle worker frees it at once.
+        if self._channels and not has_grown and time.monotonic() < self._next_collection:
+            return
         has_removed = self._functions.remove_unused()
         if has_removed and self._interruption.current is None:  # a running task may be writing
             flush_files()
         if has_removed or has_grown:
             self._collected_at = peak_memory()
+            began = time.thread_time()
             gc.collect()
             return_free_memory()
+            self._next_collection = time.monotonic() + (time.thread_time() - began) / COLLECT_SHARE
 
     def _running_tasks(self) -> list[Running]:
         current = self._interruption.current

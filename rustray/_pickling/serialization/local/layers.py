@@ -8,6 +8,7 @@ then return to their baseline as a whole, because a package may break if only so
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import pickle
 import sys
@@ -104,12 +105,18 @@ class ReferenceUnpickler(pickle.Unpickler):
 
     def read(self) -> Any:
         """Raises DeserializationError."""
+        # With many small containers, the garbage collector would double the time. It can free none of them.
+        was_collecting = gc.isenabled()
+        gc.disable()
         try:
             return self.load()
         except (MemoryError, DeserializationError):
             raise
         except Exception as error:
             raise serialization.deserialization_error(error) from error
+        finally:
+            if was_collecting:
+                gc.enable()
 
 
 @dataclass(eq=False)

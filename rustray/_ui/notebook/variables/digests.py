@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import gc
+import operator
 from types import FunctionType
 from typing import Any
 
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.integrations.read_caches import IGNORED_CLASSES, cache_attributes
+from rustray._pickling.serialization.changes import is_large_container
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.pickler import DigestPickler
 
+MAX_BUILTIN_BYTES = 64 << 20
+"""Without a memo, a shared part is hashed again for each use. So that way ends after this many bytes."""
+
 
 class _Hasher(DigestPickler):
     def reducer_override(self, value: Any) -> object:
+        if self.fast:
+            raise ValueError("not built-in data")
         kind: type = type(value)
         if kind is FunctionType:  # its global variables have their own hashes
             return int, (id(value.__code__),)
@@ -44,8 +52,41 @@ def _without(state: object, names: frozenset[str]) -> object:
     return state
 
 
-def digest(value: object) -> bytes | None:
-    """Return a hash that is valid in this process, or None if the value cannot be pickled."""
+class _BuiltinDigest:
+    """The digest of built-in containers, numbers and strings. Raises ValueError for other data, and for a cycle.
+
+    It is hashed without pickle's memo, which takes most of the time. Such a hash does not show which parts are the same
+    object. So the parts are also compared by identity.
+    """
+
+    def __init__(self, value: object) -> None:
+        self._hash = fast_hash()
+        self._size = 0
+        hasher = _Hasher(self)
+        hasher.fast = True
+        hasher.dump(value)
+        self._levels = [[value]]
+        while parts := gc.get_referents(*self._levels[-1]):
+            self._levels.append(parts)
+
+    def update(self, data: bytes | memoryview, /) -> None:
+        self._hash.update(data)
+        self._size += len(data)
+        if self._size > MAX_BUILTIN_BYTES:
+            raise ValueError("too large")
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, _BuiltinDigest) or self._hash.digest() != other._hash.digest():
+            return False
+        levels = zip(self._levels, other._levels, strict=True)
+        return all(all(map(operator.is_, ours, theirs)) for ours, theirs in levels)
+
+
+def digest(value: object) -> object | None:
+    """Return what stays equal until this object changes, or None if it cannot be pickled."""
+    if is_large_container(value):
+        with contextlib.suppress(ValueError, RuntimeError):  # RuntimeError: too deep, or a thread changes it
+            return _BuiltinDigest(value)
     result = fast_hash()
     try:
         with collecting():

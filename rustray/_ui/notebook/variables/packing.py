@@ -195,7 +195,7 @@ def _is_module(value: object) -> bool:
     return issubclass(type(value), ModuleType)
 
 
-def _has_digest(value: object, expected: bytes | None) -> bool:
+def _has_digest(value: object, expected: object | None) -> bool:
     if expected is None and issubclass(type(value), type):
         return True  # some descriptors can only be pickled with their class
     return expected is not None and digest(value) == expected

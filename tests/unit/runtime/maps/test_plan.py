@@ -58,6 +58,18 @@ def test_a_known_speed_needs_no_trial_until_an_element_fails() -> None:
     assert span(take(plan)) == (1, 2)
 
 
+@pytest.mark.parametrize(
+    ("slots", "count", "element_s", "sizes"),
+    [(16, 16, 0.01, [1] * 16), (2, 32, 0.001, [16, 16]), (16, 32, 1e-6, [32])],
+)
+def test_a_small_map_gives_each_useful_worker_one_batch(
+    slots: int, count: int, element_s: float, sizes: list[int]
+) -> None:
+    plan = Plan[str](may_batch=True, may_give_up=True, element_s=element_s, slots=slots)
+    plan.add("chunk", count)
+    assert [batch.size for batch in iter(lambda: plan.next_batch(workers=0), None)] == sizes
+
+
 def test_workers_share_the_last_elements() -> None:
     assert span(take(warm(161, 1e-3), workers=8)) == (1, 21)
 

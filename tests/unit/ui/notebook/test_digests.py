@@ -62,3 +62,23 @@ def test_a_call_changes_the_state_of_a_function_or_class(source: str) -> None:
     assert digest(space["f"]) == before
     space["f"]()
     assert digest(space["f"]) != before
+
+
+@pytest.mark.parametrize("extra", ["None", "rows", "range(3)"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "rows[7]['id'] = 7.0",
+        "rows[7]['labels'] = rows[7].pop('tags')",
+        "rows[7]['tags'].append(1)",
+        "rows[7]['tags'] = []",  # equal, but no longer shared with the other rows
+    ],
+)
+def test_each_change_in_a_large_container_is_noticed(change: str, extra: str) -> None:
+    tags: list[int] = []
+    rows: list[object] = [{"id": number, "tags": tags} for number in range(10_000)]
+    rows.append(eval(extra))
+    before = digest(rows)
+    assert digest(rows) == before
+    exec(change)
+    assert digest(rows) not in (before, None)
