@@ -148,10 +148,11 @@ add_old_versions() {
 # The hosts of tests/ssh have no internet. Their package index has these wheels.
 add_ssh_wheels() {
     local folder="$venv/ssh-wheels" checksum
-    checksum=$(cat pyproject.toml constraints.txt | cksum)
+    checksum=$(cat install.sh pyproject.toml constraints.txt | cksum)
     if [ "$(cat "$folder/installed" 2>/dev/null)" = "$checksum" ]; then return; fi
     rm -rf "$folder"
     "$venv/bin/python" -m pip wheel -qq --disable-pip-version-check -c constraints.txt --wheel-dir "$folder" . ipykernel uv
+    "$venv/bin/python" -m pip wheel -qq --disable-pip-version-check -c constraints.txt --wheel-dir "$folder/scikit-learn" scikit-learn
     printf '%s' "$checksum" >"$folder/installed"
 }
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import math
 import os
+import time
 from typing import Any
 
 from rustray._base.model.ids import ActorID, JobID, NodeID, PlacementGroupID, TaskID, make_object_id, task_of
@@ -29,6 +31,24 @@ class RuntimeContext:
         """Return the labels of this node, including "ray.io/node-id"."""
         nodes = self._session.requests.query(ListNodes(gateways=True))
         return next((row["labels"] for row in nodes if row["name"] == self.get_node_id()), {})
+
+    def get_time_left(self) -> float:
+        """Return the seconds until the Slurm job of this node reaches its time limit.
+
+        Returns
+        -------
+        float
+            `math.inf` if the node has no known time limit, so the same loop also runs on a laptop.
+
+        Examples
+        --------
+        >>> if rustray.get_runtime_context().get_time_left() < 300:
+        ...     save_checkpoint()
+        """
+        end = self._session.info.get("batch_job_end")
+        if end is None:
+            return math.inf
+        return max(0.0, end - time.time())
 
     def get_session_name(self) -> str:
         """Return the name of the folder in which this node keeps its logs and sockets."""

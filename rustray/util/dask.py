@@ -28,12 +28,11 @@ from dask.utils import key_split
 
 from rustray._base.advice import advise
 from rustray._base.errors import UnsupportedError
-from rustray._base.model.options import TaskOptions
-from rustray._pickling.integrations.dask import Annotations, separate_writes
+from rustray._pickling.integrations.dask import Annotations, ChangingWindow, separate_writes
 from rustray._runtime.api import core
 from rustray._runtime.api.functions import RemoteFunction
+from rustray._runtime.client.capacity import max_cpus
 from rustray._runtime.client.objects import ObjectRef
-from rustray.util.pool_workers import capacity
 
 # Dask's own default is "disk", which writes to a folder of one machine. Tasks on other machines would lose these rows
 # without an error.
@@ -45,8 +44,8 @@ _RESOURCE_OPTIONS = {"CPU": "num_cpus", "GPU": "num_gpus", "MEMORY": "memory", "
 def get(dsk: Any, keys: Key | list[Key], num_workers: int | None = None, **options: Any) -> Any:
     """Compute some keys of a Dask graph. Dask calls this function, which has the interface of `dask.threaded.get`.
 
-    At most `num_workers` tasks are submitted at a time; by default twice the CPUs of the cluster. The annotations
-    `resources`, `retries` and `ray_remote_args` apply. If a task fails or the caller is interrupted, the
+    At most `num_workers` tasks are submitted at a time; by default twice the CPUs that the cluster can grow to. The
+    annotations `resources`, `retries` and `ray_remote_args` apply. If a task fails or the caller is interrupted, the
     other tasks are cancelled.
     """
     wanted = set(flatten(keys)) if isinstance(keys, list) else {keys}
@@ -63,7 +62,7 @@ def get(dsk: Any, keys: Key | list[Key], num_workers: int | None = None, **optio
         graph, wanted.union(separate, *(graph[key].dependencies for key in separate))
     )
     run = _Run(writes, annotations)
-    window = num_workers or dask.config.get("num_workers", None) or 2 * capacity(TaskOptions())
+    window = num_workers or dask.config.get("num_workers", None) or ChangingWindow(_default_window)
     try:
         # Dask's own loop chooses the next task, frees results, and calls the progress bars.
         callbacks = options.get("callbacks")
@@ -72,6 +71,10 @@ def get(dsk: Any, keys: Key | list[Key], num_workers: int | None = None, **optio
     except BaseException:
         run.cancel()
         raise
+
+
+def _default_window() -> int:
+    return 2 * max(1, max_cpus())
 
 
 class _Result:

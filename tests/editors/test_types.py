@@ -62,5 +62,5 @@ def test_type_checkers_know_every_option(name: str, options: type) -> None:
         )
 
     known = keywords(classes[name])
-    assert known >= {field.name for field in fields(options)} - {"num_returns", "cache"}
+    assert known >= {field.name for field in fields(options) if field.metadata} - {"num_returns", "cache"}
     options.build(dict.fromkeys(known - {"placement_group_bundle_index"}))  # raises for an unknown name

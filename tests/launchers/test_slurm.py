@@ -125,9 +125,33 @@ def test_a_task_that_is_longer_than_a_job_fails_after_one_job(cluster: Cluster, 
         tick(tmp_path / "starts")
         time.sleep(3600)
 
-    with pytest.raises(WorkerCrashedError, match="time limit of its Slurm job, which is 2 min.*--time"):
+    with pytest.raises(
+        WorkerCrashedError, match="time limit of its Slurm job, which is 2 min.*--time.*max_retries"
+    ):
         rustray.get(endless.remote())
     assert ticks(tmp_path / "starts") == 1
+
+
+@pytest.mark.timeout(600)
+def test_tasks_and_elements_with_max_retries_continue_in_the_next_job(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    """The node drains for more than a minute. Its tasks must still get all of that time."""
+    arguments = ["--cpus-per-task=2", "--time=3", "--signal=B:USR1@90"]
+    cluster.scale(0, on="slurm", max_nodes=1, arguments=arguments)
+    rustray.init("work")
+
+    def train(checkpoint: Path) -> int:
+        tick(checkpoint.with_suffix(".starts"))
+        if not checkpoint.exists():
+            time.sleep(rustray.get_runtime_context().get_time_left() - 20)
+            checkpoint.touch()
+            time.sleep(3600)
+        return ticks(checkpoint.with_suffix(".starts"))
+
+    ref = rustray.remote(max_retries=3)(train).remote(tmp_path / "task")
+    assert list(rustray.map(train, [tmp_path / "element"], max_retries=1)) == [2]
+    assert rustray.get(ref) == 2
 
 
 def test_a_task_that_is_larger_than_a_job_names_the_option(cluster: Cluster) -> None:

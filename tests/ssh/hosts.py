@@ -114,7 +114,9 @@ class Hosts:
             return
         for host, daemon in (("login", "slurmctld"), ("c1", "slurmd"), ("c2", "slurmd")):
             self("run", f"root@{host}", daemon)
-        eventually(lambda: self("run", "login", "sinfo -h -t idle -o %D", status=None) == "2\n", pause=0.2)
+        eventually(
+            lambda: self("run", "login", "sinfo -h -p all -t idle -o %D", status=None) == "2\n", pause=0.2
+        )
 
 
 class LaptopNotebook(Notebook):

@@ -85,7 +85,7 @@ boot() {  # HOST; runs as process 1 of the host
     # Mounts on single files would vanish when the machine replaces its own file, for example to add a user.
     mkdir -p /run/etc/slurm /run/bin
     cp "$dir"/etc/{passwd,group,hosts,nsswitch.conf,pip.conf} /run/etc
-    cp "${self%/*}/slurm.conf" /run/etc/slurm
+    cp "${self%/*}"/{slurm,gres}.conf /run/etc/slurm
     [ -z "${HOSTS_PYTHON:-}" ] || ln -s "$HOSTS_PYTHON" /run/bin
     mount -t overlay overlay -o lowerdir=/run/etc:/etc /etc
     mount --bind "$dir/$1/home/" /home

@@ -1,9 +1,62 @@
-"""What launchers report to the head about the nodes that they start on other machines."""
+"""What launchers report to the head, and which launcher is responsible for which work.
 
+`choose_launcher` is the only rule. The autoscalers, the scheduler and the errors of the head all follow it.
+"""
+
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-SBATCH_OPTIONS = {"CPU": "--cpus-per-task", "GPU": "--gpus", "memory": "--mem"}
-"""The option that gives a Slurm job more of each resource."""
+from rustray._base.model.resources import CPU, GPU, GPU_JOB, HAS_CPUS, NOT_IN, YES, Match, meets
+
+LABEL = "launched"
+"""The label of a node that a launcher has started. Its value is for example "slurm-12", for the Slurm job 12."""
+NO_GPU_JOB = Match(GPU_JOB, NOT_IN, (YES,))
+
+_SBATCH_OPTIONS = {
+    "CPU": "--cpus-per-task",
+    "GPU": "--gpus",
+    "memory": "--mem",
+    "accelerator_type": "--gpus=TYPE:N",
+}
+
+
+def sbatch_option(resource: str) -> str:
+    """Return the option that gives a Slurm job more of a resource. It is "" for custom resources, which no job has."""
+    return _SBATCH_OPTIONS.get(resource.partition(":")[0], "")
+
+
+def scheduling_labels(labels: Mapping[str, str], resources: Mapping[str, float]) -> dict[str, str]:
+    """Return the labels of a node, together with the labels that follow from its resources."""
+    labels = dict(labels)
+    if resources.get(CPU):
+        labels[HAS_CPUS] = YES
+    if resources.get(GPU) and LABEL in labels:
+        labels[GPU_JOB] = YES
+    return labels
+
+
+class SlotDemand(NamedTuple):
+    """Work for this number of slots. Each slot needs these resources, on a node with these labels."""
+
+    slots: int
+    resources: dict[str, float]
+    labels: tuple[Match, ...] = ()
+    needs_own_node: bool = False
+
+
+class Workload(NamedTuple):
+    """The work that a new node could take.
+
+    Attributes
+    ----------
+    waiting
+        Tasks, actors and bundles of placement groups.
+    running
+        The tasks on launched nodes, by the value of `LABEL`. Actors are left out, because they cannot move.
+    """
+
+    waiting: list[SlotDemand] = []
+    running: dict[str, list[SlotDemand]] = {}
 
 
 class LaunchedNode(NamedTuple):
@@ -50,11 +103,74 @@ class Launch(NamedTuple):
     problem
         Its last error, such as the answer of sbatch.
     size
-        The most that a machine of its Slurm jobs has had of each resource. It is empty if the next node may have more:
-        no job has joined yet, a job is still starting, or the launcher does not use Slurm.
+        The resources of one machine. Until it `is_measured`, only those that the options of sbatch give.
+    is_measured
+        Whether nodes have shown the size. Then it is the most that a machine has had of each resource.
+    minimum, maximum
+        The limits for the number of its nodes.
+    machines
+        The number of machines in each job.
+    kind
+        "slurm" or "ssh".
     """
 
     on: str
     nodes: list[LaunchedNode]
     problem: str = ""
     size: dict[str, float] = {}
+    is_measured: bool = False
+    minimum: int = 0
+    maximum: int = 1
+    machines: int = 1
+    kind: str = "slurm"
+
+    @property
+    def has_gpus(self) -> bool:
+        return bool(self.size.get(GPU))
+
+    def meets_labels(self, demand: SlotDemand) -> bool:
+        return meets(scheduling_labels({LABEL: self.kind}, {CPU: 1.0, **self.size}), demand.labels)
+
+    def lacking(self, demand: SlotDemand) -> list[str]:
+        """Return the resources of which its nodes are known to have too little."""
+        lacking = []
+        for name, amount in demand.resources.items():
+            is_known = self.is_measured or name in self.size or not sbatch_option(name)
+            if is_known and amount > self.size.get(name, 0.0):
+                lacking.append(name)
+        return lacking
+
+
+def choose_launcher(launches: Sequence[Launch], demand: SlotDemand) -> Launch | None:
+    """Return the launcher that starts nodes for a demand, or None if no launcher's nodes can run it.
+
+    It is the first launcher that is not known to be too small. Launchers with GPUs come first for work with GPUs,
+    and last for other work.
+    """
+    needs_gpus = bool(demand.resources.get(GPU))
+    for launch in sorted(launches, key=lambda launch: launch.has_gpus != needs_gpus):
+        if launch.maximum and launch.meets_labels(demand) and not launch.lacking(demand):
+            return launch
+    return None
+
+
+def required_labels(launches: Sequence[Launch], demand: SlotDemand) -> tuple[Match, ...]:
+    """Return the labels for placing a demand. Work for a launcher without GPUs stays out of GPU jobs.
+
+    A long task or an actor would keep such a job alive. A fixed number of GPU jobs runs anyway, so it takes any work.
+    """
+    releases_gpu_jobs = any(launch.has_gpus and launch.minimum < launch.maximum for launch in launches)
+    if releases_gpu_jobs and not demand.resources.get(GPU):
+        chosen = choose_launcher(launches, demand)
+        if chosen is not None and not chosen.has_gpus:
+            return (*demand.labels, NO_GPU_JOB)
+    return demand.labels
+
+
+def launchable_cpus(launches: Sequence[Launch]) -> float:
+    """Return how many CPUs would still join if many tasks with one CPU were waiting."""
+    launch = choose_launcher(launches, SlotDemand(1, {CPU: 1.0}))
+    if launch is None:
+        return 0.0
+    joined = sum(node.leases is not None and not node.draining for node in launch.nodes)
+    return max(0, launch.maximum - joined) * launch.machines * launch.size.get(CPU, 1.0)

@@ -22,6 +22,11 @@ GPU = "GPU"
 MEMORY = "memory"
 
 
+def offered_memory(limit: int) -> int:
+    """Return how many of a node's bytes tasks can reserve. The rest is for the object store and for the node itself."""
+    return limit * 7 // 10
+
+
 def is_shown(name: str) -> bool:
     """Return whether tables for people show this resource. Other resources exist for programs only."""
     return name not in (MEMORY, "object_store_memory") and not name.startswith(("node:", "accelerator_type:"))
@@ -121,7 +126,8 @@ ABSENT = "absent"
 NODE_ID = "ray.io/node-id"
 """The label that contains the name of the node. Every node has it."""
 HAS_CPUS = "rustray/has-cpus"
-"""The label of a node that offers CPUs. Only the scheduler sees it, and its value is `YES`."""
+GPU_JOB = "rustray/gpu-job"
+"""The labels of a node that offers CPUs, and of a launched node with GPUs. Only the scheduler sees them."""
 YES = "yes"
 
 

@@ -61,3 +61,14 @@ def times() -> tuple[int, int] | None:
     """Return the start and the end of the job that RustRay has submitted. None if the job has no known end."""
     start, _space, end = environ.get(TIMES_VARIABLE, "").partition(" ")
     return (int(start), int(end)) if start.isdigit() and end.isdigit() else None
+
+
+def end_time() -> int | None:
+    """Return when the Slurm job of this process ends, in seconds since the epoch. None if there is no known end."""
+    if TIMES_VARIABLE in environ:
+        end = environ[TIMES_VARIABLE].partition(" ")[2]
+    else:
+        end = environ.get("SLURM_JOB_END_TIME", "")  # Slurm 23.02 and newer set it
+    if end.isdigit():
+        return int(end)
+    return None

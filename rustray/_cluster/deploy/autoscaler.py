@@ -1,31 +1,52 @@
 """Decides how many nodes of a launcher a cluster needs, and which nodes it can release.
 
 This module does no I/O. `launcher_process` calls `Autoscaler.step` every few seconds and carries out the result.
+Each launcher has one autoscaler, which sees only its `share` of the work.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from math import ceil, floor
+from math import ceil, floor, inf
 from typing import NamedTuple
 
-from rustray._base.model.launches import LaunchedNode
+from rustray._base.model.launches import (
+    Launch,
+    LaunchedNode,
+    SlotDemand,
+    Workload,
+    choose_launcher,
+    sbatch_option,
+)
 
 WAIT_S = 2.0
 """Tasks must wait for this time in seconds before nodes are started for them."""
 IDLE_S = 300.0
-"""A node without tasks and actors is released after this time in seconds."""
+"""A node without actors and without tasks of its own launcher is released after this time in seconds."""
 MIN_PAUSE_S = 10.0
 MAX_PAUSE_S = 300.0
 """Pauses in seconds after a node that failed to start. Each failure doubles the pause."""
 _EPSILON = 1e-6
 
 
-class SlotDemand(NamedTuple):
-    """Tasks or actors wait for this number of slots. Each slot needs these resources."""
+class Share(NamedTuple):
+    """The work of one launcher. The `leases` of its nodes leave out the tasks that belong to other launchers."""
 
-    slots: int
-    resources: Mapping[str, float]
+    nodes: list[LaunchedNode]
+    waiting: list[SlotDemand]
+
+
+def share(launch: Launch, launches: Sequence[Launch], workload: Workload) -> Share:
+    """Return the work for which one of these launchers starts and keeps nodes."""
+    nodes = []
+    for node in launch.nodes:
+        leases = node.leases
+        for demand in workload.running.get(f"{launch.kind}-{node.id}", ()):
+            if leases and choose_launcher(launches, demand) not in (launch, None):
+                leases = max(0, leases - demand.slots)
+        nodes.append(node._replace(leases=leases))
+    waiting = [demand for demand in workload.waiting if choose_launcher(launches, demand) is launch]
+    return Share(nodes, waiting)
 
 
 class ScalingPlan(NamedTuple):
@@ -47,24 +68,67 @@ class ScalingPlan(NamedTuple):
 
 
 class Autoscaler:
-    """Keeps the number of nodes between `minimum` and `maximum`. Both can be changed at any time."""
+    """Keeps the number of nodes between `minimum` and `maximum`. Both can be changed at any time.
 
-    def __init__(self, minimum: int, maximum: int) -> None:
+    Parameters
+    ----------
+    requested
+        The size of a node, as far as the options of its launcher give it.
+    samples
+        How many nodes must join until the size is known. The hosts of SSH differ, so each of them counts.
+    """
+
+    def __init__(
+        self, minimum: int, maximum: int, requested: Mapping[str, float] | None = None, samples: int = 1
+    ) -> None:
         self.minimum = minimum
         self.maximum = maximum
         self._joined: dict[str, bool] = {}  # whether each known node has joined the cluster
         self._draining: set[str] = set()
         self._idle_since: dict[str, float] = {}
         self._waiting_since: float | None = None
-        self._size: Mapping[str, float] = {}  # the resources of the latest node
+        self._requested = dict(requested or {})
+        self._samples = samples
+        self._sampled: set[str] = set()
+        self._largest: dict[str, float] = {}  # the most that a joined node has had of each resource
+        self._expected: dict[str, float] = {}  # the size of the latest node before it joined
         self._machines = 1  # of the latest node
         self._started = 0  # nodes that the latest step has started
         self._pause = 0.0
         self.retry_at = 0.0
         """No node is started before this time."""
+        self.outdated: set[str] = set()
+        """The nodes that were started with other options. They say nothing about the size of the next nodes."""
+
+    @property
+    def _is_measured(self) -> bool:
+        return bool(self._sampled) and len(self._sampled) >= min(self._samples, self.maximum)
+
+    def describe(self, launch: Launch) -> Launch:
+        """Learn from the launcher's present nodes. Return its report with the size and the limits."""
+        self._measure(launch.nodes)
+        launch = launch._replace(minimum=self.minimum, maximum=self.maximum, machines=self._machines)
+        if self._is_measured:
+            return launch._replace(size=dict(self._largest), is_measured=True)
+        return launch._replace(size=self._requested)
+
+    def _measure(self, nodes: Sequence[LaunchedNode]) -> None:
+        for node in nodes:
+            if node.id in self.outdated:
+                continue
+            self._machines = node.machines
+            if node.leases is None:
+                self._expected = self._requested | node.resources
+                continue
+            if len(self._sampled) < self._samples:
+                self._sampled.add(node.id)
+            for name, amount in node.resources.items():
+                if sbatch_option(name):  # the next node will not have this node's address
+                    self._largest[name] = max(amount, self._largest.get(name, 0.0))
 
     def step(self, now: float, nodes: Sequence[LaunchedNode], waiting: Sequence[SlotDemand]) -> ScalingPlan:
         """Return what to change. `nodes` are the launcher's nodes, and `waiting` the requests without a free slot."""
+        self._measure(nodes)
         failed = self._track(nodes)
         if failed:
             self.on_failure(now)
@@ -75,7 +139,7 @@ class Autoscaler:
             self._waiting_since = now
         is_late = self._waiting_since is not None and now - self._waiting_since >= WAIT_S
         for node in active:
-            if node.leases or waiting:
+            if node.leases or _may_serve(node, waiting):
                 self._idle_since.pop(node.id, None)
             else:
                 self._idle_since.setdefault(node.id, now)
@@ -109,24 +173,21 @@ class Autoscaler:
             if node.leases is not None and not self._joined.get(node.id):
                 self._pause = 0.0
             self._joined[node.id] = self._joined.get(node.id, False) or node.leases is not None
-            self._size = node.resources or self._size
-            self._machines = node.machines
         return failed
 
     def _missing(self, active: Sequence[LaunchedNode], waiting: Sequence[SlotDemand]) -> int:
         """Return how many nodes the waiting requests need, in addition to nodes that are starting or empty."""
-        if not self._size:
-            return 0 if active else 1  # the first node shows the size of all nodes
-        load = sum(request.slots / fitting for request in waiting if (fitting := self._fitting(request)))
-        return max(0, ceil(load / self._machines - _EPSILON) - sum(not node.leases for node in active))
-
-    def _fitting(self, request: SlotDemand) -> int:
-        """Return how many slots of this kind fit on one node."""
-        needed = {name: amount for name, amount in request.resources.items() if amount > 0}
-        free_capacities = (
-            floor(self._size.get(name, 0.0) / amount + _EPSILON) for name, amount in needed.items()
-        )
-        return min(free_capacities, default=1)
+        size = self._largest or self._expected
+        machines = 0.0
+        least = 0
+        for demand in waiting:
+            fitting = _fitting(demand, size)
+            if fitting:
+                machines += demand.slots / fitting
+            if fitting or not self._is_measured:
+                least = 1  # for work that reserves nothing, or to learn the size
+        needed = max(least, ceil(machines / self._machines - _EPSILON))
+        return max(0, needed - sum(not node.leases and _may_serve(node, waiting) for node in active))
 
     def _surplus(self, now: float, active: Sequence[LaunchedNode]) -> list[str]:
         """Return the nodes above the maximum, and idle nodes above the minimum.
@@ -139,3 +200,17 @@ class Autoscaler:
         above = max(0, len(active) - self.maximum)
         idle = [node.id for node in order[above:] if now - self._idle_since.get(node.id, now) >= IDLE_S]
         return [node.id for node in order[:above]] + idle[: max(0, len(active) - above - self.minimum)]
+
+
+def _may_serve(node: LaunchedNode, waiting: Sequence[SlotDemand]) -> bool:
+    return any(node.leases is None or _fitting(demand, node.resources) for demand in waiting)
+
+
+def _fitting(demand: SlotDemand, size: Mapping[str, float]) -> float:
+    """Return how many slots of this kind fit on one machine. Slots that reserve nothing have no limit."""
+    counts = [
+        floor(size.get(name, 0.0) / amount + _EPSILON) for name, amount in demand.resources.items() if amount
+    ]
+    if demand.needs_own_node:
+        counts.append(1)
+    return min(counts, default=inf)

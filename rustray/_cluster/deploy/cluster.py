@@ -10,13 +10,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError
+from rustray._base.model.launches import LABEL
 from rustray._base.text import counted, launch_lines, short_duration
 from rustray._base.text.table import html_table
 from rustray._base.wire.messages.queries import ListLaunches
 from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.connection import Contact, reach
 from rustray._cluster.deploy.processes import HeadSettings, NodeSettings, StartedProcess
-from rustray._cluster.deploy.registry import LABEL, Process
+from rustray._cluster.deploy.registry import Process
 from rustray._cluster.deploy.repair import dead_processes, restart_head, settings_of
 from rustray._runtime.api.status import ClusterStatus, query_status
 

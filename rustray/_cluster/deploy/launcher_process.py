@@ -32,12 +32,12 @@ import msgspec
 
 from rustray._base import logs
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError
-from rustray._base.model.launches import Launch, LaunchedNode
+from rustray._base.model.launches import LABEL, Launch, LaunchedNode
 from rustray._base.model.rows import NodeRow
 from rustray._base.system.files import write_private
 from rustray._base.system.processes import set_process_title
 from rustray._base.text import counted
-from rustray._base.wire.messages.queries import ListNodes, ListWaiting, ReportLaunches
+from rustray._base.wire.messages.queries import GetWorkload, ListNodes, ReportLaunches
 from rustray._base.wire.security import (
     CA_FILE,
     CERTIFICATE_FILE,
@@ -46,12 +46,13 @@ from rustray._base.wire.security import (
     split_address,
 )
 from rustray._cluster.deploy import processes, registry
-from rustray._cluster.deploy.autoscaler import Autoscaler, SlotDemand
+from rustray._cluster.deploy.autoscaler import Autoscaler, Share, share
 from rustray._cluster.deploy.connection import Contact, reach
 from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, Slurm, Ssh
 from rustray._cluster.deploy.registry import Process
 
 T = TypeVar("T")
+_Joined = Callable[[str], Mapping[str, NodeRow]]
 
 log = logging.getLogger(__name__)
 
@@ -122,7 +123,11 @@ def scale(
         _write(folder, "settings.json", settings)
         _start_process(name, folder, group)
         on_failure.pop_all()
-        _report(folder, contact, {**_read_states(folder), on: Launch(on, nodes)})
+        states = _read_states(folder)
+        if arguments != previous or on not in states:
+            states[on] = Launch(on, nodes, size=launcher.requested_size(), kind=launcher.kind)
+        states[on] = states[on]._replace(nodes=nodes, problem="", minimum=minimum, maximum=maximum)
+        _report(folder, contact, states)
 
 
 def _replaced(hosts: Set[str], others: Mapping[str, Set[str]], settings: Mapping[str, _Wanted]) -> list[str]:
@@ -196,7 +201,7 @@ def _joined(contact: Contact, kind: str) -> dict[str, NodeRow]:
     """Return the rows of the query "nodes" for the nodes that this kind of launcher has started, by their id."""
     joined: dict[str, NodeRow] = {}
     for row in contact.query(ListNodes()):
-        prefix, _dash, node_id = row["labels"].get(registry.LABEL, "").partition("-")
+        prefix, _dash, node_id = row["labels"].get(LABEL, "").partition("-")
         if prefix == kind:
             # The machines of one Slurm job have the same id. The job is idle only if all of them are.
             if node_id in joined:
@@ -364,10 +369,13 @@ class LauncherProcess:
         self._configure()
         if self._contact is None or not self._contact.alive:
             self._contact = reach(self._name)
-        rows = self._contact.query(ListWaiting())
-        waiting = [SlotDemand(row["wanted"] - row["held"], row["request"]) for row in rows]
-        for place in self._places.values():
-            place.step(partial(_joined, self._contact, place.launcher.kind), waiting)
+        # The nodes come first. Otherwise work could seem to wait, although it already fills a new node.
+        joined = partial(_joined, self._contact)
+        listed = [on for on, place in self._places.items() if place.list_nodes(joined)]
+        workload = self._contact.query(GetWorkload())
+        launches = {on: place.state(on) for on, place in self._places.items()}
+        for on in listed:
+            self._places[on].step(joined, share(launches[on], list(launches.values()), workload))
         _report(self._folder, self._contact, {on: place.state(on) for on, place in self._places.items()})
         return any(place.nodes or place.autoscaler.maximum for place in self._places.values())
 
@@ -387,7 +395,6 @@ class _ScaledPlace:
     def __init__(self) -> None:
         self.autoscaler = Autoscaler(0, 0)
         self.nodes: list[LaunchedNode] = []
-        self._size: dict[str, float] = {}
         self._arguments: Sequence[str] | None = None
         self.problem = ""
 
@@ -396,18 +403,30 @@ class _ScaledPlace:
             self._arguments = settings.arguments
             self.launcher = create(settings.arguments)
             # The next nodes may have another size, and `scale` has stopped the nodes that had not joined.
-            self.autoscaler = Autoscaler(0, 0)
-            self._size = {}
+            self.autoscaler = Autoscaler(
+                0, 0, self.launcher.requested_size(), samples=len(self.launcher.hosts) or 1
+            )
+            if not self.launcher.hosts:
+                self.autoscaler.outdated = {node.id for node in self.nodes}
         self.autoscaler.minimum = settings.minimum
         self.autoscaler.maximum = settings.maximum
 
-    def step(self, joined: Callable[[], Mapping[str, NodeRow]], waiting: Sequence[SlotDemand]) -> None:
+    def list_nodes(self, joined: _Joined) -> bool:
+        """Update `nodes`. Return False if that has failed."""
+        try:
+            self.nodes = self.launcher.nodes(joined(self.launcher.kind))
+        except RustRayError as error:
+            self._report(str(error))
+            self.autoscaler.on_failure(time.monotonic())
+            return False
+        return True
+
+    def step(self, joined: _Joined, work: Share) -> None:
         now = time.monotonic()
         try:
-            self.nodes = self.launcher.nodes(joined())
             if now >= self.autoscaler.retry_at and all(node.leases is not None for node in self.nodes):
                 self.problem = "" if len(self.nodes) >= self.autoscaler.minimum else self.problem
-            changes = self.autoscaler.step(now, self.nodes, waiting)
+            changes = self.autoscaler.step(now, work.nodes, work.waiting)
             if changes.failed:
                 ended = f"{counted(changes.failed, 'node')} ended before joining the cluster"
                 self._report(". ".join([ended, *self.launcher.explain_failure()]))
@@ -416,7 +435,7 @@ class _ScaledPlace:
                 try:
                     self.launcher.start(changes.start, [node.id for node in self.nodes])
                 finally:  # the cluster may stop before the next step
-                    self.nodes = self.launcher.nodes(joined())
+                    self.nodes = self.launcher.nodes(joined(self.launcher.kind))
             if changes.drain:
                 log.info("draining %s", changes.drain)
                 self.launcher.stop([node for node in self.nodes if node.id in changes.drain], drain=True)
@@ -426,14 +445,7 @@ class _ScaledPlace:
 
     def state(self, on: str) -> Launch:
         """Return the report for the head, and remember the size of the jobs."""
-        # The hosts of ssh differ. And a job that has not joined may get more than it has requested.
-        if self.launcher.kind != "slurm" or any(node.leases is None for node in self.nodes):
-            return Launch(on, self.nodes, self.problem)
-        for node in self.nodes:
-            self._size |= {
-                name: max(amount, self._size.get(name, 0.0)) for name, amount in node.resources.items()
-            }
-        return Launch(on, self.nodes, self.problem, self._size)
+        return self.autoscaler.describe(Launch(on, self.nodes, self.problem, kind=self.launcher.kind))
 
     def _report(self, problem: str) -> None:
         log.warning("%s", problem)

@@ -27,7 +27,7 @@ from typing import TypeVar
 
 from rustray._base import config
 from rustray._base.errors import ClusterStartError, OptionError
-from rustray._base.model.launches import LaunchedNode
+from rustray._base.model.launches import LABEL, LaunchedNode
 from rustray._base.model.option_checks import unknown_name
 from rustray._base.model.rows import NodeRow
 from rustray._base.system.batch_jobs import TIMES_VARIABLE
@@ -38,7 +38,7 @@ from rustray._base.wire.security import (
     reachable_host,
     split_address,
 )
-from rustray._cluster.deploy.registry import LABEL
+from rustray._cluster.deploy.job_size import requested_size
 
 T = TypeVar("T")
 
@@ -155,6 +155,10 @@ class Launcher:
     def script(self) -> str:
         """Return what the launcher runs for each node."""
         raise NotImplementedError
+
+    def requested_size(self) -> dict[str, float]:
+        """Return the resources of a node, as far as the arguments give them."""
+        return {}
 
     def check(self) -> None:
         """Raise ClusterStartError if nodes could not be started with these arguments."""
@@ -302,6 +306,9 @@ class Slurm(Launcher):
             _ON_EACH_MACHINE,
         ]
         return "\n".join(lines)
+
+    def requested_size(self) -> dict[str, float]:
+        return requested_size(self._target.arguments)
 
     def check(self) -> None:
         run(["sbatch", "--test-only"], data=self.script().encode())

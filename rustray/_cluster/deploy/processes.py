@@ -29,7 +29,7 @@ from rustray._base import config, errors, logs
 from rustray._base.advice import advise
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import amount, byte_count, mapping_or_none, plain
-from rustray._base.model.resources import check_labels
+from rustray._base.model.resources import check_labels, offered_memory
 from rustray._base.system.files import is_in_memory, write_private
 from rustray._base.system.gpus import count_gpus, gpu_type
 from rustray._base.system.limits import memory, usable_cpus
@@ -160,7 +160,7 @@ def count_resources(
         if plain(name) in ("CPU", "GPU"):
             raise OptionError(f"resources={resources!r} is not allowed. Use num_cpus= and num_gpus=.")
         counted[plain(name)] = (byte_count if name == "memory" else amount)(f"resources[{name!r}]", value)
-    counted.setdefault("memory", float(memory()[1] * 7 // 10))
+    counted.setdefault("memory", float(offered_memory(memory()[1])))
     return counted
 
 

@@ -31,8 +31,6 @@ from rustray._base.system.processes import Machine, create_time, this_machine
 CONNECTION_FILE = "cluster.json"
 TOKEN_FILE = "token"
 """The name of a file that contains only the cluster's token. It is stored next to the head's state."""
-LABEL = "launched"
-"""The label of a node that a launcher has started. Its value is for example "slurm-12", for the Slurm job 12."""
 MAX_SOCKET_PATH = 103  # bytes; the limit of macOS
 NAMING_TIMEOUT_S = 60.0  # maximum time to wait for other programs that are starting a head, in seconds
 CHANGE_TIMEOUT_S = 90.0

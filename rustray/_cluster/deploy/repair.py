@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from rustray._base.errors import ClusterStartError, VersionMismatchError
+from rustray._base.model.launches import LABEL
 from rustray._base.wire.builds import BUILD, PYTHON
 from rustray._base.wire.security import split_address
 from rustray._cluster.deploy import registry
 from rustray._cluster.deploy.processes import SETTINGS_FILE, HeadSettings, NodeSettings, StartedProcess
-from rustray._cluster.deploy.registry import LABEL, Process
+from rustray._cluster.deploy.registry import Process
 
 S = TypeVar("S", HeadSettings, NodeSettings)
 

@@ -14,7 +14,7 @@ from typing import assert_never, cast
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.wire.boundary import ErrorBoundary
 from rustray._base.wire.messages import Dispatcher, Message, client_node, messages_of, node_head
-from rustray._base.wire.messages.queries import GetIdleState, ListLaunches, ReportLaunches, SetIdleLimit
+from rustray._base.wire.messages.queries import GetIdleState, SetIdleLimit
 from rustray._cluster.head import commands
 from rustray._cluster.head.actor_starts import ActorStarts
 from rustray._cluster.head.actors import ActorCallers, ActorRegistry
@@ -108,14 +108,12 @@ class Head:
         self._versions = VersionQueries(shared, named, durable)
         self.queries = Queries(shared, log, classes, actors, metrics, run_times)
         runs = Runs(shared, metrics.runs, actors, remote.errors)
-        for part in (groups, remote, self._versions, named, durable, runs):
+        for part in (groups, remote, self._versions, named, durable, runs, launches):
             part.add_queries(self.queries.handlers)
 
         self.idle_stop = IdleStop(shared, idle_s)
         self.queries.handlers.on(GetIdleState, lambda _query, answer: answer(self.idle_stop.state()))
         self.queries.handlers.on(SetIdleLimit, self.idle_stop.on_limit)
-        self.queries.handlers.on(ReportLaunches, launches.on_report)
-        self.queries.handlers.on(ListLaunches, lambda _query, answer: answer(launches.current()))
 
         on = self.handlers.on
         on(client_node.Ask, self.queries.on_ask)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from rustray._base.model.launches import SBATCH_OPTIONS, Launch
-from rustray._base.text import amounts
-from rustray._base.wire.messages.queries import ReportLaunches
+from rustray._base.model.launches import Launch, choose_launcher
+from rustray._base.model.resources import MEMORY, UNIT
+from rustray._base.text.launches import too_large_text
+from rustray._base.wire.messages import Dispatcher
+from rustray._base.wire.messages.queries import FindLargerMemory, GetWorkload, ListLaunches, ReportLaunches
 from rustray._cluster.head.commits import Part, Responder, Shared
 from rustray._cluster.head.leases import Leases
+from rustray._cluster.scheduler.events import LaunchesReported
 
 SILENT_S = 180.0
 """A launcher process that has not reported for this time has probably been killed. Login nodes kill long processes."""
@@ -21,35 +24,39 @@ class Launches(Part):
         self._launches: list[Launch] = []
         self._reported = 0.0
 
+    def add_queries(self, handlers: Dispatcher[[Responder]]) -> None:
+        handlers.on(ReportLaunches, self._on_report)
+        handlers.on(ListLaunches, lambda _query, answer: answer(self.current()))
+        handlers.on(GetWorkload, lambda _query, answer: answer(self._status.growth.workload()))
+        handlers.on(FindLargerMemory, self._on_find_larger)
+
     def current(self) -> list[Launch]:
         if self._now() - self._reported < SILENT_S:
             return self._launches
         problem = (
             "the launcher process no longer reports. To start it again, repeat 'rustray scale' or 'init'"
         )
-        return [Launch(launch.on, [], problem) for launch in self._launches]
+        return [launch._replace(nodes=[], problem=problem) for launch in self._launches]
 
-    def on_report(self, query: ReportLaunches, answer: Responder) -> None:
+    def of_class(self, key: bytes) -> list[Launch]:
+        """Return the launchers for which the tasks of a class may be waiting."""
+        launches = self.current()
+        slot = self._status.growth.slot_of(key)
+        if slot is None:
+            return launches  # a placement group may need several
+        chosen = choose_launcher(launches, slot)
+        return [launch for launch in launches if launch is chosen]
+
+    def _on_report(self, query: ReportLaunches, answer: Responder) -> None:
         self._launches = query.launches
         self._reported = self._now()
         answer(None)
-        if self._launches and all(launch.size for launch in self._launches):
-            for row in self._status.waiting():
-                if row["infeasible"] and (text := self._too_large(row["request"])):
-                    self._leases.refuse(row["key"], row["client"], text)
+        self._step(LaunchesReported(query.launches))
+        for demand, slot in list(self._status.growth.without_node()):
+            if text := too_large_text(query.launches, slot):
+                self._leases.refuse(demand.cls.key, demand.client, text)
 
-    def _too_large(self, request: dict[str, float]) -> str:
-        """Return the reason and the advice if no launcher's jobs are large enough. Otherwise return ""."""
-        for launch in self._launches:
-            size = launch.size
-            lacking = [name for name in SBATCH_OPTIONS if request.get(name, 0.0) > size.get(name, 0.0)]
-            if not lacking:
-                return ""
-        asked = amounts({name: request[name] for name in lacking})
-        present = amounts({name: size.get(name, 0.0) for name in lacking})
-        options = " and ".join(SBATCH_OPTIONS[name] for name in lacking)
-        return (
-            f"it asks for {asked}, and the jobs on {launch.on} have {present}. Request less. Or stop the cluster, "
-            f"and start larger jobs with {options}. Options of sbatch follow '--' in '%rustray init' and "
-            "'rustray scale'."
-        )
+    def _on_find_larger(self, query: FindLargerMemory, answer: Responder) -> None:
+        # The state also has removed nodes. Slurm may end a whole job that has used too much memory.
+        units = {node.number: node.total.get(MEMORY, 0) for node in self._state.nodes.values()}
+        answer(self._status.growth.larger_memory(query.key, units.get(query.node, 0) / UNIT))

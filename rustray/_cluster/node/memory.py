@@ -244,9 +244,12 @@ class MemoryGuard:
     ) -> tuple[str, str]:
         """Return the kind and the text of the termination. Also report that the task needs more space next time."""
         rivals = rivals_of(victim, candidates)
-        text = (
-            f"was killed because the memory is full. It used at least {byte_size(worker.size)}, and the limit for all "
-            f"processes is {self._threshold:.0%} of {byte_size(self.limit)}. "
+        text = "was killed because the memory is full. "
+        if "SLURM_JOB_ID" in os.environ:  # a card shows only the start of an error
+            text += f"Its Slurm job has {byte_size(self.limit)}: raise --mem of sbatch. "
+        text += (
+            f"It used at least {byte_size(worker.size)}, and the limit for all processes is {self._threshold:.0%} of "
+            f"{byte_size(self.limit)}. "
         )
         if victim.demand is None:
             text += "No task used notable memory. Use less memory in actors, or a larger machine"

@@ -26,6 +26,7 @@ from rustray._base.errors import (
     VersionMismatchError,
 )
 from rustray._base.model.ids import ClientNumber, NodeNumber
+from rustray._base.model.launches import LABEL
 from rustray._base.runtime_env.versions import installed
 from rustray._base.system.processes import file_system_view
 from rustray._base.text import short_duration
@@ -88,7 +89,7 @@ class NodeProcess(Daemon[NodeSettings]):
     """The process of a node.
 
     SIGTERM ends the node immediately, and its running tasks are lost. SIGUSR1 drains the node first, for up to
-    `DRAIN_S`. SIGUSR2 drains it until all tasks have finished.
+    `DRAIN_S`. SIGUSR2 drains it until all tasks have finished, and so does SIGUSR1 in the job of a launcher.
     """
 
     def __init__(self, settings: NodeSettings, zygote_pid: int, zygote_socket: socket.socket) -> None:
@@ -148,7 +149,10 @@ class NodeProcess(Daemon[NodeSettings]):
             ) from None
         self._host.listen()
         self._ticks.start()
-        self.loop.add_signal_handler(signal.SIGUSR1, self._drain, DRAIN_S)
+        drain_s = DRAIN_S
+        if LABEL in self.settings.labels:
+            drain_s = math.inf  # its tasks may use all the time that the job has left
+        self.loop.add_signal_handler(signal.SIGUSR1, self._drain, drain_s)
         self.loop.add_signal_handler(signal.SIGUSR2, self._drain, math.inf)
         if self._gateway:
             self.loop.call_later(LONELY_S, self._stop_if_lonely)

@@ -30,6 +30,7 @@ _PERIODIC = frozenset((events.Tick, events.Recovered))
 _PLACES_GROUPS = _PERIODIC | {
     events.NodeAdded,
     events.NodeRemoved,
+    events.LaunchesReported,
     events.JobEnded,
     events.PlacementGroupAdded,
     events.PlacementGroupRemoved,
@@ -156,6 +157,10 @@ class Scheduler:
         if node is not None:
             self._memory.on_report(node, event.free_capacity, event.sizes)
 
+    def _on_launches(self, event: events.LaunchesReported) -> None:
+        self.ledger.set_launches(event.launches)
+        self._groups.retry_too_large()
+
     # -- jobs, classes and demands
 
     def _on_job_ended(self, event: events.JobEnded) -> None:
@@ -276,6 +281,7 @@ _HANDLERS: dict[type, Callable[[Scheduler, Any], Demand | None]] = {
     events.NodeRemoved: Scheduler._on_node_removed,
     events.NodeDraining: Scheduler._on_node_draining,
     events.NodeMemory: Scheduler._on_node_memory,
+    events.LaunchesReported: Scheduler._on_launches,
     events.JobAdded: lambda scheduler, event: scheduler.ledger.set_job_options(event),
     events.JobEnded: Scheduler._on_job_ended,
     events.ClassAdded: Scheduler._on_class_added,

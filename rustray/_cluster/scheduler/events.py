@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber
+from rustray._base.model.launches import Launch
 from rustray._base.model.resources import Match, Resources
 from rustray._base.model.strategies import ConstraintSpec
 from rustray._base.model.structs import Struct
@@ -120,6 +121,12 @@ class NodeDraining(Struct, frozen=True):
     """A node will leave. It receives no new leases, and its leases are revoked. Actors stay until they are moved."""
 
     node: str
+
+
+class LaunchesReported(Struct, frozen=True):
+    """The launchers of the cluster. They decide which work stays out of GPU jobs: see `launches.required_labels`."""
+
+    launches: list[Launch]
 
 
 class NodeMemory(Struct, frozen=True):
@@ -286,6 +293,7 @@ Event = (
     | NodeRemoved
     | NodeDraining
     | NodeMemory
+    | LaunchesReported
     | JobAdded
     | ClassAdded
     | ClassUnused

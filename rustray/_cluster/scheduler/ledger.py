@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from itertools import count
 
 from rustray._base.model.ids import ClientNumber, LeaseNumber
+from rustray._base.model.launches import Launch
 from rustray._base.model.resources import CPU, GPU, UNIT, Resources
 from rustray._cluster.scheduler import fairness
 from rustray._cluster.scheduler.events import Action, ClassAdded, Grant, JobAdded, Resume, Revoke, Suspend
@@ -102,6 +103,17 @@ class Ledger:
         self.nodes.remove(node)
         self.forget_node(node)
         self._cluster_changed()
+
+    def set_launches(self, launches: list[Launch]) -> None:
+        self.nodes.launches = launches
+        for shape in list(self.nodes.shapes.values()):
+            labels = shape.hard
+            self.nodes.count_hosts(shape)
+            if shape.hard != labels:
+                for reservation in list(shape.reservations):
+                    self.cancel(reservation)
+                shape.log_position = -1  # other nodes may be allowed now
+                self.queues.unserved[shape] = None
 
     def clear_node(self, node: Node) -> None:
         for reservation in list(node.reservations):

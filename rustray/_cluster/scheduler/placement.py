@@ -14,7 +14,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
-from rustray._base.model.resources import CPU, HAS_CPUS, YES, Match, Resources, match_text, meets
+from rustray._base.model.launches import Launch, SlotDemand, required_labels, scheduling_labels
+from rustray._base.model.resources import CPU, Match, Resources, match_text, meets
 from rustray._cluster.scheduler.events import ANY_BUNDLE, ANYWHERE, Constraint
 from rustray._cluster.scheduler.ranked import Rank
 from rustray._cluster.scheduler.records import LENT, Domain, Node, Shape, capacity, dominant_share, visible
@@ -48,18 +49,17 @@ class Nodes:
         self.groups: dict[bytes, Domain] = {}
         self.bundles: dict[Node, None] = {}
         self.removed_groups: dict[bytes, None] = {}
+        self.launches: list[Launch] = []
         self._joined = 0
 
     def add(self, name: str, total: Resources, labels: Mapping[str, str]) -> Node:
         self._joined += 1
-        if CPU in total:
-            labels = {**labels, HAS_CPUS: YES}
         total = capacity(total)
         node = Node(
             name,
             number=self._joined,
             total=total,
-            labels=dict(labels),
+            labels=scheduling_labels(labels, total),
             free=dict(total),
             available=dict(total),
             domain=self.everywhere,
@@ -190,6 +190,8 @@ class Nodes:
         else:
             if constraint.fallbacks and not any(self.hosts(shape)):
                 shape.hard = constraint.hard
+        if self.launches and not (constraint.node or constraint.group):
+            shape.hard = required_labels(self.launches, SlotDemand(1, visible(shape.request), shape.hard))
         if constraint.soft:
             node = self.by_name.get(constraint.node)
             if node is not None and could_run(shape, node):
@@ -281,7 +283,7 @@ def is_allowed(shape: Shape, node: Node) -> bool:
     """Return whether the shape may be placed on the node. Resources are not checked."""
     if node.domain is not shape.domain or node.draining:
         return False
-    return shape.constraint is ANYWHERE or _allows(shape, node)
+    return (shape.constraint is ANYWHERE and not shape.hard) or _allows(shape, node)
 
 
 def fits_now(shape: Shape, node: Node) -> bool:
@@ -292,7 +294,7 @@ def fits_now(shape: Shape, node: Node) -> bool:
         return False
     if shape.permanent and node.suspending and not leaves_capacity(shape.lent, node):
         return False
-    if shape.constraint is ANYWHERE:
+    if shape.constraint is ANYWHERE and not shape.hard:
         return node.domain is shape.domain
     return node.placed and could_run(shape, node)
 

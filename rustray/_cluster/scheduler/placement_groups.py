@@ -22,6 +22,7 @@ from itertools import islice
 from math import inf
 
 from rustray._base.model.ids import NO_CLIENT, JobNumber
+from rustray._base.model.launches import SlotDemand, required_labels
 from rustray._base.model.resources import Match, Resources, match_text, meets
 from rustray._cluster.scheduler.events import ClassAdded, Constraint, Evict, GroupPlaced, PlacementGroupAdded
 from rustray._cluster.scheduler.ledger import Ledger
@@ -88,6 +89,19 @@ class Group:
     def missing(self) -> list[Bundle]:
         """The bundles without resources. Bundles that an earlier leader placed are left out until their node joins."""
         return [bundle for bundle in self.bundles if not bundle.node.placed and not bundle.expected]
+
+    def demands(self) -> dict[int, SlotDemand]:
+        """Return what each missing bundle needs from its node, by index."""
+        missing = self.missing
+        if self.strategy == STRICT_PACK:
+            total = visible(sum((bundle.request for bundle in missing), NOTHING))
+            labels = tuple(match for bundle in missing for match in bundle.selector)
+            return {bundle.index: SlotDemand(1, total, labels) for bundle in missing}
+        needs_own_node = self.strategy == STRICT_SPREAD
+        return {
+            bundle.index: SlotDemand(1, visible(bundle.request), bundle.selector, needs_own_node)
+            for bundle in missing
+        }
 
 
 class Groups:
@@ -195,6 +209,9 @@ class Groups:
                     self._open(bundle)
                 else:  # the node is smaller than before
                     self._place_again(group)
+        self.retry_too_large()
+
+    def retry_too_large(self) -> None:
         self._waiting |= self._too_large
         self._too_large.clear()
 
@@ -375,7 +392,8 @@ class Groups:
                 taken[bundle.host] = taken.get(bundle.host, 0) + 1
             elif bundle.expected:
                 return None  # its node may still join
-        selectors = {bundle.index: bundle.selector for bundle in group.bundles}
+        launches = self._ledger.nodes.launches
+        selectors = {index: required_labels(launches, demand) for index, demand in group.demands().items()}
         bundles = Bundles(
             {bundle.index: bundle.request for bundle in group.missing},
             lambda index, node: meets(node.labels, selectors[index]),
@@ -413,6 +431,15 @@ class Groups:
                 yield from islice((lease for lease in demand.leases.values() if lease.revocable), demand.idle)
 
     # -- questions
+
+    def demands(self) -> Iterator[SlotDemand]:
+        """Yield what the missing bundles of all groups need from new nodes."""
+        for group in self._groups.values():
+            demands = group.demands().values()
+            if group.strategy == STRICT_PACK:
+                yield from islice(demands, 1)  # all bundles share this slot
+            else:
+                yield from demands
 
     def place_of(self, shape: Shape, node: Node) -> Node | None:
         """Return where a lease of the shape is on a node: the node itself, or one of the bundles there."""

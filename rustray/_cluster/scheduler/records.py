@@ -261,7 +261,7 @@ class Shape:
     target: Node | None = None
     """The node of a soft affinity, if that node could run the shape."""
     hard: tuple[Match, ...] = ()
-    """The required labels: `constraint.hard`, or one of its fallbacks."""
+    """The required labels: `constraint.hard`, or one of its fallbacks. See also `launches.required_labels`."""
     cost: float = 0.0
     """Dominant share of the cluster that one lease uses."""
     hosts: int = 0

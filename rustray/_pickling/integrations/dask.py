@@ -8,9 +8,10 @@ as `to_zarr` does.
 from __future__ import annotations
 
 import sys
+import time
 import uuid
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, Self
 
 from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
 from dask.local import batch_execute_tasks
@@ -138,3 +139,24 @@ def _is_zarr_in_files(target: object) -> bool:
         "LocalStore",
         "DirectoryStore",
     ) or not _SHARED_PROTOCOLS.isdisjoint([protocols] if isinstance(protocols, str) else protocols)
+
+
+class ChangingWindow(int):
+    """A `num_workers` for `dask.local.get_async` that follows the cluster. It calls `measure` once a second.
+
+    Before it starts tasks, Dask subtracts its running tasks from this number. Any other use gets the first value.
+    """
+
+    def __new__(cls, measure: Callable[[], int]) -> Self:
+        return super().__new__(cls, measure())
+
+    def __init__(self, measure: Callable[[], int]) -> None:
+        self._measure = measure
+        self._size = int(self)
+        self._measured_at = time.monotonic()
+
+    def __sub__(self, running: int) -> int:
+        if time.monotonic() - self._measured_at >= 1.0:
+            self._size = self._measure()
+            self._measured_at = time.monotonic()
+        return self._size - running

@@ -487,15 +487,22 @@ class LeaseManager:
             self.tasks.take_answer(
                 late, TaskAnswer(late.number, losses.overdue(late, position)), lease.worker
             )
-        if lease.job_time is not None and started in in_flight:
-            held_s = clock.now() - lease.received
-            text = (
-                losses.of_job_time(in_flight[started], lease.job_time, held_s, lease.running_s(), kind)
-                or text
-            )
+        if (running := in_flight.get(started)) is not None:
+            running.lost_on = lease.node
+            if lease.job_time is not None:
+                at_time_limit = losses.of_job_time(
+                    running,
+                    lease.job_time,
+                    held_s=clock.now() - lease.received,
+                    run_s=lease.running_s(),
+                    kind=kind,
+                    has_explicit_retries=target.spec.get("has_explicit_retries", False),
+                )
+                text = at_time_limit or text
         again, failed = losses.of_lease(in_flight, started, kind, text, position)
         for task in again:
             if task.number == started:
+                task.attempt += 1
                 target.metrics.retried += 1
                 logs.debug("%s: retry after its worker died, %d retries left", task.log_name(), task.retries)
         for task, error in failed:

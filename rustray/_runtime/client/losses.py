@@ -69,7 +69,7 @@ def of_lease(
             failed.append((task, crash(task, kind, text_of_lost)))
             continue
         if number == started and (task.cancelled or kind not in (CANCELLED, REQUEUE, TIMEOUT)):
-            if task.cancelled or task.retries == 0:
+            if task.cancelled or task.retries == 0 or (kind == OUT_OF_MEMORY and task.is_element):
                 failed.append((task, crash(task, kind, text, position)))
                 continue
             if kind == OUT_OF_MEMORY:
@@ -86,20 +86,25 @@ JOB_CLOCK_S = 5.0
 """The clock of Slurm may differ by this time from the clock of a node."""
 
 
-def of_job_time(task: Task, job: JobTime, held_s: float, run_s: float, kind: str) -> str:
+def of_job_time(
+    task: Task, job: JobTime, held_s: float, run_s: float, kind: str, has_explicit_retries: bool = False
+) -> str:
     """Return how the worker has ended if the cause is the time limit of its Slurm job. Otherwise return "".
 
     Slurm signals all processes of the job at once. So the node's own report may name any of them, or may not arrive.
     If the task has had the whole job, it loses its retries, because the next job would be too short as well.
+    But a user who has given `max_retries` may have a task that continues from a checkpoint.
     `job` was measured `held_s` seconds ago, and the task has run for `run_s` seconds.
     """
     if kind not in (*BY_ITSELF, NODE) or held_s < job.left_s - JOB_CLOCK_S:
         return ""
-    if job.age_s + held_s - run_s < min(FRESH_JOB_S, job.limit_s / 4):
+    had_whole_job = job.age_s + held_s - run_s < min(FRESH_JOB_S, job.limit_s / 4)
+    if had_whole_job and not has_explicit_retries:
         task.retries = 0
     return (
-        f"ended at the time limit of its Slurm job, which is {short_duration(job.limit_s)}. The task had run for "
-        f"{short_duration(run_s)}. Split the work, or start longer jobs with the option --time of sbatch."
+        f"ended at the time limit of its Slurm job, which is {short_duration(job.limit_s)}. Raise --time of sbatch, or "
+        "save checkpoints and give a higher max_retries (in a cell, --retries): each retry continues in a new job. "
+        f"Attempt {task.attempt} had run for {short_duration(run_s)}."
     )
 
 

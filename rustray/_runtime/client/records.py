@@ -226,6 +226,9 @@ class Task:
     cancelled: bool = False  # whether the program has cancelled the task; a sent task may still finish
     stream: ItemReceiver | None = None  # only if `returns` is `Streamed`
     input: str | None = None  # what users see as the input of a cell or a batch, instead of the arguments
+    is_element: bool = False  # if it runs out of memory, its map decides where it runs again
+    attempt: int = 1  # rises when the task runs again because its worker has died
+    lost_on: NodeNumber = NO_NODE  # the node of its latest worker that has died
 
     def log_name(self) -> str:
         return f"task {self.number} {self.target.name_of(self)}()"

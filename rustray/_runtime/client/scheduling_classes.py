@@ -99,6 +99,8 @@ def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> P
             spec["preemptible"] = False
         if options.max_retries:
             spec["retriable"] = True
+            if options.has_explicit_retries:
+                spec["has_explicit_retries"] = True
     return spec
 
 

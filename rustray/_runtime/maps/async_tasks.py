@@ -159,8 +159,8 @@ class AsyncTasks(BatchTasks):
         del host.calls[batch]
         host.used_at = time.monotonic()
 
-    def _lost(self, batch: Batch[Chunk], packed: bytes) -> events.Event:
-        event = super()._lost(batch, packed)
+    def _lost(self, batch: Batch[Chunk], packed: bytes, task: Task | None) -> events.Event:
+        event = super()._lost(batch, packed, task)
         assert isinstance(event, events.BatchLost)
         if event.is_crash and isinstance(error := unpack_error(packed), ActorError):
             if error.__cause__ is not None:  # the constructor has failed

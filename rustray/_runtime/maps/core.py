@@ -11,6 +11,7 @@
 4. After the end, all events are ignored. A task that could not be stopped may answer at any time.
 5. All limits hold for the whole map, and retries count. An element waits for its retry here, and not in a worker.
 6. Async calls share a worker, so a crash loses many. They run again in smaller company, until one crashes alone.
+7. An element that runs out of memory is retried once, on a larger node if the cluster has or can start one.
 
 `plan.Plan` decides which elements form a batch. `job.MapJob` carries out the actions.
 """
@@ -30,10 +31,11 @@ from rustray._runtime.maps.limits import (
     Backoff,
     CallRules,
     Halving,
+    LargeElements,
     RateLimit,
     WorkerShortage,
 )
-from rustray._runtime.maps.plan import FIRST_ELEMENTS, Batch, Plan
+from rustray._runtime.maps.plan import FIRST_ELEMENTS, Batch, OutOfMemory, Plan
 from rustray._runtime.maps.records import Advice, Chunk, Outcome, Piece, Status
 
 if TYPE_CHECKING:
@@ -48,6 +50,7 @@ ONLY_THREADS = (
     "The map waits for threads of elements that have ended. They count for max_concurrency, because Python cannot "
     "stop a thread. Give the blocking call its own timeout."
 )
+MOVED = "Elements that have run out of memory run again on a larger node."
 COMPANY_DIVISOR = 8
 
 
@@ -103,6 +106,7 @@ class MapCore:
         self._rate = RateLimit(rules.max_rate) if rules.max_rate else None
         self._backoff = Backoff[Chunk](rules.retry_delay, seed)
         self._halving = Halving(plan)
+        self._large = LargeElements(plan)
         self._shortage = WorkerShortage(plan)
         self.retries = 0
         self.next_tick = math.inf
@@ -173,6 +177,7 @@ class MapCore:
         self.plan.clear()
         self._backoff.clear()
         self._halving.paused.clear()
+        self._large.held.clear()
         self._rate = None
 
     # -- events ----------------------------------------------------------------------------------------
@@ -190,6 +195,7 @@ class MapCore:
         plan.on_workers(workers, now)
         while self._backoff.due_at <= now:
             plan.release(self._backoff.pop())
+        self._large.release(workers)
         self.next_tick = self._backoff.due_at
         self._start_batches(workers, now)
         if advice := self._shortage.advice(workers, now):
@@ -293,6 +299,13 @@ class MapCore:
     def _on_lost(self, event: events.BatchLost, now: float) -> None:
         batch = event.batch
         self._on_begun(batch, now)
+        if event.out_of_memory is not None:
+            self._on_out_of_memory(batch, event.out_of_memory)
+            return
+        if event.is_infeasible and batch.out_of_memory is not None:
+            # A job of unknown size has turned out not to be larger.
+            self._on_out_of_memory(batch, batch.out_of_memory)
+            return
         if event.is_crash and self._repeat_after_crash(batch):
             return
         self._halving.on_failure()
@@ -303,6 +316,18 @@ class MapCore:
         if event.overdue is not None:
             overdue = batch.chunk.indices.index(event.overdue)
         self._fail(batch, self.plan.on_lost(batch, overdue, event.error), event.error)
+
+    def _on_out_of_memory(self, batch: Batch[Chunk], failure: OutOfMemory) -> None:
+        if batch.out_of_memory is not None or not self._hold_for_retry(batch):
+            self._halving.on_failure()
+            self._fail(batch, self.plan.on_lost(batch), failure.error)
+            return
+        batch.out_of_memory = failure
+        if failure.larger_memory:
+            self._large.held.append(batch)
+            self._actions.append(events.Note(MOVED))
+        else:
+            self.plan.release(batch)  # the scheduler now knows its size, and lets it run alone
 
     def _on_setup_failed(self, event: events.SetupFailed) -> None:
         # One element shows the error. The others count as stopped.

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from rustray._runtime.client.objects import ObjectRef
-    from rustray._runtime.maps.plan import Batch
+    from rustray._runtime.maps.plan import Batch, OutOfMemory
     from rustray._runtime.maps.records import Chunk, Outcome, Piece, Status
 
 # -- events ------------------------------------------------------------------------------------------------
@@ -82,6 +82,10 @@ class BatchLost:
         Whether the worker has died, and not because of this call's time limit.
     is_retryable
         Whether `retry_exceptions` includes the error.
+    out_of_memory
+        Set if the batch has one element, and its worker was killed because the memory was full.
+    is_infeasible
+        Whether no node can run the batch.
     """
 
     batch: Batch[Chunk]
@@ -89,6 +93,8 @@ class BatchLost:
     overdue: int | None = None
     is_crash: bool = True
     is_retryable: bool = False
+    out_of_memory: OutOfMemory | None = None
+    is_infeasible: bool = False
 
 
 @dataclass(slots=True)

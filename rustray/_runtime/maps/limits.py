@@ -34,6 +34,8 @@ FAILURES_IN_A_ROW = 50
 PROBES = 10
 SHORTAGE_S = 1.0
 """If batches wait this long and no further worker arrives, the cluster is what limits the map."""
+LARGE_PER_WORKER = 4
+"""A further element may ask for a larger node for each time that this many are held back."""
 
 C = TypeVar("C")
 
@@ -160,6 +162,25 @@ class Halving(Generic[C]):
             )
         self.paused = [group for group in self.paused if group.size]
         return True
+
+
+class LargeElements(Generic[C]):
+    """Holds the elements that move to a larger node, and releases a few at a time.
+
+    So a few large inputs share one job. And while that job waits in a queue, they leave the window to other batches.
+    """
+
+    def __init__(self, plan: Plan[C]) -> None:
+        self._plan = plan
+        self.held: deque[Batch[C]] = deque()
+
+    def release(self, workers: int) -> None:
+        """Call it in each tick."""
+        while self.held:
+            further = min(len(self.held) // LARGE_PER_WORKER, self._plan.window(workers) // 2 - 1)
+            if self._plan.moving > max(0, further):
+                return
+            self._plan.release(self.held.popleft())
 
 
 class WorkerShortage(Generic[C]):

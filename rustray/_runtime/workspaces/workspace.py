@@ -29,9 +29,11 @@ from rustray._base.errors import (
 )
 from rustray._base.model import option_checks as check
 from rustray._base.model.ids import WORKSPACE_PREFIX
+from rustray._base.model.launches import SlotDemand
 from rustray._base.model.options import TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy
 from rustray._base.text import amounts, close_text
+from rustray._base.text.launches import too_large_text
 from rustray._base.wire.messages.queries import FindGroup, ListGroups, ListLaunches, ListNodes
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.api import core
@@ -381,9 +383,12 @@ def _check_size(name: str, options: Options) -> None:
         return min(fitting, default=count)
 
     fitting = sum(free_capacity(node["resources"]) for node in query(ListNodes()))
-    if fitting < count and not any(
-        not launch.size or free_capacity(launch.size) for launch in query(ListLaunches())
-    ):
+    if fitting >= count:
+        return
+    launches = query(ListLaunches())
+    if text := too_large_text(launches, SlotDemand(count, bundle)):
+        raise InfeasibleError(f"The workspace {name!r} cannot start: {text}")
+    if not launches:
         raise InfeasibleError(
             f"The workspace {name!r} needs {count} × {amounts(bundle)}, but the nodes have capacity for "
             f"{fitting}. Request less, or add nodes first. rustray.status() shows their resources."

@@ -80,6 +80,8 @@ class CellCard(MapCard):
             line = "sending variables to the cluster"
         else:
             line = f"{self._progress()} (as of {clock(time.time())})"
+        if state.report.retries:
+            line += f"; attempt {state.report.retries + 1}"
         if self._is_attached:
             line += f"; started {clock(state.started)}"
             if (wanted := state.layout.outputs[1:]) and wanted != OUTPUTS:
@@ -91,7 +93,7 @@ class CellCard(MapCard):
         duration = short_duration(self.state.elapsed_s)
         if not report.running:
             return f"waiting for a worker for {duration}"
-        _element, seconds, line = report.running[0]
+        _element, seconds, line, _attempt = report.running[0]
         parts = [f"running for {duration}"]
         if report.expected_s is not None:
             parts.append(time_left(report.expected_s - seconds))

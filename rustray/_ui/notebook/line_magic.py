@@ -61,10 +61,13 @@ init.add_argument("--num-cpus", type=int, metavar="N", help="start a cluster wit
 init.add_argument("--new", action="store_true", help="start a new cluster even if others are running")
 init.add_argument("--python", metavar="PATH", help="with ssh://: use this environment of the server")
 init.add_argument(
-    "--on", metavar="WHERE", help="with ssh://: slurm, or a launcher in the server's config.toml"
+    "--on",
+    action="append",
+    metavar="WHERE",
+    help="with ssh://: slurm, or a launcher in the server's config.toml; can be repeated",
 )
 init.add_argument(
-    "--max", type=int, metavar="N", help="with --on: start up to N nodes while tasks wait (default 1)"
+    "--max", type=int, metavar="N", help="for each --on: start up to N nodes while tasks wait (default 1)"
 )
 init.add_argument(
     "--idle", metavar="TIME", help="with ssh://: stop the cluster after this idle time, such as 2h"

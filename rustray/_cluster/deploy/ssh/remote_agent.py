@@ -68,16 +68,17 @@ def find_or_start(request: Message) -> Process:
         is_local = split_address(head.address)[0] == "127.0.0.1"
         # All programs share the jobs of the cluster, so they cannot have different options for them.
         present = launcher_process.options(name, [head])
-        wanted = launcher_process.options_text(on, request["max"], request["arguments"])
-        has_other_jobs = on and (is_local or present not in ([], [wanted]))
+        wanted = [launcher_process.options_text(place, request["max"], request["arguments"]) for place in on]
+        # An earlier attempt may have set up only the first launchers.
+        has_other_jobs = on and (is_local or present != wanted[: len(present)])
         if has_other_jobs or num_cpus not in (None, head.node["resources"]["CPU"]):
             raise ClusterStartError(
                 f"the cluster is running with other options{''.join(f': {text}' for text in present)}. Give the same "
                 f"options, or none. To change them, stop it first: %rustray stop {address}"
             )
-        if on:
+        for place in on:
             named_clusters.find(name).scale(
-                0, on=on, max_nodes=request["max"], arguments=request["arguments"]
+                0, on=place, max_nodes=request["max"], arguments=request["arguments"]
             )
     if request["idle_s"] is not None:
         with named_clusters.contact(name) as contact:
@@ -90,7 +91,7 @@ def find_or_start(request: Message) -> Process:
     return head
 
 
-def _start(name: str, on: str, num_cpus: int | None, idle_s: float | None) -> Process:
+def _start(name: str, on: list[str], num_cpus: int | None, idle_s: float | None) -> Process:
     cluster.end_in_order(registry.clusters().get(name, ()))  # the nodes of a head that was killed
     tls = os.path.join(ROOT, name, "tls")
     if not os.path.exists(os.path.join(tls, CA_FILE)):
@@ -98,7 +99,7 @@ def _start(name: str, on: str, num_cpus: int | None, idle_s: float | None) -> Pr
 
         certificates.make(tls, ())
     node = cluster.node_settings(num_cpus, 0 if on else None, None, None, None)
-    host = LaunchTarget.read(on).own_host() if on else "127.0.0.1"
+    host = LaunchTarget.read(on[0]).own_host() if on else "127.0.0.1"
     cluster.start(name, node, 1, 1, processes.HeadSettings(host, tls_folder=tls, idle_s=IDLE_S))
     if idle_s is None:
         send(

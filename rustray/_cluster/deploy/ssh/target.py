@@ -31,7 +31,7 @@ class SshTarget:
     destination: str  # "[USER@]HOST"
     port: str = ""
     python: str = ""
-    on: str = ""
+    on: Sequence[str] = ()
     max: int = 1
     arguments: Sequence[str] = ()
     idle_s: float | None = None
@@ -58,7 +58,7 @@ class SshTarget:
             destination=(match["user"] or "") + (match["host"] or match["ipv6"]),
             port=match["port"] or "",
             python=given.get("python", ""),
-            on=given.get("on", ""),
+            on=tuple(dict.fromkeys(filter(None, lists.get("on", ())))),
             max=int(given.get("max", 1)),
             arguments=lists.get("argument", ()),
             idle_s=time_span("idle", given["idle"]) if "idle" in given else None,

@@ -9,6 +9,7 @@ from rustray._cluster.deploy.autoscaler import (
     MIN_PAUSE_S,
     WAIT_S,
     Autoscaler,
+    Launch,
     LaunchedNode,
     ScalingPlan,
     SlotDemand,
@@ -59,6 +60,9 @@ def test_the_first_node_shows_the_size_of_the_others() -> None:
         ([joined("a", 4)], tasks(3, cpus=3.0), 3),
         ([joined("a", 4)], tasks(1, cpus=8.0), 0),
         ([joined("a", 4)], [SlotDemand(1, {"GPU": 1.0})], 0),
+        ([], [SlotDemand(6, {})], 1),
+        ([pending("a")], [SlotDemand(6, {})], 0),
+        ([joined("a")], [SlotDemand(3, {"CPU": 1.0}, needs_own_node=True)], 2),
     ],
 )
 def test_nodes_for_waiting_tasks(nodes: list[LaunchedNode], waiting: list[SlotDemand], start: int) -> None:
@@ -107,3 +111,19 @@ def test_a_node_that_ended_before_it_was_seen_has_failed() -> None:
     assert scaler.step(0.0, [], []) == ScalingPlan(start=2)
     assert scaler.step(5.0, [pending("a")], []) == ScalingPlan(failed=1)
     assert scaler.step(6.0, [pending("a")], []) == ScalingPlan()
+
+
+def test_the_options_give_the_size_until_a_node_has_joined() -> None:
+    scaler = Autoscaler(0, 9, {"GPU": 2.0})
+    scaler.outdated = {"old"}
+    nodes = [joined("old"), pending("a")]
+    assert late_step(scaler, nodes, [SlotDemand(6, {"CPU": 1.0, "GPU": 1.0})]).start == 2
+    assert not scaler.describe(Launch("gpu", nodes)).is_measured
+    launch = scaler.describe(Launch("gpu", [LaunchedNode("a", {"GPU": 4.0, "node:10.0.0.1": 1.0}, 0)]))
+    assert launch.is_measured and launch.size == {"GPU": 4.0}
+
+
+def test_the_next_host_may_be_larger() -> None:
+    scaler = Autoscaler(0, 2, samples=2)
+    assert late_step(scaler, [joined("a")], tasks(1, cpus=8.0)).start == 1
+    assert scaler.describe(Launch("ssh:a,b", [joined("a"), joined("b")])).is_measured

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from rustray._base.model.launches import Workload
 from rustray._base.text import launch_lines
-from rustray._base.wire.messages.queries import ReportLaunches
+from rustray._base.wire.messages.queries import GetWorkload, ReportLaunches
 from rustray._cluster.deploy import launcher_process
 from rustray._cluster.deploy.autoscaler import LaunchedNode
 from rustray._cluster.deploy.launcher_process import LauncherProcess, scale
@@ -42,6 +43,9 @@ class Queue:
             raise ClusterStartError("squeue failed")
         return [LaunchedNode(job, {"CPU": 1.0}, state="pending") for job in self.jobs]
 
+    def requested_size(self) -> dict[str, float]:
+        return {}
+
     def close(self) -> None:
         pass
 
@@ -57,7 +61,9 @@ def test_the_launcher_process_continues_from_the_files(
     class Contact(contextlib.nullcontext[object]):
         alive = True
 
-        def query(self, query: object) -> list[object]:
+        def query(self, query: object) -> object:
+            if isinstance(query, GetWorkload):
+                return Workload()
             if isinstance(query, ReportLaunches):
                 lines[:] = launch_lines(query.launches)
             return []

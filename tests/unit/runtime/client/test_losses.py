@@ -176,6 +176,12 @@ def test_all_tasks_of_a_lost_node_may_have_started(bench: Bench) -> None:
 def test_only_a_task_that_had_a_whole_job_loses_its_retries(
     age_s: float, held_s: float, run_s: float, kind: str, is_named: bool, retries: int
 ) -> None:
-    task = SimpleNamespace(retries=3)
+    task = SimpleNamespace(retries=3, attempt=1)
     text = losses.of_job_time(task, JobTime(3600, age_s, 3600 - age_s), held_s, run_s, kind)
     assert ("time limit of its Slurm job, which is 1 h" in text, task.retries) == (is_named, retries)
+
+
+def test_explicit_retries_hold_at_the_time_limit() -> None:
+    task = SimpleNamespace(retries=3, attempt=1)
+    text = losses.of_job_time(task, JobTime(3600, 5, 3595), 3600, 3600, "signal", has_explicit_retries=True)
+    assert task.retries == 3 and "max_retries" in text
