@@ -22,6 +22,11 @@ GPU = "GPU"
 MEMORY = "memory"
 
 
+def offered_memory(limit: int) -> int:
+    """Return how many of a node's bytes tasks can reserve. The rest is for the object store and for the node itself."""
+    return limit * 7 // 10
+
+
 def is_shown(name: str) -> bool:
     """Return whether tables for people show this resource. Other resources exist for programs only."""
     return name not in (MEMORY, "object_store_memory") and not name.startswith(("node:", "accelerator_type:"))
@@ -120,6 +125,10 @@ ABSENT = "absent"
 
 NODE_ID = "ray.io/node-id"
 """The label that contains the name of the node. Every node has it."""
+HAS_CPUS = "rustray/has-cpus"
+GPU_JOB = "rustray/gpu-job"
+"""The labels of a node that offers CPUs, and of a launched node with GPUs. Only the scheduler sees them."""
+YES = "yes"
 
 
 class Match(NamedTuple):
@@ -188,6 +197,8 @@ def meets(labels: Mapping[str, str], matches: Iterable[Match]) -> bool:
 def match_text(match: Match) -> str:
     """Return a match as text, such as "label zone=a", "label zone in (a, b)" or "no label zone"."""
     key, operator, values = match
+    if match == (HAS_CPUS, IN, (YES,)):
+        return "CPUs"
     if operator in (EXISTS, ABSENT):
         return f"{'' if operator == EXISTS else 'no '}label {key}"
     if len(values) == 1:

@@ -279,7 +279,7 @@ class Watch:
         hasher = self._hasher(self._ignored, is_plain=self._is_plain, bindings=self.bindings)
         hasher.immutable = self._immutable
         for name, value in chain([("the function", root)], self._values(with_modules=with_modules)):
-            if is_constant(value) or is_code(value):
+            if is_constant(value) or is_code(value) or id(value) in self._ignored:
                 continue
             if self._is_plain and is_large_container(value):
                 self._lengths.append((name, value, len(value)))

@@ -21,7 +21,7 @@ from typing import Any, NoReturn
 
 from rustray._base import logs
 from rustray._base.errors import RuntimeEnvSetupError
-from rustray._base.model.ids import RANK_CLASS, LeaseNumber, is_internal_code
+from rustray._base.model.ids import RANK_CLASS, LeaseNumber, is_internal_code, node_client, node_of
 from rustray._base.model.inspection import ThreadStack
 from rustray._base.runtime_env import Filter, set_warning_filters
 from rustray._base.system.memory import return_free_memory
@@ -47,6 +47,7 @@ from rustray._base.wire.messages.tasks import (
     UseFunction,
 )
 from rustray._base.wire.page import LeasePage
+from rustray._pickling.integrations.multiprocessing import name_process
 from rustray._pickling.integrations.settings.task_settings import task_settings
 from rustray._pickling.serialization.hooks import opened_files
 from rustray._runtime.client import snapshots
@@ -214,6 +215,8 @@ class Worker:
         self._session.start(timeout=60.0)
         logs.start_in_worker(self._session.info["folder"])
         logs.debug("worker %d: started", self._session.client)
+        node = node_of(self._session.client)
+        name_process(f"RustRayNode{node}Worker", number=self._session.client - node_client(node))
         self._prepare_inspection()
         kept_failures.worker = self._session.client
         os.register_at_fork(after_in_child=self._abandon)

@@ -1,0 +1,54 @@
+"""The default size of a pool, and the nodes of its workers. The cluster may start empty, and grow while work waits."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from rustray._base.model.options import ActorOptions, TaskOptions
+from rustray._runtime.api.core import cluster_resources, get, remote
+from rustray._runtime.client.capacity import max_cpus, nodes_with_cpus
+
+_PLACEMENT = frozenset({"label_selector", "placement_group", "scheduling_strategy"})
+_NEEDS = _PLACEMENT | {"accelerator_type", "memory", "num_cpus", "num_gpus", "resources"}
+
+
+def capacity(options: TaskOptions | ActorOptions) -> int:
+    """Return how many tasks or actors fit into the fully grown cluster, or its CPUs if they reserve nothing."""
+    total = cluster_resources()
+    cpus = total.get("CPU", 0)
+    if not cpus:
+        return max(1, int(max_cpus() / (options.num_cpus or 1)))
+    counts = [total[name] / amount for name, amount in options.resource_request().items() if name in total]
+    # Further nodes are probably like the present ones.
+    return max(1, int(min(counts, default=cpus) * max(cpus, max_cpus()) / cpus))
+
+
+def wait_for_first_node(options: Mapping[str, Any]) -> None:
+    """Call this before a size is chosen that cannot change. Only the first node shows how large a job is."""
+    if not cluster_resources().get("CPU"):
+        needs = {name: value for name, value in options.items() if name in _NEEDS}
+        get(remote(**task_options(needs))(first_worker_of_pool).remote())
+
+
+def first_worker_of_pool() -> None:
+    """The user sees this name while the pool waits."""
+
+
+def task_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    return _on_nodes_with_cpus(options, TaskOptions.build(options))
+
+
+def actor_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    # Actors that reserve nothing would all run in the first job.
+    if max_cpus() > cluster_resources().get("CPU", 0):
+        options = {"num_cpus": 1, **options}
+    return _on_nodes_with_cpus(options, ActorOptions.build(options))
+
+
+def _on_nodes_with_cpus(options: Mapping[str, Any], checked: TaskOptions | ActorOptions) -> dict[str, Any]:
+    """Keep workers off a login node, unless the user has chosen their nodes."""
+    is_placed = checked.resource_request().keys() - {"memory"} or _PLACEMENT & options.keys()
+    if is_placed or not (selector := nodes_with_cpus()):
+        return dict(options)
+    return {"label_selector": selector, **options}
