@@ -220,13 +220,13 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     globals_ref: dict[int, dict[str, object]] | None = None
     complete: type | None = None
     _cells: dict[int, tuple[CellType, CellType]]
+    """Each closure variable by its id, with the empty cell that stands for it."""
 
     def scope_ids(self) -> set[int]:
         """Return the ids of the global dicts and the closure cells that the functions in this pickle share."""
         if self.globals_ref is None:
             return set()
         return {*self.globals_ref, *self._cells}
-    """Each closure variable by its id, with the empty cell that stands for it."""
 
     def reducer_override(self, value: Any) -> object:
         kind = type(value)

@@ -17,7 +17,6 @@ from rustray._base.errors import DeserializationError
 from rustray._pickling.integrations.multiprocessing import name_process
 from rustray._pickling.serialization import Packed
 from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.namespaces import Receiver
 from rustray._runtime.api.core import get
 from rustray._runtime.client import snapshots
@@ -142,7 +141,7 @@ def _run_chunk(
             try:
                 values.append(function(*args, **kwargs))
             except Exception:
-                task.arguments = arguments_text(function, args, kwargs) or "no arguments"
+                task.arguments = arguments_text(function, args, kwargs) or "…"
                 raise
     changed = None
     if watch is not None:
@@ -195,16 +194,15 @@ def _load_large_function(ref: ObjectRef[Item], owned: Sequence[object]) -> Any:
             return kept.value
     del kept  # free the old variables before the new ones need memory
     snapshots.kept_for_lease.pop(thread, None)
-    files = opened_files.count
     item = get(ref)
-    # An engine has no leases. An idle worker must not keep files open.
+    # An engine has no leases.
     may_keep = current().backend.is_native
     is_slow_to_load = len(item.pickle) >= max(INLINE_LIMIT, item.size / HASH_SPEEDUP)
     if may_keep and not is_slow_to_load and item.size < COPIED_BYTES:
         item = Item(bytes(item.pickle), list(map(bytes, item.buffers)), item.refs)
         snapshots.kept_for_lease[thread] = _Kept(ref.binary(), item)
     function = decode(item)
-    if may_keep and is_slow_to_load and opened_files.count == files:
+    if may_keep and is_slow_to_load:
         snapshots.kept_for_lease[thread] = _Kept(ref.binary(), function, Watch(function, owned))
     return function
 
