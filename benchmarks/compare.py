@@ -30,7 +30,7 @@ from typing import NamedTuple
 import psutil
 import report
 from report import HERE, Results
-from rows import PROGRAMS, ROWS, Row
+from rows import PROGRAMS, ROWS, SCRIPTS, Row
 
 TIMEOUT_S = 180.0
 RESULTS = HERE / "results.json"
@@ -91,7 +91,8 @@ def commands_of(rows: list[Row], number: int, size: float) -> list[list[str]]:
             sides = [side for side in sides[:2] if side != "ray"]  # Ray starts too slowly
         for side in sides:
             keys[side].append(row.key)
-    commands = [["workloads.py", side, ",".join(keys[side]), str(size)] for side in keys]
+    script = SCRIPTS.get(rows[0].group, "workloads.py")
+    commands = [[script, side, ",".join(keys[side]), str(size)] for side in keys]
     if number % 2:
         commands.reverse()
     return commands

@@ -74,6 +74,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   `Pool` is `multiprocessing.Pool` with forks, in a script.
 - [shapes.py](shapes.py) has the maps. `Pool` has started before the clock runs, and has inherited the global data. Rows
   and groups are its inputs, too. It is faster if you pass it indices into an inherited array.
+- [loops.py](loops.py) has the optimisers and samplers. For the map of records, joblib is tuned by hand to one batch for
+  each worker. The cell is compared with one call of loky's executor.
 - [cached_map.py](cached_map.py) compares `cache=True` with `joblib.Memory`.
 - [waiting_map.py](waiting_map.py) maps an async function. "100 worker processes" is RustRay with a blocking function.
 - [engines.py](engines.py) compares maps with the engine's own calls on the same cluster. Traffic counts once for each

@@ -1,6 +1,6 @@
 """The rows of the tables: what is compared with what.
 
-For each key, `workloads.py` or `shapes.py` has a function, unless the row's group is one of the `PROGRAMS`.
+For each key, `workloads.py` or `shapes.py` has a function, unless the row's group is in `PROGRAMS` or `SCRIPTS`.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ PROGRAMS = {
     "over_ssh": "engines ssh",
 }
 """For these groups, one program runs all sides and rounds. It prints a line `KEY SIDE VALUE` for each sample."""
+SCRIPTS = dict.fromkeys(["loops", "records", "records_cell"], "loops.py")
+"""For these groups, another script takes the place of `workloads.py`."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +67,7 @@ class Row:
 
 
 FORKS = "`Pool` only forks the program."
-EACH_MAP = "Each map sends the current variables and settings, and observes files."
+EACH_MAP = "Each map sends the current variables and settings."
 INHERITS = "RustRay sends the variable. `Pool` inherits it, and sees no later change."
 COMPARES = "Each call looks for changes. Ray keeps the first value."
 ALL = "pool dask ray frisky"
@@ -73,6 +75,17 @@ ALL = "pool dask ray frisky"
 
 def _map(key: str, title: str, *, once: bool = False, in_readme: bool = False, reason: str = "") -> Row:
     return Row(key, title, "s", group=key, rivals="pool", once=once, in_readme=in_readme, reason=reason)
+
+
+def _loop(key: str, title: str, *, in_readme: bool = False) -> Row:
+    return Row(key, title, "ms", "loops", "loky", in_readme=in_readme, reason=EACH_MAP)
+
+
+def _drop_ins(key: str, title: str) -> list[Row]:
+    return [
+        _loop(f"{key}_executor", f"{title}, with our `Executor`"),
+        _loop(f"{key}_joblib", f"{title}, with our joblib backend"),
+    ]
 
 
 def _reading(key: str, action: str, *, in_readme: bool = False) -> Row:
@@ -112,11 +125,22 @@ SECTIONS = {
         Row("image_2k", "a filter on a 2K image", "s", "images", "one_core", once=True),
         Row("image_4k", "a filter on a 4K image", "s", "images", "one_core", once=True),
     ],
+    "Optimisers and samplers": [
+        _loop("emcee_map", "a step of emcee: two maps of 16 short calls", in_readme=True),
+        _loop("evolution_map", "a step of SciPy's `differential_evolution`"),
+        _loop("milliseconds_map", "a map of 32 calls of 1 ms"),
+        _loop("parameter_map", "a map of 32 tiny calls with a new parameter"),
+        *_drop_ins("emcee", "a step of emcee"),
+        *_drop_ins("evolution", "a step of `differential_evolution`"),
+        *_drop_ins("neat", "150 genomes of NEAT"),
+        Row("records_map", "a map that reads 200,000 records", "ms", "records", "loky"),
+        Row("records_memory", "further memory of all processes for this map", "MiB", "records", "loky"),
+        Row("dict_pool", "40 calls that read a dict of 100,000 keys, with our `Pool`", "ms", "records", "loky"),
+        Row("dict_joblib", "40 calls that read this dict, with our joblib backend", "ms", "records", "loky"),
+        Row("records_cell", "a cell that reads 200,000 records", "ms", "records_cell", "loky",
+            reason="The worker compares the records before and after the cell, because changes come back."),
+    ],
     "Maps": [
-        _map("small_maps", "100 maps of 32 tiny calls, as an optimiser makes them", in_readme=True, reason=EACH_MAP),
-        Row("small_maps_in_kernel", "100 maps of 32 tiny calls in a Jupyter kernel", "s", "small_maps", "pool",
-            reason=EACH_MAP),
-        _map("small_maps_with_array", "30 maps of 32 calls that read an array of 8 MB", reason=EACH_MAP),
         Row("tiny_map", "a map of 500,000 tiny calls", "s", "maps", "pool", reason="`Pool` has its loop in C."),
         Row("cell_map", "`%%remote --map` of 50,000 tiny elements", "s", "cells", "pool",
             reason="Each element runs a cell, with its own variables."),

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import pandas as pd
-from systems import WORKERS, Kernel, Pool, RayApi, System, wait_until_idle
+from systems import WORKERS, Pool, RayApi, System, wait_until_idle
 
 size = 1.0
 data: Any = None
@@ -51,43 +51,6 @@ def timed(side: str, work: Callable[[System], object], expected: object, workers
         seconds = time.perf_counter() - began
     assert np.array_equal(result, expected), "wrong result"  # type: ignore[arg-type]
     return seconds
-
-
-def square(number: int) -> int:
-    return number * number
-
-
-def _repeated(function: Callable[[int], object], maps: int, system: System) -> object:
-    """Run maps of 32 calls, one after another. Each has new inputs, as in an optimiser."""
-    return [system.map(function, list(range(step, step + 32))) for step in range(maps)][-1]
-
-
-def small_maps(side: str) -> float:
-    maps = scaled(100)
-    expected = [square(number) for number in range(maps - 1, maps + 31)]
-    return timed(side, partial(_repeated, square, maps), expected)
-
-
-def small_maps_in_kernel(side: str) -> float:
-    if side == "pool":
-        return small_maps(side)
-    with contextlib.closing(Kernel()) as kernel:
-        kernel.run("def square(number): return number * number\nrustray.map(square, range(32))")
-        began = time.perf_counter()
-        kernel.run(f"for step in range({scaled(100)}): rustray.map(square, list(range(step, step + 32)))")
-        return time.perf_counter() - began
-
-
-def loss(shift: int) -> float:
-    return float(data @ data + shift * (data.sum() + data.max() - data.min()))
-
-
-def small_maps_with_array(side: str) -> float:
-    global data
-    data = np.random.default_rng(0).random(1_000_000)
-    maps = scaled(30)
-    expected = [loss(number) for number in range(maps - 1, maps + 31)]
-    return timed(side, partial(_repeated, loss, maps), expected)
 
 
 def norm(row: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import glob
+import inspect
 import os
 import sys
 from collections.abc import Callable
@@ -11,6 +12,8 @@ from typing import Any
 
 from rustray._base import patches
 from rustray._base.patches import Listener
+
+_CONVERTERS = os.fsencode, os.path.expanduser
 
 
 class _Reported:
@@ -61,11 +64,17 @@ def _report_conversions(listener: Listener) -> None:
     They may have imported these functions by name. So the patch is in `os.fspath`, which both functions call.
     """
     fspath = os.fspath
+    # `os.path.join` calls it for each part. The line of a frame is much faster to read than its code.
+    callers = [inspect.unwrap(function).__code__ for function in _CONVERTERS]
+    lines = {line for code in callers for _start, _end, line in code.co_lines()}
 
     @functools.wraps(fspath)
     def reported(path: Any) -> Any:
-        caller = sys._getframe().f_back
-        if caller is not None and caller.f_code.co_name in ("expanduser", "fsencode"):
+        try:
+            caller = sys._getframe(1)
+        except ValueError:  # compiled code has started this thread
+            return fspath(path)
+        if caller.f_lineno in lines and caller.f_code in callers:
             listener("os.fspath", (path,), caller.f_back)
         return fspath(path)
 

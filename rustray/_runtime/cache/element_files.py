@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import posix
+import re
 import stat
 import time
 
@@ -26,6 +27,8 @@ from rustray._runtime.cache.stamps import (
     Use,
     parent,
 )
+
+_OF_TOOL = re.compile(r"(^|/)(\.\w|__pycache__/)|\.lock$")
 
 
 class ElementFiles:
@@ -114,6 +117,11 @@ class ElementFiles:
         if use in WRITES:
             return sum(self._size(path) for path, written in self._outputs.copy().items() if written is use)
         return sum(self._size(path) for read, path in self._inputs.copy() if read is use)
+
+    def replaced(self) -> list[str]:
+        """Return the files that have got a whole new content, without empty files and the hidden caches of tools."""
+        written = [path for path, use in self._outputs.copy().items() if use is Use.WRITTEN]
+        return [path for path in written if not _OF_TOOL.search(path) and self._size(path)]
 
     def has_changed_file(self, most_bytes: int) -> bool:
         """Return whether a file of at most this size has changed since compiled code got its path."""

@@ -40,6 +40,7 @@ _EVENTS = frozenset(
     {*_USES, *_PROGRAMS, "open", "os.link", "os.remove", "os.rename", "os.symlink", "sqlite3.connect"}
 )
 _STANDARD = os.path.dirname(os.__file__) + os.sep
+_IMPORT_SYSTEM = importlib.__import__.__globals__
 _READERS_OF_CODE = frozenset({"inspect", "traceback", "warnings", "_py_warnings", "zipimport"})
 _CALLERS_OF_USER_CODE = (
     "rustray._pickling.integrations.",
@@ -190,18 +191,25 @@ def _absolute(name: Any) -> str:
 
 def _is_machinery(event: str, frame: FrameType | None) -> bool:
     """Return whether the event comes from RustRay, from the search for code, or from the import of a library."""
+    # Each read of `f_code` is an audit event, and so it is slow. `f_globals` decides most cases.
     module = ""
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
-        if not frame.f_code.co_filename.startswith((_STANDARD, "<frozen")):
-            break
         if module.partition(".")[0] not in sys.stdlib_module_names:  # site-packages may be in Python's folder
             break
-        if _is_detail_of_python(event, module, frame):
+        code = frame.f_code
+        if not code.co_filename.startswith((_STANDARD, "<frozen")):
+            break
+        if _is_detail_of_python(event, module, code.co_name, frame):
             return True
         frame = frame.f_back
     if module.startswith("rustray.") and not module.startswith(_CALLERS_OF_USER_CODE):
         return True
+    importer = frame
+    while importer is not None and importer.f_globals is not _IMPORT_SYSTEM:
+        importer = importer.f_back
+    if importer is None:
+        return False
     while frame is not None and frame.f_code.co_name != "<module>":
         frame = frame.f_back
     if frame is None or frame.f_back is None:
@@ -210,9 +218,8 @@ def _is_machinery(event: str, frame: FrameType | None) -> bool:
     return is_import and _is_installed(frame.f_code.co_filename)
 
 
-def _is_detail_of_python(event: str, module: str, frame: FrameType) -> bool:
+def _is_detail_of_python(event: str, module: str, function: str, frame: FrameType) -> bool:
     """Return whether this frame of the standard library uses paths that are not the element's data."""
-    function = frame.f_code.co_name
     if event == "os.fspath":  # the standard library reports what it opens
         return module in ("os", "posixpath", "subprocess", "tempfile") or module.startswith("pathlib")
     if module == "linecache":

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -58,6 +59,8 @@ class FileReport(NamedTuple):
         The reasons why the values at some positions must not be saved.
     has_unseen_reads, has_unseen_writes
         Whether the process has read or written bytes that the files from Python's `open` do not explain.
+    replaced, worker
+        See `ElementFiles.replaced`, and the identity of the thread that has written them. They are only for a note.
     """
 
     batch: bytes
@@ -68,6 +71,8 @@ class FileReport(NamedTuple):
     kept: KeptFiles | None = None
     has_unseen_reads: bool = False
     has_unseen_writes: bool = False
+    replaced: Collection[str] = ()
+    worker: str = ""
 
 
 class Observer:
@@ -85,6 +90,7 @@ class Observer:
             time.sleep(FINE_TICK_S)
         self.loaded: Stamps = {}
         self.memos: dict[CodeType | None, Memo] = {}
+        self.worker = f"{os.uname().nodename} {threading.get_native_id()}"
         self._id = os.urandom(8)
         self._holders: set[Holder] = set()
         self._kept: Stamps = {}
@@ -206,6 +212,8 @@ class BatchFiles:
             kept=self.observer.kept_files(_inputs(stamps.values()), has_changed),
             has_unseen_reads=has_unseen_reads,
             has_unseen_writes=has_unseen_writes,
+            replaced={path for files in stamps for path in files.replaced()},
+            worker=self.observer.worker,
         )
 
     def _unseen(self, elements: set[ElementFiles]) -> tuple[bool, bool]:

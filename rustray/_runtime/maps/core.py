@@ -35,6 +35,7 @@ from rustray._runtime.maps.limits import (
     RateLimit,
     WorkerShortage,
 )
+from rustray._runtime.maps.overwrites import Overwrites
 from rustray._runtime.maps.plan import FIRST_ELEMENTS, Batch, OutOfMemory, Plan
 from rustray._runtime.maps.records import Advice, Chunk, Outcome, Piece, Status
 
@@ -105,6 +106,7 @@ class MapCore:
         self._max_retries = math.inf if max_retries < 0 else max_retries
         self._rate = RateLimit(rules.max_rate) if rules.max_rate else None
         self._backoff = Backoff[Chunk](rules.retry_delay, seed)
+        self._overwrites = Overwrites()
         self._halving = Halving(plan)
         self._large = LargeElements(plan)
         self._shortage = WorkerShortage(plan)
@@ -291,6 +293,8 @@ class MapCore:
         self._deliver(event.batch, positions, outcome, event.ref)
         if outcome.changed:
             self._actions.append(events.Note(changed_note(outcome.changed)))
+        if (files := outcome.reads) and (note := self._overwrites.note_for(files.worker, files.replaced)):
+            self._actions.append(events.Note(note))
         if outcome.has_failed_to_load:
             self._stop(Status.NOT_LOADED)
         elif event.is_cancelled:

@@ -1,0 +1,29 @@
+"""Notices when elements in different workers replace the same file, such as a chunk of a Zarr array."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+MAX_FILES = 100_000
+NOTE = (
+    "Elements in different workers have replaced the file {}, so some of their writes may be lost. Give each element "
+    "its own file, or its own chunks of a Zarr array. Or return the values, and write them in your program."
+)
+
+
+class Overwrites:
+    def __init__(self) -> None:
+        self._writers: dict[str, str] = {}
+        self._has_note = False
+
+    def note_for(self, worker: str, paths: Iterable[str]) -> str | None:
+        """Record the files that a worker has replaced. Return a note only for the first conflict of the map."""
+        if self._has_note:
+            return None
+        if len(self._writers) > MAX_FILES:
+            self._writers.clear()
+        for path in sorted(paths):
+            if self._writers.setdefault(path, worker) != worker:
+                self._has_note = True
+                return NOTE.format(path)
+        return None
