@@ -80,7 +80,9 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Return how many tasks can run at the same time. -1 stands for all CPUs to which the cluster can grow."""
         if n_jobs == 0:
-            raise ValueError("n_jobs=0 is not allowed. Use n_jobs=-1 for all CPUs of the cluster.")
+            raise ValueError(
+                "n_jobs == 0 in Parallel has no meaning. Use n_jobs=-1 for all CPUs of the cluster."
+            )
         if n_jobs is None or n_jobs > 0:
             return n_jobs or 1
         # With one job, joblib computes in the program, which may be on a login node.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import ModuleType
 
 is_worker = False
 publish: Callable[..., None]
@@ -11,6 +12,6 @@ current_task: Callable[[], object]
 """Returns the task that the calling thread runs, or None."""
 is_in_map: Callable[[], bool]
 """Returns whether the caller works for an element of a map, also in a thread that the element has started."""
-import_joblib_backend: Callable[[], object]
+import_joblib_backend: Callable[[], ModuleType]
 send_record: Callable[[str], bool]
 """Sends a log record of the running task, as JSON. Returns False if there is no task."""

@@ -1,4 +1,4 @@
-"""joblib: `parallel_config("rustray")` works in a task, although only the program has imported the backend."""
+"""joblib: a task can select "rustray", although only the program has imported the backend."""
 
 from __future__ import annotations
 
@@ -9,6 +9,10 @@ from rustray._pickling.integrations import host
 
 
 def set_up_worker() -> None:
-    backends = getattr(sys.modules["joblib.parallel"], "EXTERNAL_BACKENDS", {})
+    backends = getattr(sys.modules["joblib.parallel"], "BACKENDS", {})
     for name in "rustray", "ray":
-        patches.set_item("EXTERNAL_BACKENDS", backends, name, host.import_joblib_backend)
+        patches.set_item("BACKENDS", backends, name, _create_backend)
+
+
+def _create_backend(**arguments: object) -> object:
+    return host.import_joblib_backend().RustRayBackend(**arguments)

@@ -37,7 +37,7 @@ def install(
     send_record: Callable[[str], bool],
     current_task: Callable[[], object],
     is_in_map: Callable[[], bool],
-    import_joblib_backend: Callable[[], object],
+    import_joblib_backend: Callable[[], ModuleType],
 ) -> None:
     """Call this in each worker and warm zygote. `host` describes the parameters."""
     host.is_worker = True

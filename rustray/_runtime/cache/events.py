@@ -95,7 +95,10 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
     if _is_machinery(event, caller):
         return
     try:
-        uses = [(use, _absolute(name)) for use, name in _uses(event, args)]
+        if event == "os.stat":  # the most frequent event needs no generator
+            uses = [(_USES[event], _absolute(args[0] or "."))]
+        else:
+            uses = [(use, _absolute(name)) for use, name in _uses(event, args)]
         if event == "os.scandir" and (expression := _glob_expression(caller)):
             uses = [(Use.MATCHED, folder + MATCHING + expression) for _use, folder in uses]
         for observation in observations():
@@ -195,6 +198,9 @@ def _is_machinery(event: str, frame: FrameType | None) -> bool:
     module = ""
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
+        if module == "genericpath":  # it has `exists` and `getsize`, and no detail of Python
+            frame = frame.f_back
+            continue
         if module.partition(".")[0] not in sys.stdlib_module_names:  # site-packages may be in Python's folder
             break
         code = frame.f_code
