@@ -1,0 +1,96 @@
+"""Gives the owner of a map the hashes that resume will compare. Only the driver has the variables and the inputs.
+
+A quick map must not pay for this. So while the driver waits, and cannot change them, nothing is hashed before it is
+needed.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+
+from rustray._runtime.cache.baselines import Baselines
+from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.maps.history import saver
+from rustray._runtime.maps.history.messages import Description, Identity, InputKeys
+from rustray._runtime.maps.saved import Record
+from rustray._runtime.maps.saving import ChunkInputs
+from rustray._runtime.maps.stamping import SLOW_SHARE
+
+Send = Callable[[Description], bool]
+"""See `RunSaver.describe`."""
+
+
+class Describer:
+    """`identity` is slow. `snapshot_s` is the time that the snapshot of the variables has taken."""
+
+    def __init__(self, identity: Callable[[], Identity], baselines: Baselines, snapshot_s: float) -> None:
+        self._identity = identity
+        self._baselines = baselines
+        self._chunks: deque[tuple[ChunkInputs, Mapping[int, Record]]] = deque()
+        self._described = 0
+        self._has_begun = False
+        self._started = time.monotonic()
+        # Hashing large variables takes a few times as long as their snapshot.
+        self._due = self._started + max(saver.SAVE_S, SLOW_SHARE * snapshot_s)
+        self._spent_s = 0.0
+        self.work_s = 0.0
+
+    def add(self, inputs: ChunkInputs, reused: Mapping[int, Record]) -> None:
+        if inputs.keys is not None:  # the cache drops the strings of the keys that it has saved
+            inputs = dataclasses.replace(inputs, keys=inputs.keys.copy())
+        if inputs.indices:
+            self._chunks.append((inputs, reused))
+
+    def send_due(self, send: Send) -> None:
+        """Hash inputs for one part in `SLOW_SHARE` of the time. They stay far ahead of slow elements."""
+        now = time.monotonic()
+        if self._chunks and now >= self._due:
+            self._due = now + saver.SAVE_S
+            seconds = max(now - self._started, self.work_s) / SLOW_SHARE - self._spent_s
+            if seconds > 0:
+                self.send(send, seconds=min(seconds, saver.SAVE_S))
+
+    def send(
+        self, send: Send, *, seconds: float = math.inf, count: float = math.inf, saves_now: bool = False
+    ) -> bool:
+        """Describe the first `count` inputs of the map, for at most `seconds`. After an interrupt, call it again."""
+        description = Description(saves_now=saves_now)
+        if not self._has_begun:
+            description.identity = self._identity()
+        began = time.thread_time()
+        described = self._described
+        for inputs, reused in self._chunks:
+            if described >= count or time.thread_time() > began + seconds:
+                break
+            evidence = {}
+            if described == inputs.indices.start and reused:
+                evidence = {index: record.files for index, record in reused.items()}
+                description.continued = self._baselines.continued()
+            keys: list[Key] = []
+            names = inputs.values
+            if not inputs.is_numeric:
+                keys = _keys(inputs, range(described, int(min(count, inputs.indices.stop))), began + seconds)
+                names = [key.name for key in keys]
+            description.inputs.append(InputKeys(described, inputs.streams, names, keys, evidence))
+            described += len(names)
+        answer = send(description)
+        self._spent_s += time.thread_time() - began
+        self._has_begun = True
+        self._described = described
+        while self._chunks and self._chunks[0][0].indices.stop <= described:
+            self._chunks.popleft()
+        return answer
+
+
+def _keys(inputs: ChunkInputs, indices: range, deadline: float) -> list[Key]:
+    """Return the keys of the first inputs, until this thread's CPU time reaches the deadline."""
+    keys: list[Key] = []
+    while len(keys) < len(indices):
+        keys += inputs.keys_of(indices[len(keys) : len(keys) + 1 + len(keys) // 4])
+        if time.thread_time() > deadline:
+            break
+    return keys

@@ -1,0 +1,313 @@
+"""Turns the ended elements of a job into the segments of its run."""
+
+from __future__ import annotations
+
+import contextlib
+from bisect import bisect_left, bisect_right
+from collections import Counter, deque
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from rustray._base.errors import RustRayError
+from rustray._runtime.cache.baselines import Baselines
+from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.cache.observer import FileReport
+from rustray._runtime.cache.verdicts import Baseline, Evidence
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import Session
+from rustray._runtime.maps.file_access import FileAccess
+from rustray._runtime.maps.history import segments
+from rustray._runtime.maps.history.messages import Description, Identity
+from rustray._runtime.maps.history.segments import Attachment, Segment
+from rustray._runtime.maps.history.writer import RunWriter
+from rustray._runtime.maps.inputs import KEPT_BYTES
+from rustray._runtime.maps.records import Item, Origin, Outcome, Piece, Rows, decode
+from rustray._runtime.maps.saved import Finished, live_part, needs_cluster
+from rustray._runtime.maps.stamping import Stamper
+
+SEGMENT_BYTES = 1 << 20
+SEGMENT_ELEMENTS = 10_000
+"""A segment ends at one of these limits, because damage costs a whole segment."""
+
+
+@dataclass
+class _Inputs:
+    """The inputs of a chunk. `names` has the first of them, as far as the driver has sent their hashes."""
+
+    first: int
+    labels: Sequence[object] | Rows
+    streams: bytes = b""
+    names: Sequence[Any] = ()
+    keys: dict[int, Key] = field(default_factory=dict)
+    evidence: dict[int, Evidence] = field(default_factory=dict)
+    has_saved_rows: bool = False
+
+
+def _part(piece: Piece, start: int, stop: int | None) -> Piece:
+    return piece._replace(indices=piece.indices[start:stop], offset=piece.offset + start)
+
+
+def _pick(column: Sequence[Any], first: int, indices: Sequence[int]) -> Sequence[Any]:
+    if type(indices) is range:
+        return column[indices.start - first : indices.stop - first]
+    return [column[index - first] for index in indices]
+
+
+class ElementSaver:
+    """The methods raise OSError and RustRayError.
+
+    Attributes
+    ----------
+    waiting
+        The pieces that wait for their hashes, or for time to save them.
+    most_bytes
+        No further segment is written once the values have this size.
+    can_resume
+        Whether a value is saved with its hashes. has_omitted: whether a value is left out because it has refs.
+    reasons
+        Why some values cannot be resumed.
+    """
+
+    def __init__(self, session: Session, writer: RunWriter) -> None:
+        self.waiting: deque[tuple[Piece, FileReport | None]] = deque()
+        self.stamper: Stamper | None = None
+        self.most_bytes = float("inf")
+        self.can_resume = False
+        self.has_omitted = False
+        self.reasons: dict[str, None] = {}
+        self._session = session
+        self._writer = writer
+        self._chunks: list[_Inputs] = []
+        self._count = 0
+        self._saved: list[Sequence[int]] = []
+        self._baselines: dict[bytes, Baseline] = {}
+
+    def add_labels(self, labels: Sequence[object] | Rows) -> None:
+        self._chunks.append(_Inputs(self._count, labels))
+        self._count += len(labels)
+
+    def identify(self, identity: Identity, access: FileAccess) -> None:
+        self._identities = identity.recorder.identities
+        files = identity.recorder.new_files()
+        self.stamper = Stamper(files, Baselines(None), access, may_pause=not identity.is_urgent)
+
+    def add_keys(self, description: Description) -> None:
+        assert self.stamper is not None
+        self.stamper.baselines.continue_runs(description.continued)
+        for first, streams, names, keys, evidence in description.inputs:
+            if first >= self._count:  # an interrupt has kept the driver from sending this chunk
+                continue
+            inputs = self._inputs_of(first)
+            inputs.streams = streams
+            if first > inputs.first:
+                names = [*inputs.names[: first - inputs.first], *names]
+            inputs.names = names
+            inputs.keys.update(enumerate(keys, first))
+            inputs.evidence.update(evidence)
+            for index, files in evidence.items():
+                if files.stamps or files.folders:
+                    self.stamper.files.add_saved(index, files)
+
+    def _inputs_of(self, index: int) -> _Inputs:
+        return self._chunks[bisect_right(self._chunks, index, key=lambda inputs: inputs.first) - 1]
+
+    def all_addresses(self) -> Counter[bytes]:
+        addresses: Counter[bytes] = Counter()
+        for inputs in self._chunks:
+            indices = range(inputs.first, inputs.first + len(inputs.names))
+            addresses.update(segments.addresses_of(inputs.streams, indices, inputs.names))
+        return addresses
+
+    # -- elements with hashes --------------------------------------------------------------------------
+
+    def save_some(self, most: int) -> int:
+        """Begin to save at most this many of the oldest elements, without waiting. Return their number."""
+        assert self.stamper is not None
+        count = self._begin(self.stamper, most)
+        self.stamper.poll()
+        self._write_stamped(self.stamper)
+        return count
+
+    def save_all(self, *, is_last: bool) -> None:
+        """Save all elements that have hashes. `is_last` is False if other elements may still be running."""
+        if self.stamper is None:
+            return
+        if not self._writer.problem:
+            self.waiting = deque(sorted(self.waiting, key=lambda entry: not self._described(entry[0])))
+            self._begin(self.stamper, self._count)
+        self.stamper.drain(is_last=is_last)
+        self._write_stamped(self.stamper)
+
+    def _described(self, piece: Piece) -> int:
+        """Return how many of the first elements of a piece have hashes."""
+        inputs = self._inputs_of(piece.indices[0])
+        return bisect_left(piece.indices, inputs.first + len(inputs.names))
+
+    def _begin(self, stamper: Stamper, most: int) -> int:
+        begun = 0
+        while self.waiting:
+            piece, report = self.waiting[0]
+            count = min(self._described(piece), most - begun)
+            if not count:
+                break
+            part = _part(piece, 0, count)
+            inputs = self._inputs_of(piece.indices[0])
+            keys = []
+            if inputs.keys:
+                keys = [inputs.keys[index] for index in part.indices]
+            finished = Finished(part, report, keys)
+            if report is not None:
+                stamper.add(finished)
+            elif all(index in inputs.evidence for index in part.indices):
+                self._write_baselines(stamper)
+                self._write(finished, [inputs.evidence[index] for index in part.indices])
+            else:  # a worker has crashed, or the user has passed these values
+                self._write(finished, ())
+            if count < len(piece.indices):
+                self.waiting[0] = _part(piece, count, None), report
+            else:
+                self.waiting.popleft()
+            if keys:
+                for index in part.indices:
+                    del inputs.keys[index]  # the strings of an iterator may not fit into memory
+            begun += count
+        return begun
+
+    def _write_stamped(self, stamper: Stamper) -> None:
+        if stamper.ready or self._writer.exists:
+            self._write_baselines(stamper)
+        while stamper.ready:
+            self._write(*stamper.ready[0])
+            del stamper.ready[0]
+
+    def _write_baselines(self, stamper: Stamper) -> None:
+        baselines = stamper.baselines.not_empty()
+        if baselines != self._baselines:
+            self._writer.create()
+            segments.write_baselines(self._writer.folder, baselines)
+            self._baselines = baselines
+
+    # -- segments --------------------------------------------------------------------------------------
+
+    def save_without_hashes(self, pieces: Sequence[Piece]) -> None:
+        """Save the pieces that are not saved yet. Resume cannot use them, but the user can."""
+        saved = {index for indices in self._saved for index in indices}
+        for piece in pieces:
+            # The saved elements of a piece are its first ones.
+            rest = _part(piece, sum(index in saved for index in piece.indices), None)
+            if rest.indices:
+                self._write(Finished(rest, None, ()), ())
+
+    def _write(self, finished: Finished, files: Sequence[Evidence]) -> None:
+        piece, report, keys = finished
+        writer = self._writer
+        if writer.problem or writer.size >= self.most_bytes:
+            return
+        # A large outcome is read again here. The user may have changed the values from the first read.
+        outcome = decode(piece.outcome)
+        for start, stop in _extents(piece, outcome):
+            part = _part(piece, start, stop)
+            segment = self._segment(part, outcome)
+            if files:
+                self._add_hashes(segment, Finished(part, report, keys[start:stop]), files[start:stop])
+            is_copy = piece.origin in (Origin.RESUMED, Origin.EARLIER)
+            if writer.size >= self.most_bytes or not writer.append(segments.pack(segment), is_copy=is_copy):
+                return
+            self._saved.append(part.indices)
+            self.can_resume |= len(segment.names) > len(segment.unusable)
+
+    def _segment(self, piece: Piece, outcome: Outcome) -> Segment:
+        indices = piece.indices
+        positions = slice(piece.offset, piece.offset + len(indices))
+        segment = Segment(
+            indices=indices,
+            labels=self._labels(indices),
+            values=outcome.values[positions],
+            seconds=outcome.seconds[positions],
+            errors={index: piece.errors[index] for index in piece.errors.keys() & indices},
+            drawn={index: outcome.drawn[index] for index in outcome.drawn.keys() & indices},
+            origin=piece.origin,
+        )
+        segment.unusable.update(segment.errors)
+        if outcome.is_plain:
+            return segment
+        for at, (index, value) in enumerate(zip(indices, segment.values, strict=True)):
+            if type(value) is Item and (live := live_part(value)):
+                self.reasons[f"the result contains {live}"] = None
+                segment.unusable.add(index)
+                if needs_cluster(value):
+                    segment.values[at] = None
+                    segment.omitted.add(index)
+                    self.has_omitted = True
+        return segment
+
+    def _add_hashes(self, segment: Segment, finished: Finished, files: Sequence[Evidence]) -> None:
+        piece, report, keys = finished
+        indices = piece.indices
+        inputs = self._inputs_of(indices[0])
+        segment.names = _pick(inputs.names, inputs.first, indices)
+        segment.streams = inputs.streams
+        segment.files = files
+        if self._identities:
+            segment.identities = dict.fromkeys(indices, self._identities)
+        for index, key in zip(indices, keys, strict=False):
+            if key.code:
+                segment.codes[index] = key.code
+            if key.identities:
+                segment.identities[index] = key.identities
+        if report is not None:
+            for position, reason in report.refused.items():
+                at = position - piece.offset
+                if 0 <= at < len(indices) and indices[at] not in segment.errors:
+                    segment.unusable.add(indices[at])
+                    self.reasons[reason] = None
+
+    def _labels(self, indices: Sequence[int]) -> Sequence[object]:
+        """Large inputs are left out. They have their position instead."""
+        inputs = self._inputs_of(indices[0])
+        if isinstance(inputs.labels, Rows):
+            self._save_rows(inputs, inputs.labels)
+            return [f"element {index}" for index in indices]
+        labels = list(_pick(inputs.labels, inputs.first, indices))
+        if {Item, ObjectRef} & set(map(type, labels)):
+            for at, label in enumerate(labels):
+                is_large = type(label) is Item and (label.refs or label.size > KEPT_BYTES)
+                if is_large or type(label) is ObjectRef:
+                    labels[at] = f"element {indices[at]}"
+        return labels
+
+    def _save_rows(self, inputs: _Inputs, rows: Rows) -> None:
+        if inputs.has_saved_rows or not isinstance(rows.array, ObjectRef):
+            return
+        inputs.has_saved_rows = True
+        with contextlib.suppress(RustRayError):  # the values matter more than their labels
+            array = stored_item(self._session, rows.array)
+            if array is not None and array.size <= SEGMENT_BYTES:
+                self._writer.append(segments.pack(Attachment(segments.ROWS, [inputs.first, array])))
+
+
+def stored_item(session: Session, ref: ObjectRef) -> Item | None:
+    """Return the pickle of an object. None if it is an error, or if this node has no space for it."""
+    parts = session.reader.packed(ref)
+    if parts is None:
+        return None
+    data, buffers = parts
+    return Item(bytes(data), buffers, [])
+
+
+def _extents(piece: Piece, outcome: Outcome) -> Iterator[tuple[int, int]]:
+    """Divide the positions in a piece into segments."""
+    count = len(piece.indices)
+    start = 0
+    if outcome.size > SEGMENT_BYTES:
+        size = 0
+        for stop, value in enumerate(outcome.values[piece.offset : piece.offset + count], 1):
+            if type(value) is Item:
+                size += value.size
+            if size >= SEGMENT_BYTES:
+                yield start, stop
+                start = stop
+                size = 0
+    for first in range(start, count, SEGMENT_ELEMENTS):
+        yield first, min(first + SEGMENT_ELEMENTS, count)

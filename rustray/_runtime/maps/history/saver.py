@@ -1,0 +1,339 @@
+"""Decides when the owner of a job saves its run, and what remains of it. The package has the rules."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import threading
+import time
+from collections.abc import Iterator, Sequence
+
+from rustray._base.metrics.runs import QUICK_S
+from rustray._runtime.cache.fingerprints import compare_variables
+from rustray._runtime.cache.verdicts import State
+from rustray._runtime.client.objects import ObjectRef, error_of, is_ready, size_of
+from rustray._runtime.client.session import Session
+from rustray._runtime.console.output import TaskLog
+from rustray._runtime.maps.file_access import owner_access
+from rustray._runtime.maps.history import segments
+from rustray._runtime.maps.history.elements import ElementSaver, stored_item
+from rustray._runtime.maps.history.messages import Description, Identity, Saved
+from rustray._runtime.maps.history.resume import is_same_program
+from rustray._runtime.maps.history.segments import Attachment
+from rustray._runtime.maps.history.writer import RunWriter
+from rustray._runtime.maps.records import Chunk, Item, MapRequest, Origin, Outcome, Piece, Rows
+from rustray._runtime.maps.saved import needs_cluster
+from rustray._runtime.maps.stamping import SLOW_SHARE
+from rustray._runtime.maps.tracker import RunTracker
+from rustray._storage.durable.runs import BASELINES, RECEIVED, RELEASED, VALUES, StoredRun, read_all
+
+SAVE_S = 0.5
+"""The time between two saves. Less work than this is not worth a save."""
+TURN_S = 0.05
+"""The job's thread saves for about this long, and then starts batches again."""
+LONG_S = 60.0
+FINISHED_BYTES = 100_000_000
+"""A finished run that took longer than `LONG_S` keeps this many bytes of values."""
+MAX_COMPARED = 20
+"""An attempt can replace this many earlier ones, besides those that it resumes. A loop may have left thousands."""
+MAX_SUCCESSES = 100
+"""A series keeps its successful runs without values for this many attempts."""
+
+
+class RunSaver:
+    """Saves one cell or map. Any thread may call the methods, and they may wait for the disk."""
+
+    def __init__(self, session: Session, request: MapRequest, tracker: RunTracker) -> None:
+        self._session = session
+        self._tracker = tracker
+        self._is_listed = bool(request.program)
+        # The request has the variables, so it must not stay.
+        self._access = functools.partial(
+            owner_access, session, request.options, request.environment, request.process_context
+        )
+        self._writer = RunWriter(request.destination, request.layout, tracker)
+        self._elements = ElementSaver(session, self._writer)
+        self._lock = threading.Lock()
+        self._identity: Identity | None = None
+        self._due = time.monotonic() + SAVE_S
+        self._work_s = 0.0
+        self._spent_s = 0.0
+        self._element_s = 0.002  # the cost of saving one element, until it is measured
+        self._has_resumed = False
+        self._has_new_copies = False
+        self._follows_failure = False
+        self._is_received = False
+        self._is_complete = False
+
+    @property
+    def problem(self) -> str:
+        return self._writer.problem
+
+    # -- while the job runs ----------------------------------------------------------------------------
+
+    def add_inputs(self, chunk: Chunk) -> None:
+        with self._lock:
+            self._elements.add_labels(chunk.labels)
+            if chunk.description is not None:
+                self._take(chunk.description)
+                chunk.description = None
+
+    def describe(self, description: Description) -> bool:
+        """Take hashes from the driver. Return whether the run may replace an attempt, for which it needs all hashes."""
+        with self._lock:
+            self._take(description)
+            if description.saves_now:
+                with self._writer.guarded():
+                    self._elements.save_all(is_last=False)
+                self._writer.write_state()
+            return self._tracker.has_ended and any(not older.is_finished for older in self._comparable())
+
+    def _take(self, description: Description) -> None:
+        if self._is_received:  # another kernel has attached the run
+            return
+        if self._identity is None and (identity := description.identity) is not None:
+            self._identity = identity
+            self._elements.identify(identity, self._access(identity.recorder.folder, is_copy=identity.is_copy))
+            self._writer.signature = identity.signature
+            self.update_state()
+        self._elements.add_keys(description)
+
+    def add(self, piece: Piece, outcome: Outcome | None) -> None:
+        """Take ended elements. A reused piece has no `outcome`."""
+        report = None
+        if outcome is not None and (report := outcome.reads) is not None:
+            self._work_s += sum(outcome.seconds[piece.offset : piece.offset + len(piece.indices)])
+        if piece.origin in (Origin.RESUMED, Origin.EARLIER):
+            self._has_resumed = True
+            self._has_new_copies = True
+        if piece.indices and not self.problem:
+            with self._lock:
+                self._elements.waiting.append((piece, report))
+
+    def tick(self) -> None:
+        """Save what is due. The job calls this before each report."""
+        is_urgent = self._identity is not None and self._identity.is_urgent
+        if not is_urgent and time.monotonic() < self._due:
+            return
+        self._due = time.monotonic() + SAVE_S
+        with self._lock, self._writer.guarded():
+            self._save_affordable()
+        if self._writer.exists or self._is_worth_listing:
+            self._writer.renew_state()
+
+    @property
+    def _is_worth_listing(self) -> bool:
+        is_notable = self._tracker.seconds >= QUICK_S or self._follows_failure or self._tracker.has_failed
+        return self._is_listed and is_notable
+
+    def _save_affordable(self) -> None:
+        """Unless the user has asked for it, saving takes one part in `SLOW_SHARE` of the elements' own time."""
+        identity = self._identity
+        elements = self._elements
+        if self.problem:
+            elements.waiting.clear()
+        # As long as all values are reused, they are on the disk already.
+        if identity is None or not self._work_s or self.problem:
+            return
+        if not identity.is_requested and self._work_s < SAVE_S:
+            return
+        deadline = time.monotonic() + TURN_S
+        while True:
+            seconds = TURN_S
+            if not identity.is_requested:
+                seconds = min(seconds, self._work_s / SLOW_SHARE - self._spent_s)
+            began = time.thread_time()
+            count = elements.save_some(max(0, int(1 + seconds / self._element_s)))
+            if not count:
+                break
+            seconds = time.thread_time() - began
+            self._spent_s += seconds
+            self._element_s = max(seconds / count, self._element_s / 4)
+            if time.monotonic() > deadline and not identity.is_urgent:
+                self._due = 0.0
+                break
+        if self._has_new_copies and not elements.waiting and not self._tracker.expects_inputs:
+            self._has_new_copies = False
+            self._replace_older(is_success=False)
+
+    def end(self) -> bool:
+        """The job has ended. Return whether the disk has this run or an attempt that it may replace."""
+        writer = self._writer
+        older = writer.older_attempts()[:MAX_COMPARED]
+        if older and (latest := older[0].read()):
+            self._follows_failure = latest.run.state != "done" and not latest.run.is_active
+        if writer.exists or (self._identity is not None and self._identity.is_urgent):
+            with self._lock, writer.guarded():
+                self._save_affordable()
+        self.update_state()
+        writer.store.expire()
+        with_values = read_all(folder for folder in older if folder.has(VALUES))
+        return writer.exists or self._has_resumed or any(not run.is_finished for run in with_values)
+
+    def update_state(self) -> None:
+        if self._writer.exists or self._is_worth_listing:
+            self._writer.write_state()
+
+    # -- after its end ---------------------------------------------------------------------------------
+
+    def settle(self, is_success: bool, refs: Sequence[ObjectRef]) -> Saved:
+        """A driver has received the end of the run. `refs` are the results of a cell without `--map`."""
+        writer = self._writer
+        with self._lock:
+            if self._is_received:
+                return Saved()
+            elements = self._elements
+            notes = []
+            with writer.guarded():
+                if is_success:
+                    self._finish(refs)
+                elif not refs:
+                    self._save_rest()
+                    self._is_complete = not (self.problem or elements.has_omitted)
+                    notes = [f"Not saved for resume: {reason}." for reason in elements.reasons]
+            with contextlib.suppress(OSError):
+                self._replace_older(is_success)
+            self.update_state()
+            writer.mark(RECEIVED)
+            if not self._is_complete:
+                writer.mark(RELEASED)
+            self._is_received = True
+            self._identity = None
+            self._elements = ElementSaver(self._session, writer)  # the old one has inputs and values
+            return Saved(elements.can_resume or self._has_resumed, [*notes, *filter(None, [self.problem])])
+
+    def _save_rest(self) -> None:
+        elements = self._elements
+        elements.save_all(is_last=True)
+        elements.save_without_hashes([piece for piece, _report in elements.waiting])
+
+    def _finish(self, refs: Sequence[ObjectRef]) -> None:
+        writer = self._writer
+        elements = self._elements
+        # Resumed values never enter the cache, so this run has the only copy.
+        is_cache = self._has_resumed and writer.signature is not None and writer.signature.cache_key
+        is_long = self._is_listed and self._tracker.seconds > LONG_S
+        if not is_cache:
+            elements.most_bytes = 0
+            if is_long and sum(map(size_of, refs)) < FINISHED_BYTES:
+                elements.most_bytes = FINISHED_BYTES
+        if self._has_resumed:
+            writer.create()
+        # The baselines of a resumed run record its writes, which are no changes for the remaining older values.
+        if not self._is_complete and (elements.most_bytes or self._has_resumed):
+            self._save_rest()
+            self._is_complete = bool(elements.most_bytes) and self._save_results(refs)
+        if writer.size >= elements.most_bytes:
+            self._is_complete = False
+            if writer.size:
+                writer.truncate(int(elements.most_bytes))
+        if not writer.exists:
+            return
+        if not (self._is_worth_listing or self._has_resumed or writer.size):
+            writer.remove()
+        elif not (self._has_resumed or writer.size):
+            writer.folder.remove_file(BASELINES)
+        for older in read_all(writer.older_attempts()[MAX_SUCCESSES : MAX_SUCCESSES + MAX_COMPARED]):
+            if older.is_finished and not older.size:
+                older.folder.remove()
+
+    def _save_results(self, refs: Sequence[ObjectRef]) -> bool:
+        """Save the results of a cell without `--map`, if it is one. Return whether nothing of the run is missing."""
+        results: list[Item | bytes] = []
+        for ref in refs:
+            if not is_ready(ref):  # Dask cannot stop a running task
+                return False
+            result = error_of(ref) or stored_item(self._session, ref)
+            if result is None or (isinstance(result, Item) and needs_cluster(result)):
+                return False
+            results.append(result)
+        if results:
+            self._writer.append(segments.pack(Attachment(segments.RESULTS, results)))
+        return not (self.problem or self._elements.has_omitted)
+
+    def keep(
+        self,
+        labels: Sequence[Sequence[object] | Rows],
+        pieces: Sequence[Piece],
+        refs: Sequence[ObjectRef],
+        log: TaskLog,
+    ) -> bool:
+        """Save all results for a later kernel. Return whether the disk has them."""
+        writer = self._writer
+        with self._lock, writer.guarded():
+            if self._is_complete and writer.folder.has(VALUES):
+                return True
+            self._is_complete = False
+            writer.problem = ""  # the user may have made space
+            writer.exists = False  # or may have cleared this run
+            writer.create()
+            elements = self._elements
+            if self._is_received:
+                if self._tracker.has_failed and writer.size and not refs:
+                    return False  # it has saved what it can, or a newer attempt has replaced it
+                writer.truncate(0)
+                # Otherwise the run could evict its own values.
+                writer.folder.remove_file(RECEIVED)
+                elements = ElementSaver(self._session, writer)
+                for chunk in labels:
+                    elements.add_labels(chunk)
+            try:
+                elements.save_all(is_last=True)
+                elements.save_without_hashes(pieces)
+                if self._save_results(refs) and not elements.has_omitted:
+                    output = [(entry.kind, entry.text, entry.pid) for entry in log.entries]
+                    writer.append(segments.pack(Attachment(segments.OUTPUT, output)))
+                    writer.folder.remove_file(RELEASED)
+                    writer.folder.sync()
+                    self._is_complete = True
+            finally:
+                if self._is_received:
+                    writer.mark(RECEIVED)
+            self._replace_older(is_success=False)
+        return self._is_complete
+
+    def withdraw_receipt(self) -> None:
+        """The kernel has ended, and has had only the refs of this cell. So its values must not be evicted."""
+        with contextlib.suppress(OSError):
+            self._writer.folder.remove_file(RECEIVED)
+
+    def release(self) -> None:
+        """No later kernel needs this run."""
+        self._writer.mark(RELEASED)
+
+    # -- older attempts --------------------------------------------------------------------------------
+
+    def _comparable(self) -> Iterator[StoredRun]:
+        """Yield the ended attempts that have values, and the same variables."""
+        if self._identity is None:
+            return
+        own = self._identity.signature
+        resumed = tuple(self._identity.resumed)
+        for position, folder in enumerate(self._writer.older_attempts()):
+            is_resumed = folder.name.endswith(resumed)
+            if not ((is_resumed or position < MAX_COMPARED) and folder.has(VALUES)):
+                continue
+            older = folder.read()
+            if older is None or older.run.is_active or (signature := older.state.signature) is None:
+                continue
+            is_equal = compare_variables(signature.variables, own.variables).state is State.SAME
+            if is_resumed or (is_equal and is_same_program(signature, own)):
+                yield older
+
+    def _replace_older(self, is_success: bool) -> None:
+        """After a success, the driver has all values. So unfinished attempts go even if this run keeps nothing."""
+        writer = self._writer
+        on_disk = functools.cache(lambda: segments.saved_addresses(writer.folder))
+        in_driver = functools.cache(self._elements.all_addresses)
+        for older in self._comparable():
+            if older.is_finished and not writer.size:
+                continue
+            addresses = segments.saved_addresses(older.folder)
+            if not addresses:  # it has only errors, or values without hashes
+                continue
+            if is_success and not older.is_finished:
+                if addresses <= in_driver():
+                    writer.replace(older.folder)
+            elif addresses <= on_disk():
+                writer.folder.sync()
+                writer.replace(older.folder)

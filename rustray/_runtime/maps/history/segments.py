@@ -1,0 +1,171 @@
+"""The records in the files of a run. They have only built-in types, so they do not depend on our modules."""
+
+from __future__ import annotations
+
+import marshal
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import msgspec
+
+from rustray._runtime.cache.verdicts import Baseline, Evidence
+from rustray._runtime.maps.records import Item, Origin
+from rustray._runtime.maps.saved import evidence_from, plain_evidence
+from rustray._storage.durable.record_file import MARSHAL_VERSION, FileRecord
+from rustray._storage.durable.runs import BASELINES, VALUES, RunFolder
+
+
+def addresses_of(streams: bytes, indices: Iterable[int], names: Iterable[Any]) -> list[bytes]:
+    """Return what must be the same for each element. Its index counts only if it selects random `streams`."""
+    # Later formats of `marshal` depend on reference counts.
+    if not streams:
+        return [marshal.dumps(name, 2) for name in names]
+    return [marshal.dumps((streams, *pair), 2) for pair in zip(indices, names, strict=True)]
+
+
+@dataclass
+class Segment:
+    """Ended elements, as columns. A run of tiny calls cannot afford an object for each element. Dicts are by index.
+
+    Attributes
+    ----------
+    labels, values
+        The inputs as the results show them, and the values. Both are encoded.
+    names, streams, files
+        What resume compares: see `Key.name` and `Evidence`. They are empty if the driver has not sent the hashes.
+    codes, identities
+        See `Key`.
+    unusable
+        The elements that resume must compute again. omitted: the elements whose values need their cluster.
+    """
+
+    indices: Sequence[int]
+    labels: Sequence[object]
+    values: list[object]
+    seconds: Sequence[float]
+    errors: dict[int, bytes]
+    drawn: dict[int, Sequence[int]]
+    origin: Origin
+    names: Sequence[Any] = ()
+    streams: bytes = b""
+    files: Sequence[Evidence] = ()
+    codes: dict[int, bytes] = field(default_factory=dict)
+    identities: dict[int, Mapping[bytes, bytes]] = field(default_factory=dict)
+    unusable: set[int] = field(default_factory=set)
+    omitted: set[int] = field(default_factory=set)
+
+
+class Attachment(NamedTuple):
+    """Encoded values that belong to no element. The `kind` is one of the following."""
+
+    kind: str
+    values: Sequence[Any]
+
+
+RESULTS = "results"
+"""The results of a cell without `--map`. Each is an `Item`, or a packed error."""
+OUTPUT = "output"
+"""The kind, the text and the pid of each output."""
+ROWS = "rows"
+"""An index, and the array whose rows are the inputs from this index."""
+_ELEMENTS = "elements"
+
+
+def pack(content: Segment | Attachment) -> FileRecord:
+    blobs: list[Any] = []
+    if isinstance(content, Attachment):
+        return FileRecord({"kind": content.kind, "values": _without_items(content.values, blobs)}, blobs)
+    # Elements without files share one object, and `marshal` keeps that.
+    distinct = dict(zip(map(id, content.files), content.files, strict=True))
+    plain = {key: plain_evidence(evidence) for key, evidence in distinct.items()}
+    head = {
+        "kind": _ELEMENTS,
+        "indices": list(content.indices),
+        "names": list(content.names),
+        "streams": content.streams,
+        "unusable": content.unusable,
+    }
+    body = {
+        "labels": _without_items(content.labels, blobs),
+        "values": _without_items(content.values, blobs),
+        "seconds": list(content.seconds),
+        "errors": content.errors,
+        "drawn": {index: list(numbers) for index, numbers in content.drawn.items()},
+        "origin": content.origin.name,
+        "files": [plain[key] for key in map(id, content.files)],
+        "codes": content.codes,
+        "identities": content.identities,
+        "omitted": content.omitted,
+    }
+    return FileRecord(head, [*blobs, marshal.dumps(body, MARSHAL_VERSION)])
+
+
+def read_values(folder: RunFolder) -> Iterator[Segment | Attachment]:
+    """Yield the records of a run. If two segments have the same element, the later one counts."""
+    for head, blobs in folder.records(VALUES):
+        kind = head.pop("kind")
+        if kind != _ELEMENTS:
+            yield Attachment(kind, _with_items(head["values"], blobs))
+            continue
+        body = marshal.loads(blobs[-1])
+        distinct = {id(plain): plain for plain in body["files"]}
+        evidence = {key: evidence_from(*plain) for key, plain in distinct.items()}
+        body["files"] = [evidence[id(plain)] for plain in body["files"]]
+        body["labels"] = _with_items(body["labels"], blobs)
+        body["values"] = _with_items(body["values"], blobs)
+        body["origin"] = Origin[body["origin"]]
+        yield Segment(**head, **body)
+
+
+def has_hashes(folder: RunFolder) -> bool:
+    """Return whether any input has a value for resume."""
+    heads = (record.head for record in folder.records(VALUES, with_blobs=False))
+    return any(len(head.get("names", ())) > len(head.get("unusable", ())) for head in heads)
+
+
+def saved_addresses(folder: RunFolder) -> Counter[bytes]:
+    """Return the inputs that have a value for resume. This does not read the values."""
+    addresses: dict[int, bytes] = {}
+    for head, _blobs in folder.records(VALUES, with_blobs=False):
+        if head.get("names"):
+            indices = head["indices"]
+            addresses.update(zip(indices, addresses_of(head["streams"], indices, head["names"]), strict=True))
+            for index in head["unusable"]:
+                del addresses[index]
+    return Counter(addresses.values())
+
+
+def write_baselines(folder: RunFolder, baselines: Mapping[bytes, Baseline]) -> None:
+    folder.replace(BASELINES, FileRecord(msgspec.to_builtins(dict(baselines), builtin_types=[bytes])))
+
+
+def read_baselines(folder: RunFolder) -> dict[bytes, Baseline]:
+    for head, _blobs in folder.records(BASELINES):
+        return msgspec.convert(head, dict[bytes, Baseline], builtin_types=[bytes])
+    return {}
+
+
+_Column = tuple[list[object], dict[int, tuple[int, int]]]
+"""Encoded values with None in place of each item, and the range of each item's blobs by its position."""
+
+
+def _without_items(values: Sequence[object], blobs: list[Any]) -> _Column:
+    plain = list(values)
+    extents = {}
+    if Item in set(map(type, plain)):
+        for position, value in enumerate(plain):
+            if type(value) is Item:
+                start = len(blobs)
+                blobs += [value.pickle, *value.buffers]
+                extents[position] = start, len(blobs)
+                plain[position] = None
+    return plain, extents
+
+
+def _with_items(column: _Column, blobs: Sequence[bytes]) -> list[object]:
+    values, extents = column
+    for position, (start, stop) in extents.items():
+        values[position] = Item(blobs[start], blobs[start + 1 : stop], ())
+    return values
