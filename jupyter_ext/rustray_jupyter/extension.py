@@ -30,7 +30,7 @@ from rustray_jupyter.handlers import (
     ScriptHandler,
 )
 from rustray_jupyter.live import Fetch, Live, LiveHandler
-from rustray_jupyter.runs import CardHandler, RunHandler, RunsHandler
+from rustray_jupyter.runs import CardHandler, RunHandler, RunsHandler, SavedRunsHandler
 
 NAME = r"(?P<name>[^/]+)"
 RUN = r"(?P<id>[0-9a-f]{32})"
@@ -79,6 +79,8 @@ class RustRayExtension(ExtensionApp):
                 (rf"{api}/{NAME}/details", DetailsHandler, clusters),
                 (rf"{api}/{NAME}/runs", RunsHandler, clusters),
                 (rf"{api}/{NAME}/runs/{RUN}", RunHandler, clusters),
+                ("/rustray/api/runs", SavedRunsHandler, clusters),
+                (rf"/rustray/api/runs/{RUN}", RunHandler, clusters),
                 (rf"/rustray/api/cards/{RUN}", CardHandler, clusters),
                 (rf"{api}/{NAME}/live", LiveHandler, {**clusters, "live": self.live}),
                 (rf"{api}/{NAME}/(?P<what>{'|'.join(QUERIES)})", QueryHandler, clusters),

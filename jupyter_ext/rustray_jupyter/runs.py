@@ -1,4 +1,4 @@
-"""The REST API for the runs of a cluster, and for the cards of a reopened notebook."""
+"""The REST API for the runs of a cluster, for saved runs, and for the cards of a reopened notebook."""
 
 from __future__ import annotations
 
@@ -11,14 +11,15 @@ from tornado import web
 
 from rustray._base.model.runs import Run
 from rustray._base.wire.messages.queries import ListRuns, StopRun
-from rustray._runtime.console import saved_cards
 from rustray._runtime.console.bars import laid_out
+from rustray._storage.durable.runs import RunStore, read_all
 from rustray._ui.dashboard.runs import GONE, STATE_COLOURS, RunView, read_run, state_text, summary
+from rustray_jupyter.clusters import ClusterManager
 from rustray_jupyter.handlers import ClusterAPIHandler
 
-WITHOUT_KERNEL = (
-    "This state is from the cluster. After a restart of the kernel, %rustray attach gets the results."
-)
+WITHOUT_KERNEL = "If the kernel has restarted before this run ended, %rustray attach gets the results."
+MAX_SAVED = 50
+"""The sidebar lists this many saved runs."""
 
 
 def _row(run: Run) -> dict[str, object]:
@@ -41,9 +42,9 @@ class RunsHandler(ClusterAPIHandler):
 class RunHandler(ClusterAPIHandler):
     @web.authenticated
     @authorized
-    async def get(self, name: str, id: str) -> None:
+    async def get(self, id: str, name: str = "") -> None:
         """Return the row of a run, with "title_html" and "body_html"."""
-        view = await self.clusters.ask(name, lambda query: read_run(query, id))
+        view = await _find_run(self.clusters, id, name)
         if view is None:
             self.set_status(HTTPStatus.NOT_FOUND)
             self.finish({"message": GONE, "reason": "NoSuchRun"})
@@ -52,7 +53,7 @@ class RunHandler(ClusterAPIHandler):
 
     @web.authenticated
     @authorized
-    async def delete(self, name: str, id: str) -> None:
+    async def delete(self, id: str, name: str = "") -> None:
         await self.clusters.ask(name, lambda query: query(StopRun(id)))
         self.set_status(HTTPStatus.NO_CONTENT)
         self.finish()
@@ -64,11 +65,7 @@ class CardHandler(ClusterAPIHandler):
     @web.authenticated
     @authorized
     async def get(self, id: str) -> None:
-        if data := await asyncio.to_thread(saved_cards.load, id):
-            self.finish({"data": data, "has_ended": True})
-            return
-        # No kernel has seen the end of this run.
-        view = await self._find_run(id)
+        view = await _find_run(self.clusters, id)
         if view is None:
             self.finish({"data": None, "has_ended": False})
             return
@@ -81,17 +78,39 @@ class CardHandler(ClusterAPIHandler):
         html = laid_out(*lines)
         self.finish({"data": {"text/plain": repr(view), "text/html": html}, "has_ended": has_ended})
 
-    async def _find_run(self, id: str) -> RunView | None:
-        """Ask all clusters. Raise the error of a cluster only if no other cluster has the run."""
-        names = [row["name"] for row in await self.clusters.all() if row["state"] == "running"]
-        answers = await asyncio.gather(
-            *(self.clusters.ask(name, lambda query: read_run(query, id)) for name in names),
-            return_exceptions=True,
-        )
-        for answer in answers:
-            if isinstance(answer, RunView):
-                return answer
-        for answer in answers:
-            if isinstance(answer, BaseException):
-                raise answer
-        return None
+
+class SavedRunsHandler(ClusterAPIHandler):
+    @web.authenticated
+    @authorized
+    async def get(self) -> None:
+        """Return the latest saved run of each name."""
+        runs = await asyncio.to_thread(_latest_saved)
+        self.finish(json.dumps([_row(run) for run in runs]))
+
+
+def _latest_saved() -> list[Run]:
+    store = RunStore.here()
+    store.expire()
+    return [stored.run for stored in read_all(store.folders(per_series=1)[:MAX_SAVED])]
+
+
+async def _find_run(clusters: ClusterManager, id: str, name: str = "") -> RunView | None:
+    """Look on the disk, and ask this cluster or all. Raise the error of a cluster only if nothing has the run."""
+    saved = None
+    if stored := await asyncio.to_thread(RunStore.here().find, id):
+        saved = RunView(stored.run, stored.state.details)
+        if not stored.run.is_active:
+            return saved
+    names = [name]
+    if not name:
+        names = [row["name"] for row in await clusters.all() if row["state"] == "running"]
+    answers = await asyncio.gather(
+        *(clusters.ask(name, lambda query: read_run(query, id)) for name in names), return_exceptions=True
+    )
+    for answer in *answers, saved:
+        if isinstance(answer, RunView):
+            return answer
+    for answer in answers:
+        if isinstance(answer, BaseException):
+            raise answer
+    return None

@@ -158,7 +158,8 @@ DATA_DIR = Setting(
     "data_dir",
     _path,
     "",
-    "The folder for durable values, cached results and synced files. Without it, `$XDG_DATA_HOME/rustray` or "
+    "The folder for durable values, cached results, saved runs and synced files. "
+    "Without it, `$XDG_DATA_HOME/rustray` or "
     "`~/.local/share/rustray`. On a server behind `ssh://`, only the variable counts.",
 )
 RUNTIME_DIR = Setting(
@@ -168,6 +169,9 @@ RUNTIME_DIR = Setting(
     "The folder for [sockets, tokens and logs](cluster.md#session-folders). Without it, `/tmp/rustray-UID`.",
 )
 CACHE_GIB = Setting("cache_gib", _positive, 10.0, "The size limit of the [cache](cache.md), in GiB.")
+RUNS_GIB = Setting(
+    "runs_gib", _positive, 5.0, "The size limit of all [saved runs](runs.md#disk-space), in GiB."
+)
 MEMORY_THRESHOLD = Setting(
     "memory_threshold",
     _fraction,

@@ -46,7 +46,7 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
   }, []);
   React.useLayoutEffect(() => () => moveFocus(node.current), []);
   return (
-    <section className="rr-Card" ref={node} aria-labelledby={label} data-state={operation || state}>
+    <section className="rr-Card" data-connected={isConnected} ref={node} aria-labelledby={label} data-state={operation || state}>
       <header>
         <span className="rr-Card-dot" aria-hidden="true" />
         <h3 id={label} title={name}>

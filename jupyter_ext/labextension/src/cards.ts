@@ -8,6 +8,7 @@ import { NotebookPanel } from '@jupyterlab/notebook';
 import { KernelMessage } from '@jupyterlab/services';
 
 export const KEY = 'rustray';
+const RUN_LINK = '#rustray-run-';
 
 export interface ICardPlace {
   card: string;
@@ -19,6 +20,25 @@ export interface ICardPlace {
 
 export function placeOf(metadata: { readonly [key: string]: unknown }): ICardPlace | undefined {
   return metadata[KEY] as ICardPlace | undefined;
+}
+
+/** Jupyter drops what a cell prints while its page is closed. The run has the end of that output. */
+export function withOutputLink<T extends { [type: string]: unknown }>(data: T, place: ICardPlace): T {
+  const link = `<a href="${RUN_LINK}${encodeURIComponent(place.card)}">Show the output that this page has missed</a>`;
+  return { ...data, 'text/html': `${data['text/html']}<div><small>${link}</small></div>` };
+}
+
+/** Call `open` with the id of a run when the user clicks the link of its card. */
+export function handleOutputLinks(panel: NotebookPanel, open: (id: string) => void): void {
+  const onClick = (event: MouseEvent) => {
+    const hash = (event.target as Element).closest('a')?.hash;
+    if (hash?.startsWith(RUN_LINK)) {
+      event.preventDefault();
+      event.stopPropagation();
+      open(hash.slice(RUN_LINK.length));
+    }
+  };
+  panel.node.addEventListener('click', onClick, { capture: true });
 }
 
 /** Show the updates of cards whose cells an earlier page has started. */
@@ -38,7 +58,7 @@ export function continueCards(panel: NotebookPanel): void {
       return;
     }
     const { outputs } = cell.model;
-    const output = { output_type: 'display_data', data, metadata };
+    const output = { output_type: 'display_data', data: withOutputLink(data, place), metadata };
     for (let index = 0; index < outputs.length; index++) {
       if (placeOf(outputs.get(index).metadata)?.card === place.card) {
         outputs.set(index, output);

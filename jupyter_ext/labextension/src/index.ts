@@ -1,13 +1,13 @@
 // The JupyterLab plugin: sidebar, commands and dashboard tabs.
 
 import { ILabShell, ILayoutRestorer, JupyterFrontEnd, JupyterFrontEndPlugin } from '@jupyterlab/application';
-import { ICommandPalette, IThemeManager, WidgetTracker } from '@jupyterlab/apputils';
+import { ICommandPalette, IThemeManager, showErrorMessage, WidgetTracker } from '@jupyterlab/apputils';
 import { INotebookTracker } from '@jupyterlab/notebook';
-import { continueCards } from './cards';
+import { continueCards, handleOutputLinks } from './cards';
 import { addCommands, CommandIDs } from './commands';
 import { DashboardTab } from './dashboard';
 import { runActions } from './run_tab';
-import { RustRayServer, Theme } from './server';
+import { RustRayServer, SAVED, Theme } from './server';
 import { Sidebar } from './sidebar';
 import { completeSilentCards } from './silent_cards';
 
@@ -28,8 +28,9 @@ const plugin: JupyterFrontEndPlugin<void> = {
     const { commands } = app;
     const server = new RustRayServer(app.serviceManager.serverSettings);
     const notebook = () => notebooks.currentWidget?.context.localPath ?? '';
+    const runs = runActions(app.shell, server, shell !== null);
     const sidebar = new Sidebar(server, notebook, {
-      ...runActions(app.shell, server, shell !== null),
+      ...runs,
       start: () => void commands.execute(CommandIDs.start),
       ssh: () => void commands.execute(CommandIDs.ssh),
       stop: name => void commands.execute(CommandIDs.stop, { name }),
@@ -48,6 +49,12 @@ const plugin: JupyterFrontEndPlugin<void> = {
     themes?.themeChanged.connect(() => tabs.forEach(tab => tab.content.setTheme(theme())));
     notebooks.widgetAdded.connect((_, panel) => {
       continueCards(panel);
+      handleOutputLinks(panel, id =>
+        server.run(SAVED, id).then(
+          run => runs.openRun(SAVED, run),
+          error => showErrorMessage('Cannot show the output', error)
+        )
+      );
       void completeSilentCards(panel, server);
     });
     addCommands({ app, server, sidebar, notebooks, theme, tabs: shell && tabs });

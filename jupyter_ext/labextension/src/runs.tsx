@@ -1,10 +1,11 @@
-// The runs of one cluster in the sidebar: its recent cells and maps, and its workspaces and actors.
+// The runs in the sidebar: the cells, maps, workspaces and actors of each cluster, and the saved runs.
 
 import { Poll } from '@lumino/polling';
 import * as React from 'react';
-import { hasElements, IRun, RustRayServer } from './server';
+import { hasElements, IRun, RustRayServer, SAVED } from './server';
 
 const INTERVAL_MS = 1500;
+const SAVED_INTERVAL_MS = 3000;
 const MAX_INTERVAL_MS = 10000;
 /** A short list has this many rows, and as many further failed runs. It always has the running cells and maps. */
 const SHORT_ROWS = 5;
@@ -22,7 +23,11 @@ interface IRunsProps {
   actions: IRunActions;
 }
 
-export function Runs({ cluster, isWanted, server, actions }: IRunsProps): JSX.Element {
+/** The runs that the card of each cluster has. The list of saved runs does not repeat them. */
+const runsInCards = new Map<string, IRun[]>();
+
+/** Return the runs, and whether they are current. */
+function useRuns({ cluster, isWanted, server }: IRunsProps, interval: number): [IRun[], boolean] {
   const [runs, setRuns] = React.useState<IRun[]>([]);
   const [isCurrent, setIsCurrent] = React.useState(true);
   React.useEffect(() => {
@@ -39,10 +44,33 @@ export function Runs({ cluster, isWanted, server, actions }: IRunsProps): JSX.El
           throw error; // the poll slows down
         }
       },
-      frequency: { interval: INTERVAL_MS, backoff: true, max: MAX_INTERVAL_MS }
+      frequency: { interval, backoff: true, max: MAX_INTERVAL_MS }
     });
     return () => poll.dispose();
-  }, [server, cluster, isWanted]);
+  }, [server, cluster, isWanted, interval]);
+  return [runs, isCurrent];
+}
+
+export function SavedRuns(props: Omit<IRunsProps, 'cluster'>): JSX.Element {
+  const [runs, isCurrent] = useRuns({ ...props, cluster: SAVED }, SAVED_INTERVAL_MS);
+  const inCards = Array.from(runsInCards.values());
+  const others = runs.filter(
+    run => !inCards.some(listed => listed.some(other => other.id === run.id || replaces(other, run)))
+  );
+  return (
+    <div className="rr-Saved">
+      <RunList title="Saved runs" runs={others} isCurrent={isCurrent} cluster={SAVED} actions={props.actions} />
+    </div>
+  );
+}
+
+export function Runs(props: IRunsProps): JSX.Element {
+  const { cluster, isWanted, actions } = props;
+  const [runs, isCurrent] = useRuns(props, INTERVAL_MS);
+  React.useEffect(() => {
+    runsInCards.set(cluster, runs);
+    return () => void runsInCards.delete(cluster);
+  }, [cluster, runs]);
   const shared = { cluster, actions, isCurrent: isCurrent && isWanted };
   return (
     <>
@@ -70,7 +98,7 @@ function RunList({ title, runs, isCurrent, cluster, actions }: IListProps): JSX.
   return (
     <div className="rr-Runs" data-current={isCurrent}>
       <h4>{isCurrent ? title : `${title} (out of date)`}</h4>
-      <ul aria-label={`${title} of ${cluster}`}>
+      <ul aria-label={[title, cluster].filter(Boolean).join(' of ')}>
         {(showsAll ? runs : short).map(run => (
           <Row key={run.id} run={run} cluster={cluster} actions={actions} />
         ))}
@@ -84,7 +112,14 @@ function RunList({ title, runs, isCurrent, cluster, actions }: IListProps): JSX.
   );
 }
 
-function shortList(runs: IRun[]): IRun[] {
+/** Whether `run` is a later attempt of the ended cell or map `older`. */
+function replaces(run: IRun, older: IRun): boolean {
+  const isSame = run.kind === older.kind && run.name === older.name && run.notebook === older.notebook;
+  return isSame && hasElements(run) && !older.is_active && run.started > older.started;
+}
+
+function shortList(attempts: IRun[]): IRun[] {
+  const runs = attempts.filter(older => !attempts.some(run => replaces(run, older)));
   const failed = runs.filter(run => run.state === 'failed' || run.state === 'lost').slice(0, SHORT_ROWS);
   return runs.filter((run, index) => index < SHORT_ROWS || failed.includes(run) || (run.is_active && hasElements(run)));
 }
@@ -107,7 +142,7 @@ function Row({ run, cluster, actions }: { run: IRun; cluster: string; actions: I
         <span>{[run.state_text, run.summary].filter(Boolean).join(' · ')}</span>
         {run.error && <span className="rr-Run-error">{run.error}</span>}
       </button>
-      {run.is_active && (
+      {run.is_active && cluster !== SAVED && (
         <button
           className="rr-Button rr-mod-stop"
           aria-label={`${action} the ${run.kind} ${run.name}`}

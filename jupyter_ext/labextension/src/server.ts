@@ -71,6 +71,9 @@ export interface ICardState {
 
 export type Theme = 'light' | 'dark';
 
+/** In place of the name of a cluster: the runs on the disk. A single run is also searched in all clusters. */
+export const SAVED = '';
+
 const API = 'rustray/api/clusters';
 
 /** A failed request. The message is written for the user. */
@@ -101,11 +104,11 @@ export class RustRayServer {
   }
 
   async runs(name: string): Promise<IRun[]> {
-    return this.request('GET', URLExt.join(API, encodeURIComponent(name), 'runs'));
+    return this.request('GET', runsPath(name));
   }
 
   async run(name: string, id: string): Promise<IRun & { title_html: string; body_html: string }> {
-    return this.request('GET', URLExt.join(API, encodeURIComponent(name), 'runs', encodeURIComponent(id)));
+    return this.request('GET', URLExt.join(runsPath(name), encodeURIComponent(id)));
   }
 
   async stopRun(name: string, id: string): Promise<void> {
@@ -153,6 +156,13 @@ export class RustRayServer {
     }
     throw new RequestError(advice(response.status, parsed(text)));
   }
+}
+
+function runsPath(cluster: string): string {
+  if (cluster === SAVED) {
+    return 'rustray/api/runs';
+  }
+  return URLExt.join(API, encodeURIComponent(cluster), 'runs');
 }
 
 function pagePath(panel: string, cluster: string, theme: Theme): string {

@@ -6,6 +6,7 @@ import * as React from 'react';
 import { Card, IActions } from './card';
 import { Clusters } from './clusters';
 import { rustrayIcon } from './icon';
+import { SavedRuns } from './runs';
 import { RustRayServer } from './server';
 
 const SSH = 'Use a server over SSH';
@@ -67,6 +68,9 @@ export class Sidebar extends ReactWidget {
         <UseSignal signal={clusters.changed}>{() => <Problem clusters={clusters} />}</UseSignal>
         <UseSignal signal={clusters.changed}>
           {() => <UseSignal signal={this._visibilityChanged}>{() => this.list()}</UseSignal>}
+        </UseSignal>
+        <UseSignal signal={this._visibilityChanged}>
+          {() => <SavedRuns isWanted={this.canBeSeen} server={this.server} actions={this.actions} />}
         </UseSignal>
       </>
     );

@@ -4,7 +4,7 @@ import { ICodeCellModel } from '@jupyterlab/cells';
 import { NotebookPanel } from '@jupyterlab/notebook';
 import { KernelMessage } from '@jupyterlab/services';
 import { Poll } from '@lumino/polling';
-import { ICardPlace, KEY, placeOf } from './cards';
+import { ICardPlace, KEY, placeOf, withOutputLink } from './cards';
 import { ICardState, RustRayServer } from './server';
 
 const INTERVAL_MS = 2000;
@@ -95,6 +95,8 @@ function show({ outputs, index, place }: ICardOutput, state: ICardState): void {
       'text/plain': `${OUTDATED}\n${old['text/plain']}`,
       'text/html': `<div><b>${OUTDATED}</b></div><div style="opacity:0.5">${old['text/html']}</div>`
     };
+  } else {
+    data = withOutputLink(data, place);
   }
   const metadata = { [KEY]: { ...place, unfinished: !state.has_ended, outdated: state.data === null } };
   outputs.set(index, { output_type: 'display_data', data, metadata });

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import types
 from typing import Any, NamedTuple, TypeVar
+
 from rustray.stable import stable_name
 
 E = TypeVar("E", bound=BaseException)

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any, NamedTuple
+
 from rustray.stable import stable_name
 
 Reduced = tuple[object, ...] | str

@@ -5,9 +5,9 @@
   `holders` finds the files that stay in memory, and `loading` has the files of `per_worker`.
 - Files, in the driver: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
   `listings`. `verdicts` later compares all of them with the present state.
-- On disk: `baselines`, the unfinished `runs`, and the command in `results`.
+- On disk: `baselines`, and the command in `results`.
 
-`maps/reuse.py` and `maps/saving.py` put these together.
+`maps/reuse.py`, `maps/saving.py` and `maps/history/` put these together.
 """
 
 import time

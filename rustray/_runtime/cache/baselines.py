@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pickle
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
+from typing import NamedTuple
 
 from rustray._base.errors import RustRayError
 from rustray._runtime.cache.run_files import Look, RunFiles, present_state
@@ -19,15 +20,38 @@ NAME = "(lists of files)"
 _DIGEST = sha256(NAME.encode()).digest()[:20]
 
 
-class Baselines:
-    """The baselines that one map reads and writes. The methods raise DurableStoreError."""
+class Continued(NamedTuple):
+    """The baseline of an earlier run whose values a map uses, and the folders that were unchanged."""
 
-    def __init__(self, store: str) -> None:
-        self._table = ResultTable(store)
+    baseline: Baseline
+    folders: set[Folder]
+
+
+class Baselines:
+    """The baselines that one map reads and writes. The methods raise DurableStoreError.
+
+    Without a `store`, they are only in memory. A saved run has its baselines in its own folder.
+    """
+
+    def __init__(self, store: str | None) -> None:
+        self._table: ResultTable | None = None
+        if store is not None:
+            self._table = ResultTable(store)
         self._judges: dict[bytes, Judge] = {}
         self._stored: dict[bytes, Baseline] = defaultdict(Baseline)
-        # For each earlier run whose values this map uses: the folders that were unchanged.
-        self._continued: dict[bytes, set[Folder]] = defaultdict(set)
+        self.continued: dict[bytes, Continued] = {}
+
+    def add(self, baselines: Mapping[bytes, Baseline]) -> None:
+        self._stored.update(baselines)
+
+    def continue_runs(self, continued: Mapping[bytes, Continued]) -> None:
+        """Take over what another object has judged."""
+        for key, (baseline, folders) in continued.items():
+            self._stored.setdefault(key, baseline)
+            self.continued[key] = Continued(baseline, folders.copy())
+
+    def not_empty(self) -> dict[bytes, Baseline]:
+        return {key: baseline for key, baseline in self._stored.items() if baseline != Baseline()}
 
     def verdicts(
         self,
@@ -58,30 +82,25 @@ class Baselines:
                 previous = files
                 verdict = self._judges[files.baseline].verdict(files, present.stamps, with_code=with_code)
                 if verdict is SAME:
-                    self._continued[files.baseline].update(files.folders)
+                    unused = Continued(self._judges[files.baseline].baseline, set())
+                    self.continued.setdefault(files.baseline, unused).folders.update(files.folders)
             verdicts.append(verdict)
         return verdicts
 
     def _load(self, keys: Collection[bytes]) -> dict[bytes, Baseline]:
-        if keys:
+        if keys and self._table is not None:
             for key, entry in self._table.load(_DIGEST, list(filter(None, keys))).items():
                 self._stored[key] = pickle.loads(entry.data)
         return {key: self._stored[key] for key in keys}
 
-    def in_use(self) -> Iterable[Baseline]:
-        return [self._judges[key].baseline for key in self._continued]
-
     def save(self, run: RunFiles) -> None:
         """Save the baseline of this run. Its writes are not changes for the earlier values that it has used either."""
         self._write(run.key, run.baseline)
-        for key, folders in self._continued.items():
-            self._write(key, run.carried_over(self._judges[key].baseline, folders))
-
-    def discard(self, run: RunFiles) -> None:
-        self._write(run.key, Baseline())
+        for key, (baseline, folders) in self.continued.items():
+            self._write(key, run.carried_over(baseline, folders))
 
     def _write(self, key: bytes, baseline: Baseline) -> None:
-        if baseline != self._stored[key]:
+        if self._table is not None and baseline != self._stored[key]:
             entry = CacheEntry(key, pickle.dumps(baseline, 5), seconds=0.0)
             self._table.save(NAME, _DIGEST, {}, [entry], size_limit().total)
-            self._stored[key] = baseline
+        self._stored[key] = baseline

@@ -10,6 +10,7 @@ from rustray._base.text.table import Column, Table
 from rustray._runtime.cache import baselines
 from rustray._storage.durable import store_folder
 from rustray._storage.durable.results import ResultTable
+from rustray._storage.durable.runs import VALUES, RunStore, read_all
 
 
 def add_command(parser: Parser, run: Callable[..., object]) -> None:
@@ -24,14 +25,18 @@ def command(action: str, names: Sequence[str]) -> Table:
     rows = [
         row._asdict()
         for row in table.summary()
-        if row.function != baselines.NAME
-        and (not names or row.function.partition(" (unfinished run ")[0] in names)
+        if row.function != baselines.NAME and (not names or row.function in names)
     ]
     if action == "clear":
         functions = [row["function"] for row in rows]
         if not names:  # nothing records which function a baseline belongs to
             functions.append(baselines.NAME)
         table.clear(functions)
+        # A finished run with both `cache` and `resume` is a part of the cache.
+        for stored in read_all(RunStore.here().folders()):
+            is_cached = stored.is_finished and stored.state.signature and stored.state.signature.cache_key
+            if is_cached and (not names or stored.run.name in names):
+                stored.folder.remove_file(VALUES)
         return Table([], {}, f"Removed {counted(sum(row['entries'] for row in rows), 'result')}.")
     columns = {
         "function": Column("function"),

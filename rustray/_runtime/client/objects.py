@@ -572,6 +572,17 @@ def is_inline(ref: ObjectRef) -> bool:
     return ref._entry.state == VALUE
 
 
+def size_of(ref: ObjectRef) -> int:
+    """Return the bytes of a value that this process owns, without fetching it. 0 if it has no value."""
+    entry = ref._entry
+    if entry.state != VALUE:
+        return entry.size or getattr(entry.payload, "size", 0)
+    if type(entry.payload) is tuple:
+        data, buffers = entry.payload
+        return len(data) + sum(map(len, buffers))
+    return len(entry.payload)
+
+
 def plain_parts(ref: ObjectRef) -> tuple[Any, Any] | None:
     """Return (pickle, buffers) if the value is small, is in this process and contains no refs."""
     entry = ref._entry

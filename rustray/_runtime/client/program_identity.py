@@ -15,7 +15,7 @@ from typing import NamedTuple
 from rustray._runtime.client.notebook_identity import NOTEBOOK_VARIABLE, this_notebook
 from rustray._storage.durable import notebooks
 
-_PROCESS = uuid.uuid4().hex
+PROCESS_ID = uuid.uuid4().hex
 _RUNNER = re.compile(r"\b(papermill|nbclient|nbconvert|jupyter-execute)\b(?!\.(py|ipynb))")
 
 
@@ -35,7 +35,7 @@ def this_program() -> Program:
         return Program(os.path.abspath(script))
     notebook = this_notebook()
     if not notebook.id:
-        return Program(os.environ.get(NOTEBOOK_VARIABLE) or _PROCESS)
+        return Program(os.environ.get(NOTEBOOK_VARIABLE) or PROCESS_ID)
     if batch := _batch_program(notebook.path, notebook.kernel):
         return batch
     if notebook.path:

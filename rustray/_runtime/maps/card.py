@@ -17,10 +17,10 @@ from rustray._base.wire.messages.queries import ListLaunches
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._runtime.api.progress import EVERY_S, Screen
 from rustray._runtime.client.session import Session, current_or_none
-from rustray._runtime.console import cells, output, saved_cards
+from rustray._runtime.console import cells, output
 from rustray._runtime.console.bars import Bar, colour_bar, laid_out
 from rustray._runtime.maps.failures import Row, traceback_text
-from rustray._runtime.maps.records import Report, Status
+from rustray._runtime.maps.records import Origin, Report, Status
 from rustray._runtime.maps.state import MapState
 
 log = logging.getLogger(__name__)
@@ -45,7 +45,6 @@ class MapCard:
         self._note_count = 0
         self._is_attached = bool(label)
         self._cell_id: str | None = None
-        self._saved: dict[str, str] = {}
         self._parent: Mapping[str, object] | None = None
         self._last_line = ""
         self._launches: list[Launch] = []
@@ -69,11 +68,24 @@ class MapCard:
         """Return why the nodes that could run this work have not started, such as Slurm's reason for a pending job."""
         return [f"Starting on {line}" for line in launch_lines(self._launches) if not self.state.has_ended]
 
+    def _missing_output(self) -> list[str]:
+        """Jupyter has cleared the output of the cell, and only the computed elements fill it again."""
+        if self.state.done > self.state.counts[Origin.COMPUTED]:
+            return ["Prints and figures of the kept elements are not shown again."]
+        return []
+
     def _on_launches(self, launches: list[Launch]) -> None:
         self._launches = launches
 
     def __repr__(self) -> str:
-        return "\n".join([f"{self._label}: {self._line()}", *self.state.details(), *self._starting()])
+        return "\n".join(
+            [
+                f"{self._label}: {self._line()}",
+                *self.state.details(),
+                *self._missing_output(),
+                *self._starting(),
+            ]
+        )
 
     def _title(self) -> str:
         state = self.state
@@ -129,7 +141,10 @@ class MapCard:
             self._title(),
             colour_bar(state.total, state.done, len(state.errors), state.stopped, state.report.batches),
             *(self._row(row, width) for row in rows),
-            *(f"<small>{escape(sentence)}</small>" for sentence in (*state.sentences(), *self._starting())),
+            *(
+                f"<small>{escape(sentence)}</small>"
+                for sentence in (*state.sentences(), *self._missing_output(), *self._starting())
+            ),
             self._watched_files(),
         )
 
@@ -182,9 +197,6 @@ class MapCard:
                 cells.publish(
                     shell, self._parent or shell.get_parent(), "update_display_data", json.dumps(content)
                 )
-                if self._cell_id and self._is_final and data != self._saved:
-                    self._saved = data
-                    saved_cards.save(self.id, data)
 
     def _on_cell_end(self, *_result: object) -> None:
         if self.state.has_ended and (shell := kernel_shell()) is not None:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any
 
 from rustray._base.model.options import TaskOptions
+from rustray._pickling.serialization import serialize_code
 from rustray._runtime.api import core
-from rustray._runtime.api.functions import RemoteFunction
 from rustray._runtime.cache.run_files import Look
 from rustray._runtime.cache.stamps import Paths
 from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.process_context import Changes
+from rustray._runtime.client.scheduling_classes import ClassEnvironment, scheduling_class
 from rustray._runtime.client.session import Session
+from rustray._runtime.client.tasks import TaskTemplate
 
 
 def works_in_copy(session: Session, options: TaskOptions) -> bool:
@@ -41,9 +45,17 @@ class LocalAccess:
 
 
 class RemoteAccess:
-    """Tasks may see other files than the driver does. The methods raise RustRayError."""
+    """Tasks may see other files than this process does. The methods raise RustRayError."""
 
-    def __init__(self, options: TaskOptions, *, is_copy: bool) -> None:
+    def __init__(
+        self,
+        session: Session,
+        options: TaskOptions,
+        environment: ClassEnvironment,
+        changes: Changes,
+        *,
+        is_copy: bool,
+    ) -> None:
         # Without a CPU, the task does not wait for the elements.
         own_options = TaskOptions(
             name="check files",
@@ -51,11 +63,21 @@ class RemoteAccess:
             runtime_env=options.runtime_env,
             scheduling_strategy=options.scheduling_strategy,
         )
-        self._function = RemoteFunction(_look, own_options)
+        self._session = session
+        self._class_of = functools.partial(
+            scheduling_class,
+            session,
+            name="check files",
+            options=own_options,
+            environment=environment,
+            changes=changes,
+        )
+        self._template = TaskTemplate(retries=own_options.max_retries)
         self._is_copy = is_copy
 
     def start(self, look: Look) -> object:
-        return self._function.remote(look, self._is_copy)
+        target = self._class_of(serialize_code(_look, "the check of files"))
+        return self._session.tasks.submit(target, self._template, (look, self._is_copy), {})
 
     def is_ready(self, started: ObjectRef) -> bool:
         ready, _waiting = core.wait([started], timeout=0)
@@ -68,11 +90,19 @@ class RemoteAccess:
 FileAccess = LocalAccess | RemoteAccess
 
 
-def file_access(session: Session, options: TaskOptions) -> FileAccess:
-    is_copy = works_in_copy(session, options)
+def file_access(
+    session: Session,
+    options: TaskOptions,
+    environment: ClassEnvironment,
+    changes: Changes,
+    folder: str = "",
+    *,
+    is_copy: bool,
+) -> FileAccess:
+    """The arguments describe the tasks of the map. `folder` is the working directory of a driver in another process."""
     if session.backend.is_native and not is_copy:
-        return LocalAccess()
-    return RemoteAccess(options, is_copy=is_copy)
+        return LocalAccess(folder)
+    return RemoteAccess(session, options, environment, changes, is_copy=is_copy)
 
 
 def _look(look: Look, is_copy: bool) -> object:

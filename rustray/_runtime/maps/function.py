@@ -21,6 +21,7 @@ from rustray._runtime.client.functions import signature_of
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.batch import FunctionCaller
 from rustray._runtime.maps.groups import group_caller
+from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.inputs import arguments_of
 from rustray._runtime.maps.limits import RETRY_DELAY_S, CallRules
 from rustray._runtime.maps.random_numbers import seeded_element
@@ -217,11 +218,13 @@ def map(  # noqa: A001
     inputs.group = batch_size or 1
     start_owner = own_job
     keep = None
+    saved_runs: StoreAccess = in_local_store
     if kernel_shell() is not None and not session.is_worker:
-        from rustray._ui.notebook.map_owner import start_in_server, uploader
+        from rustray._ui.notebook.map_owner import saved_runs_of, start_in_server, uploader
 
         start_owner = start_in_server
         keep = uploader(session)
+        saved_runs = saved_runs_of(session)
     subject = Subject(
         name,
         function,
@@ -254,6 +257,7 @@ def map(  # noqa: A001
         keep=keep,
         quiet_s=_quiet_s(progress, block),
         rules=rules,
+        saved_runs=saved_runs,
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads, batch_size)

@@ -1,4 +1,4 @@
-"""Finds the values that a map need not compute. `saving` saves the values that it computes.
+"""Finds the values that a map need not compute. `saving` and `history` save the values that it computes.
 
 The cache is a look-up by all parts of the fingerprint, the input and its random stream. `resume` is the same look-up
 without the code, in the unfinished runs of the function or cell. Both use the same records and the same verdicts. They
@@ -18,27 +18,36 @@ from typing import Any, Literal
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.ipykernel import is_interactive
-from rustray._runtime.cache.comparison import differences, listed
+from rustray._runtime.cache.baselines import Baselines, Continued
+from rustray._runtime.cache.comparison import differences, group_of, listed
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject
 from rustray._runtime.cache.ignoring import changes_to_itself, check_names, option_text
 from rustray._runtime.cache.run_files import Look
-from rustray._runtime.cache.runs import other_notebooks_hint
 from rustray._runtime.cache.stamps import Paths, Stamps, Use
 from rustray._runtime.cache.verdicts import SAME, Evidence, State, Verdict
+from rustray._runtime.client.program_identity import this_program
 from rustray._runtime.maps.file_access import FileAccess
+from rustray._runtime.maps.history.describer import Describer, Send
+from rustray._runtime.maps.history.messages import Description, Identity
+from rustray._runtime.maps.history.resume import EarlierRuns
+from rustray._runtime.maps.history.segments import addresses_of
 from rustray._runtime.maps.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.maps.records import Chunk, Item, Origin, Outcome, Piece, Status, encode
-from rustray._runtime.maps.resume import addresses_of
 from rustray._runtime.maps.saved import Record, Recorder, with_identities
-from rustray._runtime.maps.saving import ChunkInputs, Saver, noting
+from rustray._runtime.maps.saving import CacheSaver, ChunkInputs, noting
 from rustray._runtime.maps.state import MISSING, MapState
 from rustray._storage.durable.results import ResultTable
+from rustray._storage.durable.runs import Signature
 
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 25 ms."""
 NO_RUN = "There is no failed or stopped run to resume."
+UNKNOWN_NOTEBOOK = (
+    "The file of this notebook is unknown, so another kernel can resume a run only in the same working directory, and "
+    "with identical code or the same --name (for rustray.map: name=)."
+)
 UNSEEN = (
     "Compiled code or a program has read files that RustRay cannot see. If they may change, name them in {}."
 )
@@ -67,19 +76,29 @@ class Reuse:
         *,
         resume: Resume,
         access: FileAccess,
+        runs: EarlierRuns,
+        is_copy: bool,
+        is_blocking: bool,
         is_lazy: bool,
         calls_service: bool,
     ) -> None:
-        self._subject = subject
+        self.subject = subject
         self._state = state
         self._splitter = splitter
         self._access = access
         self._is_forced = resume == "force"
         self._fingerprint = functools.cache(lambda: Fingerprint(subject, options, splitter.seeds))
         uses_runs = resume is True or self._is_forced
-        self._saver = Saver(
-            subject, self._fingerprint, state, access, expects_stop=uses_runs, calls_service=calls_service
-        )
+        self._uses_runs = uses_runs
+        self._runs = runs
+        self._saver = CacheSaver(subject, self._fingerprint, state, access, calls_service=calls_service)
+        # The run time of a call of a service says nothing about its price. Only a blocking map saves at SIGTERM.
+        self._is_requested = uses_runs or calls_service
+        self._is_urgent = calls_service or (uses_runs and not is_blocking)
+        self._is_copy = is_copy
+        self._is_identified = False
+        self._describer = Describer(snapshot_s=state.elapsed_s)
+        self._describes_at_once = self._is_requested or not is_lazy
         self._is_cell = bool(state.layout.outputs)
         self._explained: set[str] = set()
         self._repeats: Counter[bytes] = Counter()
@@ -134,16 +153,18 @@ class Reuse:
     def _ignore_advice(self, condition: str, names: Sequence[str]) -> str:
         if not names:
             return ""
-        option = option_text([*self._subject.ignore.names, *names], is_cell=self._is_cell)
+        option = option_text([*self.subject.ignore.names, *names], is_cell=self._is_cell)
         return f" {condition}, use {option}."
 
     def _open_runs(self) -> Verdict:
         """Return why no saved run can be used, or `SAME`."""
-        refusal = self._saver.runs.open_earlier()
-        if self._saver.runs.has_earlier:
+        refusal = self._runs.open(self._signature(), self._fingerprint().compare, is_forced=self._is_forced)
+        if self._runs.has_earlier:
             return SAME
         if refusal is SAME:
-            hint = other_notebooks_hint(self._saver.recorder.store, self._subject.name)
+            hint = self._runs.other_notebooks_hint(self.subject.name)
+            if self._runs.has_strangers:
+                hint = f" {UNKNOWN_NOTEBOOK}"
             self._state.notes[NO_RUN + hint] = None
         return refusal
 
@@ -152,7 +173,7 @@ class Reuse:
             f"{refusal.cause}.{self._ignore_advice('If the values do not depend on this', refusal.names)}"
         )
         # A function call or a batch notebook may be in a loop over parameters, which must continue.
-        if self._is_cell and is_interactive():
+        if self._is_cell and self._runs.is_latest_unfinished and is_interactive():
             raise ResumeError(
                 f"{self._state.layout.name} was not resumed, and its saved values are kept: {reason} "
                 "To compute all values again, run the cell without --resume."
@@ -171,23 +192,43 @@ class Reuse:
     def chunk(self, indices: range, read: InputChunk) -> Chunk:
         """Return the chunk for the next inputs, with the values that are known. Raises ResumeError."""
         inputs = self._add_inputs(indices, read)
-        if not (self.cache or self._saver.runs.has_earlier or self._given):
-            return Chunk(read.labels, [], indices, read.items, read.is_plain)
+        if self.cache or self._runs.has_earlier or self._given:
+            chunk = self._without_known(inputs, read)
+        else:
+            chunk = Chunk(read.labels, [], indices, read.items, read.is_plain)
+            self._describer.add(inputs, {})
+
+        def send_with_chunk(description: Description) -> bool:
+            chunk.description = description
+            return False
+
+        if self._describes_at_once:
+            self._describer.send(self._completing(send_with_chunk))
+        return chunk
+
+    def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
+        indices = inputs.indices
         keys = inputs.keys = inputs.keys_of(indices)
         names = [key.name for key in keys]
         addresses = dict(zip(indices, addresses_of(inputs.streams, indices, names), strict=True))
         cached: dict[int, Record] = {}
         with noting(self._state.notes, "The cache is not used"):
             cached = self._from_cache(addresses, keys)
-        earlier = self._from_runs({index: addresses[index] for index in indices if index not in cached}, keys)
+        known = self._pieces(Origin.CACHE, cached, inputs)
+        earlier: dict[int, Record] = {}
+        if self._runs.has_earlier:
+            self._runs.discard(cached, addresses)
+            missing = {index: addresses[index] for index in indices if index not in cached}
+            for origin, records in self._from_runs(missing, dict(zip(indices, keys, strict=True))).items():
+                known += self._pieces(origin, records, inputs)
+                earlier |= records
+        self._describer.add(inputs, cached | earlier)
         if self._given:
-            earlier |= self._from_given(indices, read.shown, cached.keys() | earlier.keys())
-        known = self._pieces(Origin.CACHE, cached, inputs) + self._pieces(Origin.EARLIER, earlier, inputs)
-        if known and (ignored := self._subject.ignore.names):
+            earlier = self._from_given(indices, read.shown, set(cached))
+            known += self._pieces(Origin.RESUMED, earlier, inputs)
+        if known and (ignored := self.subject.ignore.names):
             names = ", ".join(f"`{name}`" for name in ignored)
             self._state.notes[f"Saved values are used without comparing {names}."] = None
-        if cached:
-            self._saver.add_from_cache(inputs, cached)
         rest = [index for index in indices if index not in cached and index not in earlier]
         items = [read.items[index - indices.start] for index in rest]
         chunk = Chunk(read.labels, known, rest, items, read.is_plain)
@@ -201,14 +242,15 @@ class Reuse:
     def _add_inputs(self, indices: range, read: InputChunk) -> ChunkInputs:
         seeds = list(self._splitter.seeds.values())
         streams = b""
-        if seeds or self._subject.values.get("the seed") is not None:
+        if seeds or self.subject.values.get("the seed") is not None:
             streams = sha256(ascii(seeds).encode()).digest()
         inputs = ChunkInputs(indices, streams, () if read.keys else read.values, read.keys, self._fingerprint)
-        if self._subject.depends_on:  # even a number may have files
+        if self.subject.depends_on:  # even a number may have files
             inputs.keys = inputs.keys_of(indices)
         if self._outer and not inputs.is_numeric:
             self._name_for_outer(self._paths_in(inputs.keys_of(indices)))
-        self._saver.chunks.append(inputs)
+        if self._watches_files:
+            self._saver.chunks.append(inputs)
         return inputs
 
     def _from_cache(self, addresses: dict[int, bytes], keys: list[Key]) -> dict[int, Record]:
@@ -224,7 +266,9 @@ class Reuse:
             repeats = self._repeats[address] = self._repeats.get(address, 0) + 1
             wanted[index] = sha256(b"%s %d %s" % (self.cache.digest, repeats, address)).digest()[:KEY_BYTES]
         records = self.cache.load(wanted)
-        verdicts = self._verdicts(keys, [record.files for record in records.values()], with_code=True)
+        verdicts = self._verdicts(
+            self._saver.stamper.baselines, keys, [record.files for record in records.values()], with_code=True
+        )
         for index, verdict in zip(list(records), verdicts, strict=True):
             if verdict is SAME:
                 del wanted[index]
@@ -234,14 +278,17 @@ class Reuse:
         self._saver.cache_keys |= wanted
         return records
 
-    def _from_runs(self, addresses: dict[int, bytes], keys: list[Key]) -> dict[int, Record]:
-        records = {}
-        candidates = self._saver.runs.take(addresses, functools.partial(self._verdicts, keys))
-        for index, (record, verdict) in candidates.items():
-            if verdict.state is State.CHANGED:
+    def _from_runs(
+        self, addresses: dict[int, bytes], keys: dict[int, Key]
+    ) -> dict[Origin, dict[int, Record]]:
+        records: dict[Origin, dict[int, Record]] = defaultdict(dict)
+        judge = functools.partial(self._verdicts, self._runs.baselines, list(keys.values()))
+        for index, candidate in self._runs.take(addresses, keys, judge).items():
+            verdict = candidate.verdict
+            if verdict.state is State.SAME or (verdict.state is State.IN_DOUBT and self._is_forced):
+                records[candidate.origin][index] = candidate.record
+            elif verdict.state is State.CHANGED or candidate.is_cached:
                 self._note("the earlier run", verdict)
-            elif verdict.state is State.SAME or self._is_forced:
-                records[index] = record
             else:
                 force = "--resume force" if self._is_cell else 'resume="force"'
                 raise ResumeError(
@@ -263,16 +310,14 @@ class Reuse:
         return records
 
     def _verdicts(
-        self, keys: list[Key], evidence: list[Evidence], *, with_code: bool = False
+        self, baselines: Baselines, keys: list[Key], evidence: list[Evidence], *, with_code: bool = False
     ) -> list[Verdict]:
         def look(function: Look) -> Any:
             started: Any = self._access.start(function)
             # A cluster may have no worker yet. The elements would wait as long.
             return self._access.result(started, timeout=None)
 
-        return self._saver.stamper.baselines.verdicts(
-            evidence, look, lambda: self._paths_in(keys), with_code=with_code
-        )
+        return baselines.verdicts(evidence, look, lambda: self._paths_in(keys), with_code=with_code)
 
     def _paths_in(self, keys: Iterable[Key]) -> set[str]:
         short = Paths(self._saver.recorder.folder).short
@@ -319,7 +364,7 @@ class Reuse:
             element.include(stamps)
 
     def _name_for_outer(self, paths: Collection[str]) -> None:
-        use = Use.TREE if self._subject.depends_on else Use.PASSED
+        use = Use.TREE if self.subject.depends_on else Use.PASSED
         for element in self._outer:
             for path in paths:
                 element.add(use, path)
@@ -332,27 +377,93 @@ class Reuse:
                     self._pass_to_outer(stamps)
                 if report.kept is not None:
                     self._pass_to_outer(report.kept.newest)
-        self._saver.add(pieces)
+        if self._watches_files:
+            self._saver.add(pieces)
 
-    def save(self) -> None:
+    @property
+    def _watches_files(self) -> bool:
+        return self._uses_runs or self.cache is not None
+
+    # -- the saved run ---------------------------------------------------------------------------------
+
+    def describe_due(self, send: Send) -> None:
+        """Call this regularly while the map runs."""
+        self._describer.send_due(self._completing(send))
+
+    def save(self, send: Send) -> None:
         """Save all finished elements, while others may still be running."""
-        self._saver.save_all(is_last=False)
+        self._describer.send(self._completing(send), count=self._ended_count(), saves_now=True)
+        if self.cache is not None:
+            self._saver.save_all(is_last=False)
 
-    def end(self, is_success: bool) -> bool:
-        """Save the run, or finish the runs that it replaces. Return whether there is something to resume."""
-        saver = self._saver
-        if is_success:
-            saver.finish(is_forced=self._is_forced)
-        else:
-            saver.save_all(is_last=self._state.report.status is not Status.LEFT)
-        if saver.is_requested:
+    def end(self, send: Send) -> None:
+        """Complete the cache, and give the owner the hashes that it still needs."""
+        state = self._state
+        send = self._completing(send)
+        is_left = state.report.status is Status.LEFT
+        if not self._describes_at_once and state.report.status is not Status.RUNNING:
+            with noting(state.notes, "Not saved for resume"):
+                if is_left:
+                    self._describer.send(send)
+                elif state.is_success:
+                    # The inputs are hashed only if an unfinished attempt has the same variables.
+                    if state.report.uses_disk and self._describer.send(send, count=0):
+                        self._describer.send(send)
+                elif state.done:
+                    self._describer.send(send, count=self._ended_count())
+        if self._watches_files:
+            self._saver.save_all(is_last=not is_left)
             self._show_files()
-        return not is_success and (saver.runs.has_saved or bool(self._state.counts[Origin.EARLIER]))
+
+    def _ended_count(self) -> int:
+        """Return how many of the first inputs include all ended elements."""
+        return max((indices[-1] + 1 for indices in self._state.order if indices), default=0)
+
+    def _completing(self, send: Send) -> Send:
+        """Return a function that adds what the inputs of a description have in common, and sends it."""
+
+        def complete(description: Description) -> bool:
+            if not self._is_identified:
+                description.identity = Identity(
+                    signature=self._signature(),
+                    recorder=self._saver.recorder,
+                    resumed=list(self._runs.accepted),
+                    is_requested=self._is_requested,
+                    is_urgent=self._is_urgent,
+                    is_copy=self._is_copy,
+                )
+            if any(inputs.evidence for inputs in description.inputs):
+                description.continued = self._continued()
+            answer = send(description)
+            self._is_identified = True
+            return answer
+
+        return complete
+
+    def _signature(self) -> Signature:
+        fingerprint = self._fingerprint()
+        variables = dict(fingerprint.variables)
+        # The kept values also depend on the variables that only their own code has read.
+        for earlier in reversed(self._runs.accepted.values()):
+            variables |= {
+                part: digest
+                for part, digest in earlier.items()
+                if part not in variables and group_of(part) not in variables
+            }
+        cache_key = b""
+        if self._uses_runs and self.cache is not None:
+            cache_key = fingerprint.digest
+        return Signature(
+            variables, fingerprint.parts, cache_key, this_program().kernel, self.subject.is_named
+        )
+
+    def _continued(self) -> dict[bytes, Continued]:
+        return self._saver.stamper.baselines.continued | self._runs.baselines.continued
 
     def _show_files(self) -> None:
         files = self._saver.stamper.files
         watched = files.ownership.watched
-        for baseline in files.baseline, *self._saver.stamper.baselines.in_use():
+        for baseline in files.baseline, *(earlier.baseline for earlier in self._continued().values()):
             watched = watched | baseline.watched()
             self._pass_to_outer(baseline.certain | baseline.kept)
             if baseline.may_miss_files:

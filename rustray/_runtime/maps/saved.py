@@ -16,7 +16,7 @@ from rustray._runtime.cache import LIVE_VALUES
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.observer import FileReport
 from rustray._runtime.cache.run_files import Element, RunFiles
-from rustray._runtime.cache.stamps import Use
+from rustray._runtime.cache.stamps import Folder, Use
 from rustray._runtime.cache.verdicts import Evidence
 from rustray._runtime.maps.records import Item, Piece, decode
 from rustray._storage.durable.results import CacheEntry, ResultTable, size_limit
@@ -86,6 +86,18 @@ class Records(NamedTuple):
         return list(map(Record, self.values, self.seconds, self.files, drawn))
 
 
+def live_part(item: Item) -> str:
+    """Return one of `LIVE_VALUES` that a value contains, or "". The owner of a large result does not know its refs."""
+    if live := _LIVE.search(item.pickle):
+        return LIVE_VALUES[live[0].decode()]
+    return ""
+
+
+def needs_cluster(item: Item) -> bool:
+    """Return whether a value contains a ref or an actor handle."""
+    return any(name.startswith(b"_load") for name in _LIVE.findall(item.pickle))
+
+
 def with_identities(value: object, identities: Mapping[bytes, bytes], is_saved: bool) -> object:
     """Return a value as it is saved, or a saved value with the driver's present classes. See `ValueHasher`."""
     if type(value) is not Item:
@@ -151,8 +163,8 @@ class Recorder:
                 continue
             if value.size > limit:
                 refused[at] = f"the result is larger than {byte_size(limit)}"
-            elif live := _LIVE.search(value.pickle):  # the owner of a large result does not know its refs
-                refused[at] = f"the result contains {LIVE_VALUES[live[0].decode()]}"
+            elif live := live_part(value):
+                refused[at] = f"the result contains {live}"
             else:
                 of_input = keys[at].identities if keys else None
                 values[at] = with_identities(value, of_input or self.identities, is_saved=True)
@@ -162,7 +174,9 @@ class Recorder:
         """Save records in the cache. `addresses` has the key in the table for each index that may be saved."""
         entries = [
             CacheEntry(
-                addresses[index], pickle.dumps((row.value, _plain(row.files), row.drawn), 5), row.seconds
+                addresses[index],
+                pickle.dumps((row.value, plain_evidence(row.files), row.drawn), 5),
+                row.seconds,
             )
             for index, row in zip(records.indices, records.rows(), strict=True)
             if index in addresses
@@ -185,16 +199,17 @@ class Recorder:
                 # Elements without files can share one object.
                 if plain != previous:
                     previous = plain
-                    files = _evidence(*plain)
+                    files = evidence_from(*plain)
                 records[index] = Record(value, entry.seconds, files, drawn)
         return records
 
 
-def _plain(evidence: Evidence) -> tuple[object, ...]:
+def plain_evidence(evidence: Evidence) -> tuple[object, ...]:
     """Each record has its own pickle, in which the name of a class would take most of the time and space."""
     stamps = [(str(use), path, stamp) for (use, path), stamp in evidence.stamps.items()]
-    return stamps, evidence.folders, evidence.baseline, evidence.version
+    return stamps, list(map(tuple, evidence.folders)), evidence.baseline, evidence.version
 
 
-def _evidence(stamps: list[tuple[str, str, bytes]], *others: Any) -> Evidence:
-    return Evidence({(_USES[use], path): stamp for use, path, stamp in stamps}, *others)
+def evidence_from(stamps: list[tuple[str, str, bytes]], folders: Sequence[Any], *others: Any) -> Evidence:
+    entries = {(_USES[use], path): stamp for use, path, stamp in stamps}
+    return Evidence(entries, tuple(Folder(*folder) for folder in folders), *others)

@@ -28,10 +28,12 @@ class Stamper:
         The results, whose baseline is saved. The caller removes them.
     """
 
-    def __init__(self, files: RunFiles, store: str, access: FileAccess, *, may_pause: bool = True) -> None:
+    def __init__(
+        self, files: RunFiles, baselines: Baselines, access: FileAccess, *, may_pause: bool = True
+    ) -> None:
         self._max_pause_s = MAX_PAUSE_S if may_pause else 0.0
         self.files = files
-        self.baselines = Baselines(store)
+        self.baselines = baselines
         self.ready: list[Stamped] = []
         self._access = access
         self._waiting: list[Finished] = []

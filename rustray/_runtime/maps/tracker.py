@@ -81,8 +81,8 @@ class RunTracker:
         self._program = request.program
         self._workspace = "" if request.ranks is None else request.ranks.workspace
         self._stop: Callable[[], None] | None = stop
-        self._status = Status.RUNNING
-        self._started = time.time()
+        self.status = Status.RUNNING
+        self.started = time.time()
         self._ended: float | None = None
         self._failures: list[Failure] = []
         self._kinds = Counter[Kind]()
@@ -124,11 +124,11 @@ class RunTracker:
         self._stop = None  # it keeps the job and its results
         self._ended = time.time()
         self._notes = notes
-        self._status = status
+        self.status = status
         self._report_end()
 
     def conclude(self, conclusion: Conclusion) -> None:
-        if self._status is Status.RUNNING:  # the driver could not stop the job, and knows less than the job
+        if self.status is Status.RUNNING:  # the driver could not stop the job, and knows less than the job
             return
         self.count(done=conclusion.done, failed=conclusion.failed, running=0)
         self._failures = conclusion.failures
@@ -141,17 +141,30 @@ class RunTracker:
 
     def _state(self) -> RunState:
         progress = self.progress
-        if self._status is Status.RUNNING:
+        if self.status is Status.RUNNING:
             has_begun = progress["running"] or progress["done"] or progress["failed"]
             return "running" if has_begun else "waiting"
-        if self._status is Status.DONE and not self._failures:
+        if self.status is Status.DONE and not self._failures:
             return "done"
         # A failure without an input has ended the whole map.
-        if self._status is Status.STOPPED and all(failure.source for failure in self._failures):
+        if self.status is Status.STOPPED and all(failure.source for failure in self._failures):
             return "stopped"
         return "failed"
 
-    def take_report(self) -> RunReport:
+    @property
+    def has_ended(self) -> bool:
+        return self.status is not Status.RUNNING
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the run has ended without success."""
+        return self.has_ended and self._state() != "done"
+
+    @property
+    def seconds(self) -> float:
+        return max(0.0, (self._ended or time.time()) - self.started)
+
+    def describe(self) -> tuple[Run, RunDetails]:
         state = self._state()
         is_active = state in ("waiting", "running")
         progress = self.progress
@@ -161,7 +174,7 @@ class RunTracker:
             [str(note)[:LINE_CHARS] for note in self._notes[:MAX_NOTES]],
         )
         error = ""
-        if self._status is Status.TIMED_OUT:
+        if self.status is Status.TIMED_OUT:
             error = TIMED_OUT
         elif details.failures:
             error = details.failures[0].error
@@ -171,8 +184,8 @@ class RunTracker:
             name=self._layout.name[:MAX_MESSAGE],
             notebook=self._program,
             state=state,
-            started=self._started,
-            seconds=max(0.0, (self._ended or time.time()) - self._started),
+            started=self.started,
+            seconds=self.seconds,
             total=progress["total"],
             done=progress["done"],
             failed=progress["failed"],
@@ -181,8 +194,12 @@ class RunTracker:
             error=error,
             workspace=self._workspace,
         )
+        return run, details
+
+    def take_report(self) -> RunReport:
+        run, details = self.describe()
         # The last report is complete, because a new leader may have missed earlier details.
-        is_known = is_active and details == self._reported_details
+        is_known = run.is_active and details == self._reported_details
         self._reported_details = details
         info = self._session.info
         return RunReport(

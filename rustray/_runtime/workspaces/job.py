@@ -36,6 +36,8 @@ from rustray._runtime.client.objects import (
 from rustray._runtime.client.records import ERROR, INTERRUPTED, VALUE, Entry, Sink, Task, inline
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate
+from rustray._runtime.maps.history.messages import Description, Saved
+from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.records import (
     Chunk,
     Elements,
@@ -123,6 +125,8 @@ class RanksJob:
         self._ranks = request.ranks
         self._tracker = RunTracker(session, request, stop=self._request_stop)
         self._output = self._tracker.recording(output)
+        self.saver = RunSaver(session, request, self._tracker)
+        self.result_bytes = 0
         self._on_end = on_end
         self._repeats = Repeats()
         self._tasks: list[Task] = []  # only those of running ranks are certain to exist
@@ -136,7 +140,8 @@ class RanksJob:
         self.refs: list[ObjectRef] = []
         self.state = Report()
 
-    def add(self, _chunk: Chunk) -> None:
+    def add(self, chunk: Chunk) -> None:
+        self.saver.add_inputs(chunk)
         session = self._session
         request = self._request
         del self._request  # it has the variables
@@ -191,6 +196,12 @@ class RanksJob:
     def conclude(self, conclusion: Conclusion) -> None:
         self._tracker.conclude(conclusion)
 
+    def describe(self, description: Description) -> bool:
+        return self.saver.describe(description)
+
+    def settle(self, is_success: bool) -> Saved:
+        return self.saver.settle(is_success, self.refs)
+
     def time_out(self) -> None:
         self._stop_as = Status.TIMED_OUT
 
@@ -201,6 +212,10 @@ class RanksJob:
     @property
     def is_busy(self) -> bool:
         return self.state.status is Status.RUNNING
+
+    @property
+    def pieces(self) -> Sequence[Piece]:
+        return self.state.pieces
 
     def drop_results(self) -> None:
         self.refs = []
@@ -243,6 +258,7 @@ class RanksJob:
             seconds = time.monotonic() - began
             line = self._session.describer.line_of(running[min(running)]) if seconds > INTERRUPT_S else ""
             self.state = Report(running=[RunningElement(0, seconds, line)], batches=1)
+            self.saver.tick()
             self._wait(lambda: not self._running(), TICK_S)
         error = None
         if self._stop_as is None and self._errors():
@@ -258,6 +274,9 @@ class RanksJob:
             self._settle(entry, position, error)
         self._results = []
         self._track_end(report.status, error)
+        for piece in report.pieces:
+            self.saver.add(piece, decode(piece.outcome))
+        report = replace(report, uses_disk=self.saver.end())
         with self._changed:
             self.state = report
             self._changed.notify_all()

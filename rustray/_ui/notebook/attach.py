@@ -6,6 +6,7 @@ import contextlib
 import threading
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray import clusters
@@ -15,18 +16,25 @@ from rustray._base.wire.messages.queries import ListActorNames
 from rustray._cluster.deploy.discovery import find_remaining_server
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._runtime.api import core
-from rustray._runtime.client.notebook_identity import adoption_hint
+from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id
+from rustray._runtime.client.program_identity import PROCESS_ID
 from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.history.loading import waiting_runs
 from rustray._runtime.maps.records import Status, decode
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapReader
 from rustray._runtime.maps.state import MapState
-from rustray._ui.notebook import connect, saved_cells
+from rustray._ui.notebook import connect
 from rustray._ui.notebook.cell_card import CellCard
-from rustray._ui.notebook.cell_client import CellClient, earlier_clients, result_of
+from rustray._ui.notebook.cell_client import (
+    CellClient,
+    earlier_clients,
+    restoring_client,
+    result_of,
+)
 from rustray._ui.notebook.cell_records import CellState
 from rustray._ui.notebook.connect import notebook_session
-from rustray._ui.notebook.map_owner import ServerOwner
+from rustray._ui.notebook.map_owner import ServerOwner, saved_runs_of
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.records import OUTPUTS
@@ -97,11 +105,11 @@ def attach() -> Attached:
             ]
         except RustRayError as error:
             print(f"rustray: the cells of an earlier kernel are not available: {error}")
+    found += _restore_saved({state.cell for _client, state in found})
     if (program := notebook_session().project.program) is not None:
         program.receive_earlier()
         program.wait(None)
-    # A cell appears twice if this kernel has arrived while its cell server saved it.
-    found = sorted({item[1].cell: item for item in found}.values(), key=lambda item: item[1].started)
+    found.sort(key=lambda item: item[1].started)
     names = labels([state.name for _client, state in found])
     attached = {name: _attached(*item, name) for name, item in zip(names, found, strict=True)}
     if (shell := kernel_shell()) is not None:
@@ -113,10 +121,29 @@ def attach() -> Attached:
     return Attached({}, _other_clusters(), adoption_hint("cells of earlier kernels", _has_cells))
 
 
+def _restore_saved(in_memory: set[str]) -> list[tuple[CellClient, CellState]]:
+    """Load the runs of earlier kernels that are only on the disk."""
+    session = notebook_session()
+    saved = saved_runs_of(session)(partial(waiting_runs, notebook_id()))
+    saved = [
+        stored for stored in saved if stored.run.id not in in_memory and stored.state.driver != PROCESS_ID
+    ]
+    if not saved:
+        return []
+    client = restoring_client(session)
+    for stored in saved:
+        try:
+            result_of(client.server.restore.remote(stored))
+        except (OSError, RustRayError) as error:  # it must not block the other cells
+            print(f"rustray: {stored.run.name} cannot be loaded, and stays in {stored.folder.path}: {error}")
+    return [(client, state) for state in client.cells()]
+
+
 def _has_cells(notebook: str) -> bool:
     actors = notebook_session().requests.query(ListActorNames(notebook))
     has_cell_server = any(name.startswith(CELL_SERVER_PREFIX) for _namespace, name in actors)
-    return bool(has_cell_server or saved_cells.names(notebook) or find_remaining_server(notebook))
+    saved = saved_runs_of(notebook_session())(partial(waiting_runs, notebook))
+    return bool(has_cell_server or saved or find_remaining_server(notebook))
 
 
 def _bind_variables(shell: InteractiveShell, cell: AttachedCell) -> None:
@@ -166,8 +193,12 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     else:
         card = CellCard(state, cell.cell, label)
     owner = ServerOwner(client, cell.cell, state)
+    owner.is_attached = True
     if cell.ended is None:
         owner.show_output()
+    refs = []
+    if not cell.mapped:  # first, because the cell server may drop results that this kernel has received
+        refs = client.results(cell.cell)
     reader = MapReader(state, owner, card)
     reader.receive(0.0)
     reader.follow_in_thread()
@@ -176,7 +207,7 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
         results[0].cancel()  # waits for the thread
     if isinstance(card, CellCard):
         client.cards.add(card)
-        return AttachedCell(cell, card, client.results(cell.cell))
+        return AttachedCell(cell, card, refs)
     return AttachedCell(cell, card, results)
 
 

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from rustray._base.errors import ActorError, DeserializationError, RustRayError, TaskError, UnsupportedError
+from rustray._base.errors import ActorError, RustRayError, TaskError, UnsupportedError
 from rustray._base.model import ids
 from rustray._base.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray._base.wire.messages.queries import ListActorNames, ListNodes
@@ -30,7 +30,8 @@ from rustray._runtime.console import cells, output
 from rustray._runtime.console.output import TaskLog
 from rustray._runtime.console.transcript import source_of
 from rustray._runtime.maps.records import Chunk, Item, MapRequest, Status
-from rustray._ui.notebook import connect, saved_cells
+from rustray._storage.durable.runs import RunStore
+from rustray._ui.notebook import connect
 from rustray._ui.notebook.cell_records import CellState
 from rustray._ui.notebook.cell_server import CellEnd, CellServer
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
@@ -126,6 +127,11 @@ class CellClient:
         """Store a pickled value as an object of the cell server. Workers can read it without this kernel."""
         refs: list[ObjectRef] = result_of(self.server.keep.remote(Item(*packed)))
         return refs[0]
+
+    def in_store(self, function: Callable[[RunStore], T], /) -> T:
+        """Call a function with the saved runs on the machine of the cell server."""
+        answer: T = result_of(self.server.in_store.remote(function))
+        return answer
 
     def stop(self, cell: str) -> Stopped:
         """Stop the tasks of a cell. Raises GetTimeoutError if the cell server does not answer in time."""
@@ -237,7 +243,7 @@ def _new_client(session: Session) -> CellClient:
 
         server = local_actor.start(session, CellServer, math.inf)
     else:
-        server = core.remote(**options)(CellServer).remote(connect.grace_s(), notebook_id())
+        server = core.remote(**options)(CellServer).remote(connect.grace_s())
     client = CellClient(session, server)
     session.on_leave.append(lambda: _leave(client))
     return client
@@ -273,7 +279,7 @@ def earlier_clients(session: Session) -> list[CellClient]:
     try:
         names = session.requests.query(ListActorNames(namespace))
     except UnsupportedError:  # on Ray and Dask, cells stop with their kernel
-        return []
+        return [client for client in _earlier if client.is_open(session)]
     for _namespace, name in names:
         if is_internal_name(name):
             with contextlib.suppress(ActorError):  # the cell server has just stopped
@@ -281,18 +287,11 @@ def earlier_clients(session: Session) -> list[CellClient]:
                 client = by_server.get(server) or CellClient(session, server)
                 if client is not _own:
                     clients.append(client)
-    if saved := saved_cells.names(notebook_id()):
-        clients.append(_new_client(session))
-        for name in saved:
-            try:
-                result_of(clients[-1].server.restore.remote(name))
-            except DeserializationError as error:  # it must not block the other cells
-                print(
-                    f"rustray: Some saved cells cannot be loaded, and stay on the disk: {error.reason}. Attach with "
-                    "the version of RustRay and the packages that have saved them, or remove them: "
-                    f"rustray.delete({name!r}, namespace={saved_cells.NAMESPACE!r})"
-                )
-            else:
-                saved_cells.delete(name)
     _earlier[:] = clients
     return clients
+
+
+def restoring_client(session: Session) -> CellClient:
+    """Start a cell server for runs from the disk. It counts as the server of an earlier kernel."""
+    _earlier.append(_new_client(session))
+    return _earlier[-1]

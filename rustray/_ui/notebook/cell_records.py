@@ -11,13 +11,17 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from rustray._base.wire.messages.tasks import Notice
-from rustray._runtime.client.objects import ObjectRef
+from rustray._pickling.serialization import Packed
+from rustray._runtime.client.objects import ObjectRef, size_of
 from rustray._runtime.client.records import OutputChannel, Task
+from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import RecentOutput, TaskLog
+from rustray._runtime.maps.history.loading import LoadedRun
 from rustray._runtime.maps.job import MapJob
-from rustray._runtime.maps.records import Layout, Report, Rows, Status
+from rustray._runtime.maps.records import Item, Layout, Report, Rows, Status
 from rustray._runtime.worker.channel import running
 from rustray._runtime.workspaces.job import RanksJob
+from rustray._storage.durable.runs import RECEIVED, RELEASED, StoredRun
 
 
 class CellState(NamedTuple):
@@ -55,6 +59,7 @@ class EndedMap:
     labels: list[Sequence[object] | Rows]
     state: Report
     refs: list[ObjectRef] = dataclasses.field(default_factory=list)
+    result_bytes: int = 0
     is_busy = False
 
     def report(self, received: int, _timeout: float) -> Report:
@@ -74,11 +79,15 @@ class Record:
     job
         The creator of the record sets it.
     timer
-        Stops a cell with `--timeout`.
+        Stops a cell with `--timeout`. After its end, it saves the results that no kernel takes.
     number
         The number of the task of a cell without `--map`, once a kernel has its refs.
-    is_seen
-        Whether a later kernel has asked for its results after its end. Then they are not saved.
+    is_received
+        Whether a kernel has got its end. is_seen: whether a later kernel has attached it after its end.
+    is_background
+        Whether its results wait for a later kernel, although its own kernel has received them.
+    is_being_read
+        Whether a kernel has the last report, and may be loading the values.
     """
 
     job: MapJob | RanksJob | EndedMap
@@ -88,6 +97,9 @@ class Record:
         self.number: int | None = None
         self.has_results = True
         self.is_seen = False
+        self.is_received = False
+        self.is_background = False
+        self.is_being_read = False
         self.timer: asyncio.TimerHandle | None = None
         self.ended = asyncio.Event()
         self._ended_at: float | None = None
@@ -116,11 +128,24 @@ class Record:
         self.has_results = False
         self.job.drop_results()
 
-    def on_end(self) -> None:
-        """Any thread can call this."""
-        self._loop.call_soon_threadsafe(self._end)
+    @property
+    def size(self) -> int:
+        """The bytes of its results."""
+        return self.job.result_bytes + sum(map(size_of, self.job.refs))
 
-    def _end(self) -> None:
+    def keep_on_disk(self) -> bool:
+        """Save the results for a later kernel, and return whether that has worked. This blocks."""
+        job = self.job
+        if isinstance(job, EndedMap) or self.is_seen or not self.has_results:
+            return True
+        return job.saver.keep(job.labels, job.pieces, job.refs, self.log())
+
+    def release(self) -> None:
+        """No later kernel needs its results from the disk."""
+        if not isinstance(self.job, EndedMap):
+            self.job.saver.release()
+
+    def end(self) -> None:
         self._ended_at = time.time()
         self.ended.set()
         if self.timer is not None:
@@ -162,3 +187,30 @@ class Record:
     def log(self) -> TaskLog:
         with self._lock:
             return self._output.log()
+
+
+class RestoredRecord(Record):
+    """A cell or a map from the disk."""
+
+    def __init__(
+        self, session: Session, stored: StoredRun, loaded: LoadedRun, loop: asyncio.AbstractEventLoop
+    ) -> None:
+        super().__init__(stored.run.id, loop)
+        refs = []
+        for result in loaded.results:
+            if isinstance(result, Item):
+                refs.append(session.writer.put_pickled(Packed(result.pickle, result.buffers, [])))
+            else:
+                refs.append(session.objects.add_error(result))
+        self.job = EndedMap(loaded.layout, loaded.labels, loaded.report, refs, stored.size)
+        for printed in loaded.output:
+            self._output.add(printed)
+        self._folder = stored.folder
+        self._started = stored.run.started
+        self._ended_at = stored.run.started + (stored.run.seconds or 0.0)
+        self.ended.set()
+
+    def release(self) -> None:
+        with contextlib.suppress(OSError):
+            self._folder.mark(RECEIVED)
+            self._folder.mark(RELEASED)

@@ -4,11 +4,11 @@ The actor is detached and uses no CPU, so cells survive a restart of the kernel.
 the actor by its name. The actor never unpickles variables or results.
 
 - A call that runs or follows a cell receives the output of the cell as its own output.
-- Results are kept until the kernel has received them. Results of background cells are kept until newer ones replace
-  them.
+- The results of a blocking run are dropped when its kernel has them. If no kernel takes them, they are also saved.
+- Background results stay for the next kernel, until a run of the same name replaces them. Beyond `HELD_BYTES`, they
+  stay only on the disk.
 - The actor ends if no cell is running and no kernel has been connected for some time. A kernel that is disconnected is
-  still connected. Before its end, the actor saves the remaining results (`saved_cells`). If that fails, it does not
-  end.
+  still connected. Before its end, the actor saves the remaining results. If that fails, it does not end.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ import dataclasses
 import logging
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from rustray._base.errors import RustRayError, TaskCancelledError
@@ -30,13 +31,14 @@ from rustray._base.wire.messages.queries import GetIdleState
 from rustray._base.wire.messages.tasks import Printed
 from rustray._pickling.serialization import Packed
 from rustray._runtime.api.progress import RunTimeQuery
-from rustray._runtime.cache import Uncacheable
 from rustray._runtime.client import clock
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import ObjectRef, is_ready, task_of
 from rustray._runtime.client.session import current
 from rustray._runtime.console.output import TaskLog, output_of
 from rustray._runtime.console.wait_warnings import WaitWarnings
+from rustray._runtime.maps.history.loading import load_run
+from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.job import MapJob
 from rustray._runtime.maps.records import (
     Chunk,
@@ -52,9 +54,8 @@ from rustray._runtime.maps.records import (
 from rustray._runtime.maps.tracker import Conclusion
 from rustray._runtime.worker.channel import Channel, running
 from rustray._runtime.workspaces.job import RanksJob, item_or_ref
-from rustray._ui.notebook import saved_cells
-from rustray._ui.notebook.cell_records import CellState, EndedMap, Record
-from rustray._ui.notebook.saved_cells import SavedRecord
+from rustray._storage.durable.runs import RunStore, StoredRun
+from rustray._ui.notebook.cell_records import CellState, EndedMap, Record, RestoredRecord
 from rustray.actor import exit_actor
 from rustray.runtime_context import get_runtime_context
 
@@ -62,8 +63,11 @@ log = logging.getLogger(__name__)
 
 MAX_FINISHED = 100
 """Maximum number of finished cells that are kept."""
-MAX_WITH_RESULTS = 20
-"""Maximum number of finished cells that keep their results."""
+HELD_BYTES = 64 << 20
+"""The most bytes of received background results that stay in memory."""
+RECEIPT_S = 2.0
+READING_S = 60.0
+"""Results are saved if no kernel has asked for them after `RECEIPT_S`, or has loaded them after `READING_S`."""
 MAX_REFUSED = 1000
 """Maximum number of remembered cells that were stopped before they arrived."""
 MAX_WAITS = 256
@@ -80,8 +84,8 @@ class CellEnd(NamedTuple):
 class CellServer:
     """The actor. It ends after `grace_s` seconds without a kernel, if no cell is running."""
 
-    def __init__(self, grace_s: float, notebook: str = "") -> None:
-        self._notebook = notebook
+    def __init__(self, grace_s: float) -> None:
+        self._trimming: asyncio.Task[None] | None = None
         self._kernel: object = None
         """The channel of the last query."""
         self._session = session = current()
@@ -143,15 +147,16 @@ class CellServer:
     def _start(self, request: MapRequest) -> tuple[Record, MapJob | RanksJob]:
         # Until this call ends, only the kernel holds the variables. They must survive its restart.
         self._session.sharing.hold_now(request.code.refs)
-        self._remove_old()
+        self._replace(request.layout.name)
         cell_names.update(request.cell_names)
         record = Record(request.id, self._loop)
         # A new context has no running call, so the tasks do not end with the kernel's call.
         kind: type[MapJob | RanksJob] = MapJob if request.ranks is None else RanksJob
         job: Any = contextvars.Context().run(
-            kind, self._session, request, record.show, record.on_end, keeps=True
+            kind, self._session, request, record.show, partial(self._on_end, record), keeps=True
         )
         record.job = job
+        record.is_background = request.keeps_stored
         self._cells[request.id] = record
         return record, job
 
@@ -195,10 +200,17 @@ class CellServer:
         if isinstance(job := self._job(cell), MapJob):
             job.add(chunk)
 
+    async def describe(self, cell: str, description: Description) -> bool:
+        job = self._job(cell)
+        assert isinstance(job, MapJob)
+        return await self._loop.run_in_executor(self._threads, job.describe, description)
+
     async def report(self, cell: str, received: int, timeout: float) -> Report:
         self._last_query = time.monotonic()
         job = self._job(cell)
         report = await self._loop.run_in_executor(self._threads, job.report, received, timeout)
+        if report.status is not Status.RUNNING and cell in self._cells:
+            self._cells[cell].is_being_read = True
         if job.refs and (task := task_of(job.refs[0])) is not None:
             key = task.target.key
             return dataclasses.replace(
@@ -269,15 +281,49 @@ class CellServer:
             record.number = ids.number_of(refs[0].binary())
         return refs
 
-    async def restore(self, name: str) -> None:
-        """Take over the cells that an earlier cell server has saved."""
-        for saved in await self._loop.run_in_executor(self._threads, saved_cells.load, name):
-            self._cells[saved.state.cell] = SavedRecord(self._session, saved, self._loop)
+    async def in_store(self, function: Callable[[RunStore], object]) -> object:
+        """Call a function with the saved runs of this machine."""
+        return await self._loop.run_in_executor(self._threads, function, RunStore.here())
+
+    async def restore(self, stored: StoredRun) -> None:
+        """Take over a run that an earlier cell server has saved."""
+        loaded = await self._loop.run_in_executor(self._threads, load_run, stored)
+        self._cells[stored.run.id] = RestoredRecord(self._session, stored, loaded, self._loop)
+
+    async def settle(self, cell: str, is_success: bool) -> Saved:
+        """A kernel has received the end of a cell. Complete its saved run."""
+        record = self._cells.get(cell)
+        saved = Saved()
+        if record is None:
+            return saved
+        record.is_being_read = True
+        if not isinstance(record.job, EndedMap):
+            saved = await self._loop.run_in_executor(self._threads, record.job.settle, is_success)
+        record.is_received = True
+        if record.is_seen:
+            record.release()
+        elif record.is_background:
+            self._trim_soon()
+        return saved
 
     async def delivered(self, cell: str) -> None:
         """Drop the results of a cell, because the kernel has received them."""
-        if cell in self._cells and not self._cells[cell].job.is_busy:
-            self._cells[cell].drop_results()
+        record = self._cells.get(cell)
+        if record is None or record.job.is_busy:
+            return
+        job = record.job
+        if not (record.is_received or isinstance(job, EndedMap) or job.state.status is Status.RUNNING):
+            is_success = job.state.status is Status.DONE and not job.state.uses_disk
+            if record.timer is None:  # `_on_no_receipt` may be using the disk
+                await self.settle(cell, is_success)
+            else:
+                job.settle(is_success)
+        record.is_received = True
+        record.is_background = False
+        record.release()
+        record.drop_results()
+        if record.timer is not None:
+            record.timer.cancel()
 
     async def log(self, cell: str) -> TaskLog:
         """Return the output of a cell, or the last part of a long output. It is empty if the cell no longer exists."""
@@ -291,13 +337,53 @@ class CellServer:
 
     # -- the end ---------------------------------------------------------------------------------------
 
-    def _remove_old(self) -> None:
+    def _on_end(self, record: Record) -> None:
+        """Any thread can call this."""
+
+        def end() -> None:
+            record.end()
+            record.timer = self._loop.call_later(RECEIPT_S, self._on_no_receipt, record)
+
+        self._loop.call_soon_threadsafe(end)
+
+    def _on_no_receipt(self, record: Record) -> None:
+        record.timer = None
+        if record.is_received:
+            return
+        if record.is_being_read:
+            record.is_being_read = False
+            record.timer = self._loop.call_later(READING_S, self._on_no_receipt, record)
+        else:
+            self._loop.run_in_executor(self._threads, record.keep_on_disk)
+
+    def _replace(self, name: str) -> None:
+        """A new run begins. Drop the received results of its name, and the oldest cells."""
         ended = [cell for cell in self._cells.values() if cell.ended.is_set()]
-        for cell in ended[: max(0, len(ended) - MAX_FINISHED)]:
-            del self._cells[cell.id]
-        with_results = [cell for cell in ended if cell.has_results]
-        for cell in with_results[: max(0, len(with_results) - MAX_WITH_RESULTS)]:
-            cell.drop_results()
+        for cell in ended:
+            if cell.is_background and cell.is_received and cell.job.layout.name == name:
+                cell.is_background = False
+                cell.release()
+                cell.drop_results()
+        for cell in ended[:-MAX_FINISHED]:
+            if not cell.has_results:
+                del self._cells[cell.id]
+
+    def _trim_soon(self) -> None:
+        if self._trimming is None or self._trimming.done():
+            self._trimming = self._loop.create_task(self._trim())
+
+    async def _trim(self) -> None:
+        """Move the oldest background results to the disk. If that fails, their kernel still has them."""
+        while True:
+            cells = self._cells.values()
+            held = [cell for cell in cells if cell.is_background and cell.is_received and cell.has_results]
+            if len(held) <= MAX_FINISHED and sum(cell.size for cell in held) <= HELD_BYTES:
+                return
+            oldest = held[0]
+            await self._loop.run_in_executor(self._threads, oldest.keep_on_disk)
+            if not oldest.has_results:  # it was replaced or fetched meanwhile
+                oldest.release()
+            oldest.drop_results()
 
     async def _end_when_idle(self) -> None:
         if self._session.is_worker:
@@ -322,14 +408,16 @@ class CellServer:
             if isinstance(record.job, MapJob):
                 record.job.abandon()
             await record.ended.wait()
-        try:
-            if records:
-                await self._loop.run_in_executor(
-                    self._threads, saved_cells.save, self._session, self._notebook, records
+            if not await self._loop.run_in_executor(self._threads, record.keep_on_disk):
+                log.warning(
+                    "The results of %s stay in memory, because they cannot be saved", record.job.layout.name
                 )
-        except (RustRayError, Uncacheable) as error:
-            log.warning("The results of cells stay in memory, because they cannot be saved: %s", error)
-            self._last_query = time.monotonic()
+                self._last_query = time.monotonic()
+        for record in self._cells.values():
+            job = record.job
+            is_unfetched = record.is_background and not (record.is_seen or job.layout.kind.shows_elements)
+            if is_unfetched and not isinstance(job, EndedMap):
+                job.saver.withdraw_receipt()
         return self._last_query == last_query
 
     async def end(self) -> None:

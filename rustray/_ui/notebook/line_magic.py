@@ -90,14 +90,16 @@ RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python
 runs = RUSTRAY.add_command(
     "runs",
     runs_command.runs,
-    "List the cluster's recent cells and maps, and its workspaces and actors.",
+    "List the cells and maps of the last 30 days, and the cluster's workspaces and actors.",
     "A click on a row opens its errors and output.",
+    python="rustray.runs()",
 )
 runs.add_argument("name", nargs="?", metavar="NAME|ID", help="show the errors and output of this run")
 runs.add_argument(
     "--stop", action="store_true", help="stop this cell or map, or close this workspace or actor"
 )
 runs.add_argument("--all", action="store_true", help="include older runs that have succeeded")
+runs.add_argument("--clear", action="store_true", help="remove the saved runs of this name, or all of them")
 
 get = RUSTRAY.add_command(
     "get",

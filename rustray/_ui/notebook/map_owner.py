@@ -10,6 +10,8 @@ from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.cells import CellOutput
+from rustray._runtime.maps.history.messages import Description, Saved
+from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Status
 from rustray._runtime.maps.run import Owner
 from rustray._runtime.maps.state import MapState
@@ -33,6 +35,7 @@ class ServerOwner:
         self._client = client
         self._id = id
         self._request = request
+        self.is_attached = False
         self._output: list[ObjectRef] = []
 
     def show_output(self) -> None:
@@ -63,9 +66,35 @@ class ServerOwner:
     def conclude(self, conclusion: Conclusion) -> None:
         self._client.server.conclude.remote(self._id, conclusion)
 
+    def describe(self, description: Description) -> bool:
+        if self._request is not None:
+            return False
+        return bool(result_of(self._client.server.describe.remote(self._id, description)))
+
+    def settle(self, is_success: bool) -> Saved:
+        if self._request is not None or not self._is_connected:
+            return Saved()
+        is_quick = is_success and not self._state.report.uses_disk
+        # `drop_results` follows for a blocking run, and one call is enough.
+        if is_quick and not (self._state.keeps_stored or self.is_attached):
+            return Saved()
+        saved: Saved = result_of(self._client.server.settle.remote(self._id, is_success))
+        return saved
+
     def drop_results(self) -> None:
-        if self._client.is_open(self._client.session) and self._client.session.ended is None:
+        if self._is_connected:
             self._client.server.delivered.remote(self._id)
+
+    @property
+    def _is_connected(self) -> bool:
+        return self._client.is_open(self._client.session) and self._client.session.ended is None
+
+
+def saved_runs_of(session: Session) -> StoreAccess:
+    """Behind a gateway, the cell server saves the runs on its own machine."""
+    if session.info.get("on_gateway"):
+        return cell_client(session).in_store
+    return in_local_store
 
 
 def uploader(session: Session) -> Keep | None:

@@ -1,21 +1,24 @@
-"""`%rustray runs`: the cluster's recent cells and maps, and its workspaces and actors."""
+"""`%rustray runs` and `rustray runs`: the saved cells and maps, and the live runs of the connected cluster."""
 
 from __future__ import annotations
 
-import contextlib
+from collections.abc import Mapping
+from functools import partial
 from html import escape
 
-from rustray._base.errors import OptionError, RustRayError
+from rustray._base.errors import DurableStoreError, OptionError
 from rustray._base.model.runs import Run, RunDetails
-from rustray._base.text import clock, short_duration
+from rustray._base.text import byte_size, clock, counted, short_duration
 from rustray._base.text.table import Column, Table
-from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, StopRun
+from rustray._base.wire.messages.queries import StopRun
+from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.session import current
 from rustray._runtime.console.bars import laid_out
+from rustray._storage.durable.runs import RunFolder, RunStore
 from rustray._ui.dashboard.runs import RunView, dot, summary
-from rustray._ui.notebook.cell_client import known_clients
+from rustray._ui.notebook import ssh
+from rustray._ui.notebook.run_list import ID_DIGITS, RunList, has_name
 
-ID_DIGITS = 6
 MAX_DONE = 10
 """Without `--all`, only this many successful runs are listed."""
 MAX_OPENING = 20
@@ -29,40 +32,83 @@ _COLUMNS = {
     "state": Column("State"),
     "started": Column("Started", clock),
     "seconds": Column("Duration", short_duration),
+    "size": Column("Saved", byte_size),
     "id": Column("Id", lambda id: id[:ID_DIGITS]),
     "summary": Column("Progress"),
 }
 
 
-def runs(name: str = "", stop: bool = False, all: bool = False) -> RunTable | RunView | None:  # noqa: A002
-    """List the runs, or show or stop the run with this name or id."""
-    session = current()
-    query = session.requests.query
-    # A cell that has just ended must be in the list.
-    session.runs.send()
-    for client in known_clients(session):
-        with contextlib.suppress(RustRayError):  # the list shows what has become of its cells
-            client.report_runs()
-    listed = query(ListRuns())
+def runs(
+    name: str = "",
+    stop: bool = False,
+    all: bool = False,  # noqa: A002
+    clear: bool = False,
+    command: str = "%rustray runs",
+) -> RunTable | RunView | None:
+    """List the runs, or show, stop or clear the runs with this name or id."""
+    listing = RunList()
+    listed = listing.runs
     if stop:
         run = _run_to_stop(listed, name)
-        query(StopRun(run.id))
+        if run.id not in listing.live:
+            raise OptionError(
+                f"{command} --stop: {name} runs in another cluster. Connect to it, or stop {run.notebook}."
+            )
+        current().requests.query(StopRun(run.id))
         print(f"{'Stopping' if run.has_elements else 'Closed'} the {run.kind} {run.name} of {run.notebook}.")
         return None
     if name:
-        run = _matches(listed, name)[0]
-        return RunView(run, query(DescribeRuns([run.id])).get(run.id, RunDetails()))
-    hidden = [] if all else [run for run in listed if run.state == "done"][MAX_DONE:]
-    shown = [run for run in listed if run not in hidden]
-    return RunTable(shown, query(DescribeRuns([run.id for run in shown[:MAX_OPENING]])), len(hidden))
+        listed = _matches(listed, name, command)
+    if clear:
+        sizes = [size for access in listing.stores for size in access(partial(_clear, name))]
+        print(f"Removed {counted(len(sizes), 'saved run')} with {byte_size(sum(sizes))}.")
+        return None
+    if name:
+        return RunView(listed[0], listing.details(listed[:1])[listed[0].id])
+    hidden = set()
+    if not all:
+        hidden = set([run.id for run in listed if run.state == "done"][MAX_DONE:])
+    shown = [run for run in listed if run.id not in hidden]
+    footer = []
+    if hidden:
+        footer.append(f"and {len(hidden)} more that are done: {command} --all")
+    for usage in dict.fromkeys(filter(None, (access(_usage) for access in listing.stores))):
+        footer.append(f"{usage} To remove them: {command} --clear")
+    if len(listing.stores) == 1 and notebook_id() and (address := ssh.remembered(notebook_id())):
+        footer.append(f"The runs on a server are saved there. To see them: %rustray init {address}")
+    saved = {id: on_disk.stored.size for id, on_disk in listing.on_disk.items()}
+    return RunTable(shown, listing.details(shown[:MAX_OPENING]), saved, footer)
 
 
-def _matches(listed: list[Run], name: str) -> list[Run]:
-    matches = [run for run in listed if name in (run.name, run.id, run.id[:ID_DIGITS])]
+def _usage(store: RunStore) -> str:
+    size = sum(run.size for run in store.usage())
+    if not size:
+        return ""
+    return f"Saved runs use {byte_size(size)} of {byte_size(store.limit)} in {store.root}."
+
+
+def _clear(name: str, store: RunStore) -> list[int]:
+    """Remove the ended runs with this name, or all of them. Return their sizes."""
+    sizes = []
+    for usage in store.usage():
+        folder = RunFolder(usage.path)
+        stored = folder.read()
+        is_chosen = not name or (stored and has_name(stored.run, name))
+        if is_chosen and not (stored and stored.run.is_active):
+            try:
+                folder.remove()
+            except OSError as error:
+                raise DurableStoreError(
+                    f"Cannot remove the saved run in {folder.path}: {error.strerror}."
+                ) from None
+            sizes.append(usage.size)
+    return sizes
+
+
+def _matches(listed: list[Run], name: str, command: str = "%rustray runs") -> list[Run]:
+    matches = [run for run in listed if has_name(run, name)]
     if not matches:
-        raise OptionError(
-            f"%rustray runs: no run has the name or id {name!r}. %rustray runs --all lists them."
-        )
+        raise OptionError(f"No run has the name or id {name!r}. {command} --all lists them.")
     return matches
 
 
@@ -81,21 +127,27 @@ def _run_to_stop(listed: list[Run], name: str) -> Run:
 
 
 class RunTable(Table):
-    """In a notebook, a click on a row opens its errors and output. `hidden` runs were left out."""
+    """In a notebook, a click on a row opens its errors and output. `sizes` has the bytes of saved values."""
 
-    def __init__(self, runs: list[Run], details: dict[str, RunDetails], hidden: int) -> None:
+    def __init__(
+        self, runs: list[Run], details: dict[str, RunDetails], sizes: Mapping[str, int], footer: list[str]
+    ) -> None:
         super().__init__(
-            ({**run._asdict(), "summary": summary(run)} for run in runs),
+            ({**run._asdict(), "summary": summary(run), "size": sizes.get(run.id) or None} for run in runs),
             _COLUMNS | {"error": Column("Error")},
-            if_empty="This cluster has no cells, maps, workspaces or actors yet.",
+            if_empty="There are no cells, maps, workspaces or actors yet.",
         )
         self._runs = runs
         self._details = details
-        self._hidden = hidden
+        self._footer = footer
+
+    def __repr__(self) -> str:
+        return "\n".join([super().__repr__(), *self._footer])
 
     def _repr_html_(self) -> str:
+        footer = [f"<small>{escape(line)}</small>" for line in self._footer]
         if not self:
-            return super()._repr_html_()
+            return laid_out(super()._repr_html_(), *footer)
         # A row of an HTML table cannot open without a script. So each row is a <details>, with cells of fixed widths.
         headings = [column.heading for column in _COLUMNS.values()]
         rows = [
@@ -109,9 +161,7 @@ class RunTable(Table):
             title = f'<summary style="{look}">{_line(dot(run), cells, widths)}</summary>'
             body = f'<div style="margin:0 0 .6em 1.2em">{self._body(run)}</div>'
             lines.append(f'<details style="margin-left:1em">{title}{body}</details>')
-        if self._hidden:
-            lines.append(f"<small>and {self._hidden} more that are done: %rustray runs --all</small>")
-        return laid_out(*lines)
+        return laid_out(*lines, *footer)
 
     def _body(self, run: Run) -> str:
         command = f"%rustray runs {escape(run.id[:ID_DIGITS])}"

@@ -79,15 +79,16 @@ def test_refs_are_the_same_while_their_cluster_runs() -> None:
 
 
 def test_a_quick_success_does_not_touch_the_disk(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rustray._runtime.maps.saving.SAVE_S", 1000.0)
+    monkeypatch.setattr("rustray._runtime.maps.history.saver.SAVE_S", 1000.0)
     assert sweep("x", ["a", "b"]) == ["a", "b"]
     assert not store.exists()
 
 
 SCRIPT = """
 import os, sys, time, rustray
-from rustray._runtime.maps import saving
-saving.SAVE_S = float(sys.argv[1])
+from rustray._runtime.maps import run
+from rustray._runtime.maps.history import saver
+saver.SAVE_S = float(sys.argv[1])
 def fit(x):
     with open("started", "a") as file:
         file.write("x")
@@ -95,12 +96,13 @@ def fit(x):
     while x == 5 and not os.path.exists("second"):
         time.sleep(0.05)
     return x
-take = saving.Saver.add
-def add(self, pieces):
-    take(self, pieces)
-    if self._state.done == 5 and (saving.SAVE_S > 99 or not (self._unsaved or self.stamper.is_busy or self._segments)):
+receive = run.MapRun.receive
+def receive_and_report(self, timeout):
+    receive(self, timeout)
+    is_saved = saver.SAVE_S > 99 or any(saved.size and len(saved.results) == 5 for saved in rustray.runs())
+    if self.state.done == 5 and is_saved:
         open("ready", "w").close()
-saving.Saver.add = add
+run.MapRun.receive = receive_and_report
 rustray.init(num_cpus=1)
 assert rustray.map(fit, range(6), resume=os.path.exists("second"), max_retries=0) == [*range(6)]
 """

@@ -12,32 +12,27 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 
-from rustray._runtime.cache.baselines import Baselines
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.maps.history import saver
-from rustray._runtime.maps.history.messages import Description, Identity, InputKeys
+from rustray._runtime.maps.history.messages import Description, InputKeys
 from rustray._runtime.maps.saved import Record
 from rustray._runtime.maps.saving import ChunkInputs
 from rustray._runtime.maps.stamping import SLOW_SHARE
 
+HASHING_S = 0.05
+"""The CPU time for hashing inputs between two saves."""
 Send = Callable[[Description], bool]
 """See `RunSaver.describe`."""
 
 
 class Describer:
-    """`identity` is slow. `snapshot_s` is the time that the snapshot of the variables has taken."""
+    """`snapshot_s` is the time that the snapshot of the variables has taken."""
 
-    def __init__(self, identity: Callable[[], Identity], baselines: Baselines, snapshot_s: float) -> None:
-        self._identity = identity
-        self._baselines = baselines
+    def __init__(self, snapshot_s: float) -> None:
         self._chunks: deque[tuple[ChunkInputs, Mapping[int, Record]]] = deque()
         self._described = 0
-        self._has_begun = False
-        self._started = time.monotonic()
         # Hashing large variables takes a few times as long as their snapshot.
-        self._due = self._started + max(saver.SAVE_S, SLOW_SHARE * snapshot_s)
-        self._spent_s = 0.0
-        self.work_s = 0.0
+        self._due = time.monotonic() + max(saver.SAVE_S, SLOW_SHARE * snapshot_s)
 
     def add(self, inputs: ChunkInputs, reused: Mapping[int, Record]) -> None:
         if inputs.keys is not None:  # the cache drops the strings of the keys that it has saved
@@ -46,21 +41,16 @@ class Describer:
             self._chunks.append((inputs, reused))
 
     def send_due(self, send: Send) -> None:
-        """Hash inputs for one part in `SLOW_SHARE` of the time. They stay far ahead of slow elements."""
-        now = time.monotonic()
-        if self._chunks and now >= self._due:
-            self._due = now + saver.SAVE_S
-            seconds = max(now - self._started, self.work_s) / SLOW_SHARE - self._spent_s
-            if seconds > 0:
-                self.send(send, seconds=min(seconds, saver.SAVE_S))
+        """Hash inputs for a part of the time. They stay far ahead of slow elements."""
+        if self._chunks and time.monotonic() >= self._due:
+            self.send(send, seconds=HASHING_S)
+            self._due = time.monotonic() + saver.SAVE_S
 
     def send(
         self, send: Send, *, seconds: float = math.inf, count: float = math.inf, saves_now: bool = False
     ) -> bool:
         """Describe the first `count` inputs of the map, for at most `seconds`. After an interrupt, call it again."""
         description = Description(saves_now=saves_now)
-        if not self._has_begun:
-            description.identity = self._identity()
         began = time.thread_time()
         described = self._described
         for inputs, reused in self._chunks:
@@ -69,7 +59,6 @@ class Describer:
             evidence = {}
             if described == inputs.indices.start and reused:
                 evidence = {index: record.files for index, record in reused.items()}
-                description.continued = self._baselines.continued()
             keys: list[Key] = []
             names = inputs.values
             if not inputs.is_numeric:
@@ -78,8 +67,6 @@ class Describer:
             description.inputs.append(InputKeys(described, inputs.streams, names, keys, evidence))
             described += len(names)
         answer = send(description)
-        self._spent_s += time.thread_time() - began
-        self._has_begun = True
         self._described = described
         while self._chunks and self._chunks[0][0].indices.stop <= described:
             self._chunks.popleft()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 from bisect import bisect_left, bisect_right
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
@@ -182,7 +183,12 @@ class ElementSaver:
             del stamper.ready[0]
 
     def _write_baselines(self, stamper: Stamper) -> None:
-        baselines = stamper.baselines.not_empty()
+        # Only a finished run compares the sources of modules, and the code that has finished it counts.
+        sources = stamper.files.baseline.sources
+        baselines = {
+            key: dataclasses.replace(baseline, sources=baseline.sources | sources)
+            for key, baseline in stamper.baselines.not_empty().items()
+        }
         if baselines != self._baselines:
             self._writer.create()
             segments.write_baselines(self._writer.folder, baselines)
@@ -284,7 +290,9 @@ class ElementSaver:
         with contextlib.suppress(RustRayError):  # the values matter more than their labels
             array = stored_item(self._session, rows.array)
             if array is not None and array.size <= SEGMENT_BYTES:
-                self._writer.append(segments.pack(Attachment(segments.ROWS, [inputs.first, array])))
+                self._writer.append(
+                    segments.pack(Attachment(segments.ROWS, [inputs.first, len(rows), array]))
+                )
 
 
 def stored_item(session: Session, ref: ObjectRef) -> Item | None:

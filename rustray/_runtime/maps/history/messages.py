@@ -19,6 +19,7 @@ class Destination(NamedTuple):
     store: RunStore | None
     series: str
     notebook: str
+    driver: str
 
 
 class Identity(NamedTuple):

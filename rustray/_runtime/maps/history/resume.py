@@ -7,14 +7,23 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
-from rustray._runtime.cache.fingerprints import Key, compare_variables
-from rustray._runtime.cache.verdicts import SAME, Baseline, Evidence, State, Verdict, worst
+from rustray._runtime.cache.baselines import Baselines
+from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.cache.verdicts import SAME, Baseline, State, Verdict, worst
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.segments import Segment
 from rustray._runtime.maps.records import Origin
 from rustray._runtime.maps.saved import Record, with_identities
-from rustray._storage.durable.runs import VALUES, RunFolder, RunStore, Signature, StoredRun, read_all, series_of
+from rustray._storage.durable.runs import (
+    VALUES,
+    RunFolder,
+    RunStore,
+    Signature,
+    StoredRun,
+    read_all,
+    series_of,
+)
 
 T = TypeVar("T")
 
@@ -60,7 +69,9 @@ class EarlierRuns:
     accepted
         The variables of the attempts whose values may be kept, by their ids. The newest attempt is last.
     baselines
-        The baselines of these values, by their keys.
+        The baselines of these values.
+    is_latest_unfinished
+        Whether no finished run has followed the attempts.
     has_strangers
         Whether a notebook without a known file has a run of this name, with other code.
     """
@@ -69,7 +80,8 @@ class EarlierRuns:
         self._access = access
         self._series = series
         self.accepted: dict[str, Mapping[str, bytes]] = {}
-        self.baselines: dict[bytes, Baseline] = {}
+        self.baselines = Baselines(None)
+        self.is_latest_unfinished = False
         self.has_strangers = False
         # By address. The last candidate is used first.
         self._earlier: dict[bytes, list[Candidate]] = defaultdict(list)
@@ -78,7 +90,9 @@ class EarlierRuns:
     def has_earlier(self) -> bool:
         return bool(self._earlier)
 
-    def open(self, own: Signature, *, is_forced: bool) -> Verdict:
+    def open(
+        self, own: Signature, compare: Callable[[Mapping[str, bytes]], Verdict], *, is_forced: bool
+    ) -> Verdict:
         """Read the values of the earlier runs. Return why the newest unusable run was left out, or `SAME`."""
         refusal = SAME
         for stored in reversed(self._access(partial(_with_values, self._series))):
@@ -89,19 +103,25 @@ class EarlierRuns:
             if not is_same_program(signature, own):
                 self.has_strangers = True
                 continue
-            verdict = compare_variables(signature.variables, own.variables)
+            verdict = compare(signature.variables)
             if verdict.state is State.CHANGED:
                 refusal = verdict
                 continue
             if verdict.state is State.SAME or is_forced:
                 self.accepted[stored.run.id] = signature.variables
             saved = self._access(partial(_segments, stored.folder))
-            self._add(saved, verdict, is_same_code=has_same_code(signature, own), is_cached=stored.is_finished)
+            self._add(
+                saved, verdict, is_same_code=has_same_code(signature, own), is_cached=stored.is_finished
+            )
         if self._earlier:
-            self.baselines = self._access(partial(_baselines, self._series))
+            self.baselines.add(self._access(partial(_baselines, self._series)))
+        elif refusal is not SAME:
+            self.is_latest_unfinished = self._access(partial(_is_latest_unfinished, self._series))
         return refusal
 
-    def _add(self, saved: Sequence[Segment], verdict: Verdict, *, is_same_code: bool, is_cached: bool) -> None:
+    def _add(
+        self, saved: Sequence[Segment], verdict: Verdict, *, is_same_code: bool, is_cached: bool
+    ) -> None:
         candidates: dict[int, tuple[bytes, Candidate]] = {}
         for segment in saved:
             origin = Origin.EARLIER
@@ -110,8 +130,12 @@ class EarlierRuns:
             addresses = segments.addresses_of(segment.streams, segment.indices, segment.names)
             for at, index in enumerate(segment.indices):
                 if index not in segment.unusable:
-                    value = with_identities(segment.values[at], segment.identities.get(index, {}), is_saved=True)
-                    record = Record(value, segment.seconds[at], segment.files[at], segment.drawn.get(index, ()))
+                    value = with_identities(
+                        segment.values[at], segment.identities.get(index, {}), is_saved=True
+                    )
+                    record = Record(
+                        value, segment.seconds[at], segment.files[at], segment.drawn.get(index, ())
+                    )
                     code = segment.codes.get(index, b"")
                     candidates[index] = addresses[at], Candidate(record, verdict, origin, code, is_cached)
         # A run has copies of the values that it has resumed. Equal inputs must not get a value and also its copy.
@@ -128,14 +152,23 @@ class EarlierRuns:
         self,
         addresses: Mapping[int, bytes],
         keys: Mapping[int, Key],
-        judge: Callable[[list[Evidence]], list[Verdict]],
+        judge: Callable[..., list[Verdict]],
     ) -> dict[int, Candidate]:
-        """Return the best record for each index that has one. Each record is used once."""
+        """Return the best record for each index that has one. Each record is used once. See `Baselines.verdicts`."""
         groups = [self._earlier[address] for address in set(addresses.values()) & self._earlier.keys()]
-        verdicts = iter(judge([candidate.record.files for group in groups for candidate in group]))
+        # A finished run is a part of the cache, so its code counts too.
+        verdicts = {}
+        for is_cached in False, True:
+            files = [
+                saved.record.files for group in groups for saved in group if saved.is_cached == is_cached
+            ]
+            verdicts[is_cached] = iter(judge(files, with_code=is_cached))
         order = [State.CHANGED, State.IN_DOUBT, State.SAME]
         for group in groups:
-            group[:] = [saved._replace(verdict=worst([saved.verdict, next(verdicts)])) for saved in group]
+            group[:] = [
+                saved._replace(verdict=worst([saved.verdict, next(verdicts[saved.is_cached])]))
+                for saved in group
+            ]
             group.sort(key=lambda candidate: order.index(candidate.verdict.state))
         taken = {}
         for index, address in addresses.items():
@@ -171,6 +204,10 @@ def _call_of(candidate: Candidate) -> tuple[bytes, float]:
 def _with_values(series: str, store: RunStore) -> list[StoredRun]:
     runs = read_all(folder for folder in store.attempts(series) if folder.has(VALUES))
     return [stored for stored in runs if stored.state.signature and segments.has_hashes(stored.folder)]
+
+
+def _is_latest_unfinished(series: str, store: RunStore) -> bool:
+    return any(not stored.is_finished for stored in read_all(store.attempts(series)[:1]))
 
 
 def _segments(folder: RunFolder, _store: RunStore) -> list[Segment]:

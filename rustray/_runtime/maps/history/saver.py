@@ -9,12 +9,12 @@ import time
 from collections.abc import Iterator, Sequence
 
 from rustray._base.metrics.runs import QUICK_S
-from rustray._runtime.cache.fingerprints import compare_variables
+from rustray._runtime.cache.comparison import compare_variables
 from rustray._runtime.cache.verdicts import State
 from rustray._runtime.client.objects import ObjectRef, error_of, is_ready, size_of
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import TaskLog
-from rustray._runtime.maps.file_access import owner_access
+from rustray._runtime.maps.file_access import file_access
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.elements import ElementSaver, stored_item
 from rustray._runtime.maps.history.messages import Description, Identity, Saved
@@ -49,7 +49,7 @@ class RunSaver:
         self._is_listed = bool(request.program)
         # The request has the variables, so it must not stay.
         self._access = functools.partial(
-            owner_access, session, request.options, request.environment, request.process_context
+            file_access, session, request.options, request.environment, request.process_context
         )
         self._writer = RunWriter(request.destination, request.layout, tracker)
         self._elements = ElementSaver(session, self._writer)
@@ -59,6 +59,7 @@ class RunSaver:
         self._work_s = 0.0
         self._spent_s = 0.0
         self._element_s = 0.002  # the cost of saving one element, until it is measured
+        self._has_all_inputs = False
         self._has_resumed = False
         self._has_new_copies = False
         self._follows_failure = False
@@ -74,6 +75,7 @@ class RunSaver:
     def add_inputs(self, chunk: Chunk) -> None:
         with self._lock:
             self._elements.add_labels(chunk.labels)
+            self._has_all_inputs = chunk.is_last
             if chunk.description is not None:
                 self._take(chunk.description)
                 chunk.description = None
@@ -93,15 +95,18 @@ class RunSaver:
             return
         if self._identity is None and (identity := description.identity) is not None:
             self._identity = identity
-            self._elements.identify(identity, self._access(identity.recorder.folder, is_copy=identity.is_copy))
+            self._elements.identify(
+                identity, self._access(identity.recorder.folder, is_copy=identity.is_copy)
+            )
             self._writer.signature = identity.signature
-            self.update_state()
-        self._elements.add_keys(description)
+            if self._writer.exists:
+                self._writer.write_state()
+        if self._identity is not None:  # an interrupt may have lost the first description
+            self._elements.add_keys(description)
 
-    def add(self, piece: Piece, outcome: Outcome | None) -> None:
-        """Take ended elements. A reused piece has no `outcome`."""
-        report = None
-        if outcome is not None and (report := outcome.reads) is not None:
+    def add(self, piece: Piece, outcome: Outcome) -> None:
+        """Take ended elements."""
+        if (report := outcome.reads) is not None:
             self._work_s += sum(outcome.seconds[piece.offset : piece.offset + len(piece.indices)])
         if piece.origin in (Origin.RESUMED, Origin.EARLIER):
             self._has_resumed = True
@@ -152,7 +157,7 @@ class RunSaver:
             if time.monotonic() > deadline and not identity.is_urgent:
                 self._due = 0.0
                 break
-        if self._has_new_copies and not elements.waiting and not self._tracker.expects_inputs:
+        if self._has_new_copies and not elements.waiting and self._has_all_inputs:
             self._has_new_copies = False
             self._replace_older(is_success=False)
 

@@ -69,7 +69,7 @@ RESULTS = "results"
 OUTPUT = "output"
 """The kind, the text and the pid of each output."""
 ROWS = "rows"
-"""An index, and the array whose rows are the inputs from this index."""
+"""The first index and the number of some inputs, and the array whose rows they are."""
 _ELEMENTS = "elements"
 
 

@@ -118,6 +118,7 @@ class RunWriter:
                 layout={name: getattr(self._layout, name) for name in _LAYOUT_FIELDS},
                 status=self._tracker.status.name,
                 notebook=self._destination.notebook,
+                driver=self._destination.driver,
                 signature=self.signature,
             )
             if not self.exists:

@@ -41,7 +41,7 @@ class Run:
     def __init__(self, store: Path) -> None:
         self._store = str(store)
         self.access = SlowAccess()
-        self.stamper = Stamper(RunFiles((), is_declared=False), self._store, self.access)
+        self.stamper = Stamper(RunFiles((), is_declared=False), Baselines(self._store), self.access)
 
     def finish(self, index: int, use: Use | None, since: float | None = None) -> None:
         """An element with the input "file" has ended, after this use of it."""

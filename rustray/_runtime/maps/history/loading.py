@@ -1,0 +1,107 @@
+"""Reads a whole run from its folder, for `%rustray attach` and `rustray.runs`. Nothing here unpickles a value."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from rustray._base.wire.messages.tasks import Printed
+from rustray._runtime.maps.history import segments
+from rustray._runtime.maps.history.segments import Segment
+from rustray._runtime.maps.kinds import PLAIN_CELL
+from rustray._runtime.maps.records import Item, Layout, Outcome, Piece, Report, Rows, Status
+from rustray._storage.durable.runs import RELEASED, VALUES, RunStore, StoredRun
+
+
+class LoadedRun(NamedTuple):
+    """`labels` and `report` are as in a `MapJob`. An input without a saved element has the label None.
+
+    `results` is described at `segments.RESULTS`.
+    """
+
+    layout: Layout
+    labels: list[Sequence[object] | Rows]
+    report: Report
+    results: Sequence[Item | bytes]
+    output: list[Printed]
+
+
+def waiting_runs(notebook: str, store: RunStore) -> list[StoredRun]:
+    """Return the ended runs of a notebook whose results wait for a kernel."""
+    waiting = []
+    for series in store.series():
+        for position, folder in enumerate(store.attempts(series)):
+            if folder.has(VALUES) and not folder.has(RELEASED) and (stored := folder.read()):
+                is_replaced = stored.is_received and position > 0
+                if (
+                    notebook
+                    and stored.state.notebook == notebook
+                    and not (stored.run.is_active or is_replaced)
+                ):
+                    waiting.append(stored)
+    return waiting
+
+
+def load_run(stored: StoredRun) -> LoadedRun:
+    """Raises OSError."""
+    labels: dict[int, object] = {}
+    pieces = []
+    rows: dict[int, Rows] = {}
+    results: Sequence[Item | bytes] = ()
+    output = [Printed("stdout", stored.state.details.output)]
+    for record in segments.read_values(stored.folder):
+        if isinstance(record, Segment):
+            positions = [
+                at
+                for at, index in enumerate(record.indices)
+                if index not in labels and index not in record.omitted
+            ]
+            labels.update(zip(record.indices, record.labels, strict=True))
+            if positions:
+                pieces.append(_piece(record, positions))
+        elif record.kind == segments.ROWS:
+            first, count, encoded = record.values
+            rows[first] = Rows(encoded, count)
+        elif record.kind == segments.RESULTS:
+            results = record.values
+        elif record.kind == segments.OUTPUT:
+            output = [Printed(*entry) for entry in record.values]
+    run = stored.run
+    status = Status[stored.state.status]
+    notes = list(stored.state.details.notes)
+    saved = sum(len(piece.indices) for piece in pieces)
+    if saved < run.done + run.failed and status is not Status.RUNNING:
+        notes.append(f"Only {saved:,} of its {run.done + run.failed:,} ended elements are on the disk.")
+        status = Status.STOPPED
+    if status is Status.RUNNING:
+        status = Status.STOPPED
+    return LoadedRun(
+        _layout(stored), _chunks(labels, rows), Report(status, pieces, notes=notes), results, output
+    )
+
+
+def _piece(segment: Segment, positions: list[int]) -> Piece:
+    indices = [segment.indices[at] for at in positions]
+    values = [segment.values[at] for at in positions]
+    seconds = array("d", [segment.seconds[at] for at in positions])
+    size = sum(value.size for value in values if type(value) is Item)
+    errors = {index: segment.errors[index] for index in segment.errors.keys() & indices}
+    return Piece(indices, Outcome(values, seconds, size=size), 0, errors, segment.origin)
+
+
+def _layout(stored: StoredRun) -> Layout:
+    fields: dict[str, Any] = stored.state.layout
+    layout = Layout(**fields)._replace(inputs=tuple(fields["inputs"]), outputs=tuple(fields["outputs"]))
+    if stored.run.kind == "cell":
+        return layout._replace(kind=PLAIN_CELL)
+    return layout
+
+
+def _chunks(labels: dict[int, object], rows: dict[int, Rows]) -> list[Sequence[object] | Rows]:
+    chunks: list[Sequence[object] | Rows] = []
+    start = 0
+    for first in sorted(rows):
+        chunks += [list(map(labels.get, range(start, first))), rows[first]]
+        start = first + len(rows[first])
+    return [*chunks, list(map(labels.get, range(start, max(labels, default=-1) + 1)))]
