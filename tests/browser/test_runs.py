@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import re
+import shutil
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
+import rustray
 from rustray import clusters
 from rustray._base.wire.messages.queries import ListRuns
 from rustray.clusters import Cluster
 from tests.support import eventually
 
-from .lab import Lab
+from .lab import Lab, running_lab
 from .notebook import cell_with, kernel_is_ready, output_of, run_cell, write_notebook
 from .sidebar import open_sidebar
 
@@ -83,7 +87,6 @@ def test_a_map_fails_while_its_page_is_closed(lab: Lab, page: Page, cluster: Clu
     page.goto(lab.page("morning", "sweep/sweep.ipynb"))
     card = card_of(page, "def fit")
     expect(card).to_contain_text("358 of 360 done, 2 failed")
-    card.get_by_text("ValueError").first.click()
     traceback = card.locator("pre", has_text="raise ValueError").first.bounding_box()
     whole = card.bounding_box()
     assert traceback and whole and traceback["width"] > 0.9 * whole["width"]
@@ -125,6 +128,61 @@ def test_cards_of_a_dead_kernel_do_not_stay_running(lab: Lab, page: Page, cluste
     (file.parent / "morning").touch()
     expect(card_of(page, "def fit")).to_contain_text("failed after")
     expect(card_of(page, "def fit")).to_contain_text("no <table> in the page")
+    eventually(lambda: any(run.state == "running" for run in rustray.runs("train")))
     cluster.stop()
-    expect(card_of(page, "--name train")).to_contain_text("This card is out of date")
+    expect(card_of(page, "--name train")).to_contain_text("lost after")
     page.evaluate(SHUT_DOWN_KERNELS)
+
+
+@pytest.mark.timeout(600)
+def test_a_failed_run_is_there_after_a_restart_of_everything(
+    page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "data"))
+
+    def new_lab(name: str) -> AbstractContextManager[Lab]:
+        (tmp_path / name).mkdir(mode=0o700)
+        for variable in "JUPYTER_RUNTIME_DIR", "RUSTRAY_RUNTIME_DIR":
+            monkeypatch.setenv(variable, str(tmp_path / name))
+        return running_lab(tmp_path / name)
+
+    repair = (
+        "for numbers in [0], [1]:\n    rustray.map(lambda n: 1 / n, numbers, name='repaired', errors='keep')"
+    )
+    with new_lab("pm") as lab:
+        for name in "idle", "lab":
+            clusters.start(name, num_cpus=2)
+        evening = page.context.new_page()
+        file = start_notebook(lab, evening, "sweep", FIT, repair, "%reload_ext rustray\n%rustray runs")
+        run_cell(cell_with(evening, "for numbers"))
+        run_cell(cell_with(evening, "def fit"))
+        expect(card_of(evening, "def fit")).to_contain_text("15 of 360 done")
+        evening.keyboard.press("Control+s")
+        eventually(lambda: "15 of 360 done" in file.read_text())
+        sidebar = open_sidebar(evening)
+        expect(sidebar.get_by_role("listitem").filter(has_text="repaired")).to_have_text(
+            [re.compile("done after")]
+        )
+        idle, connected = sidebar.locator(".rr-Card").all()
+        eventually(lambda: connected.bounding_box()["y"] < idle.bounding_box()["y"])
+        evening.screenshot(path="/tmp/runs_0.png")
+        evening.close()
+        (file.parent / "morning").touch()
+        eventually(lambda: any(error.output for run in rustray.runs("fit") for error in run.errors))
+
+    with new_lab("am") as lab:
+        shutil.copy(file, lab.notebooks)
+        morning = page.context.new_page()
+        morning.goto(lab.page("morning", file.name))
+        card = card_of(morning, "def fit")
+        expect(card).to_contain_text("358 of 360 done, 2 failed")
+        rows = open_sidebar(morning).get_by_role("listitem")
+        expect(rows).to_contain_text(["no <table> in the page", "done after"])
+        morning.screenshot(path="/tmp/runs_1.png")
+        kernel_is_ready(morning)
+        run_cell(cell_with(morning, "%rustray runs"))
+        expect(output_of(cell_with(morning, "%rustray runs"))).to_contain_text("Saved runs use")
+        morning.screenshot(path="/tmp/runs_2.png")
+        card.get_by_text("Show the output that this page has missed").click()
+        expect(morning.locator(".rr-RunTab").get_by_text("reading 40").first).to_be_visible()
+        morning.close()

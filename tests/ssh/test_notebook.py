@@ -88,6 +88,17 @@ def test_a_model_stays_until_its_file_changes(hosts: Hosts, notebook: LaptopNote
     assert notebook.ok("run(cache=True)").startswith("(3, 'srv1', ")
 
 
+def test_a_failed_map_is_saved_on_the_server_and_resumed(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    line = "%%remote --map 'x in range(4)' -o shares"
+    assert "--resume" in notebook.run(f"{line}\n60 // helper.scaled(x)[1]").error
+    assert "shares" not in hosts("run", "laptop", f"{RUSTRAY} runs")
+    notebook.restart()
+    notebook.ok("%load_ext rustray\nimport helper, rustray\n%rustray init ssh://srv1")
+    assert notebook.ok("rustray.runs('shares')[0].results[1:]") == "[6, 3, 2]"
+    notebook.ok(f"{line} --resume\n-1")
+    assert notebook.ok("list(shares)") == "[-1, 6, 3, 2]"
+
+
 def test_later_packages_and_upgrades_follow(hosts: Hosts, notebook: LaptopNotebook) -> None:
     cell = "%%remote\nimport tiny\ntiny.VERSION"
     assert notebook.ok(cell) == "'1.0'"

@@ -16,7 +16,7 @@ from rustray._runtime.client.notebook_identity import NOTEBOOK_VARIABLE, this_no
 from rustray._storage.durable import notebooks
 
 PROCESS_ID = uuid.uuid4().hex
-_RUNNER = re.compile(r"\b(papermill|nbclient|nbconvert|jupyter-execute)\b(?!\.(py|ipynb))")
+_RUNNER = re.compile(r"\b(papermill|nbclient|nbconvert|jupyter-execute)\b")
 
 
 class Program(NamedTuple):
@@ -65,8 +65,11 @@ def _batch_program(path: str, kernel: str) -> Program | None:
 
 
 def notebook_in(command: Sequence[str]) -> str:
-    """Return the notebook that a command of papermill, `jupyter execute` or nbconvert runs. "" if that is not certain."""
-    runner = _RUNNER.search(" ".join(map(os.path.basename, command[:3])))
+    """Return the notebook that papermill, `jupyter execute` or nbconvert runs. "" if that is not certain."""
+    program = command[:2]
+    if {"-m", "-c"} & set(program):
+        program = command[2:3]
+    runner = _RUNNER.search(" ".join(map(os.path.basename, program)))
     if runner is None:
         return ""
     files = []

@@ -178,7 +178,7 @@ def test_a_function_with_a_failure_continues_after_a_restart(tmp_path: Path) -> 
 
 
 def cached_values() -> int:
-    """The table also has lists of files and unfinished runs. Their names contain parentheses."""
+    """The table also has lists of files. Their name contains parentheses."""
     return sum(row.entries for row in ResultTable(store_folder()).summary() if "(" not in row.function)
 
 
@@ -348,7 +348,7 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         notebook.run(
             "try:\n    rustray.get(rustray_cells['broken'])\nexcept ZeroDivisionError:\n    failed = 1"
         )
-        assert notebook.run("failed, rustray.names(namespace='rustray-cells')").value == "(1, [])"
+        assert notebook.run("failed").value == "1"
     finally:
         notebook.close()
         for cluster in rustray.clusters.list():

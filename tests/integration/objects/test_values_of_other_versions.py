@@ -10,8 +10,6 @@ import pytest
 
 import rustray
 from rustray._runtime.cache import fingerprints
-from rustray._runtime.client.session import current
-from rustray._ui.notebook import cell_client, saved_cells
 from rustray.errors import DeserializationError
 
 
@@ -39,17 +37,6 @@ def test_a_durable_value(module: str) -> None:
     with pytest.raises(DeserializationError, match="Another version of RustRay has stored it"):
         rustray.get(module)
     assert module in rustray.names()
-
-
-def test_saved_cells(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    old = Stored("rustray.notebook.saved_cells", "SavedCell")
-    for name, cells in {"old": [old], "new": []}.items():
-        rustray.put(cells, name=name, namespace=saved_cells.NAMESPACE, durable=True)
-    monkeypatch.setattr(saved_cells, "names", lambda notebook: ["old", "new"])
-    monkeypatch.setattr(cell_client, "_earlier", [])
-    cell_client.earlier_clients(current())
-    assert "stay on the disk: ModuleNotFoundError" in capsys.readouterr().out
-    assert rustray.names(namespace=saved_cells.NAMESPACE) == ["old"]
 
 
 def test_cached_results(monkeypatch: pytest.MonkeyPatch) -> None:

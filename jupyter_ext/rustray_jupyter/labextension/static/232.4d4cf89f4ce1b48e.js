@@ -287,6 +287,15 @@
 
 /* -- runs of a cluster -- */
 
+/* The cluster of the open notebook comes first. */
+.rr-Card[data-connected='true'] {
+  order: -1;
+}
+
+.rr-Saved {
+  padding: 0 18px 12px;
+}
+
 .rr-Runs {
   margin-top: 8px;
   padding-top: 6px;

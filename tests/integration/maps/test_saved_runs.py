@@ -1,0 +1,166 @@
+"""What a map leaves on the disk, and how `rustray.runs` and `rustray runs` show it."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+import rustray
+from rustray._runtime.maps.history import saver
+from rustray._storage.durable import record_file
+from rustray._storage.durable.runs import RunStore, read_all
+from rustray._ui.cli import main
+from rustray.errors import RustRayError
+from tests.support import Gate, eventually
+from tests.unit.runtime.cache.programs import run
+
+MB = 1_100_000
+
+
+@pytest.fixture(autouse=True)
+def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
+    return tmp_path / "store"
+
+
+def sweep(body: str, inputs: Any = (1, 2, 0), **options: Any) -> Any:
+    return rustray.map(run(f"import os\ndef f(x): return {body}")["f"], inputs, errors="keep", **options)
+
+
+def megabytes() -> list[int]:
+    """The size of each saved run, the newest first."""
+    return [stored.size // MB for stored in read_all(RunStore.here().folders())]
+
+
+def test_attempts_replace_each_other_and_expire(store: Path) -> None:
+    for _ in range(3):
+        sweep(f"bytes({MB} + 1 // x)")
+    assert megabytes() == [2, 0, 0]
+    assert {path.stat().st_mode & 0o777 for path in store.rglob("*")} == {0o600, 0o700}
+    for path in store.rglob("*"):
+        os.utime(path, (0, 0))
+    rustray.map(abs, [1])
+    assert not any(megabytes())
+
+
+def test_a_run_that_does_not_fit_keeps_a_part_and_leaves_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    for setting in "RUSTRAY_RUNS_GIB", "RUSTRAY_CACHE_GIB":
+        monkeypatch.setenv(setting, str(3.5 * MB / 2**30))
+    cached = rustray.map(os.urandom, [8], cache=True)
+    (note,) = sweep(f"bytes({MB} + 1 // x)", range(7))._state.sentences()
+    assert "rustray runs --clear" in note and "RUSTRAY_DATA_DIR" in note
+    sweep("1 / 0", range(7), resume=True)
+    assert megabytes() == [3, 0]
+    assert sweep("-1", range(7), resume=True).count(-1) == 4
+    assert rustray.map(os.urandom, [8], cache=True) == cached
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_the_disk_never_fails_a_map(monkeypatch: pytest.MonkeyPatch, is_full: bool) -> None:
+    def refuse(*_arguments: object) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    if is_full:
+        monkeypatch.setattr(record_file, "write_at", refuse)
+    else:
+        monkeypatch.setenv("RUSTRAY_DATA_DIR", os.devnull)
+    monkeypatch.setattr(saver, "SAVE_S", 0.0)
+    assert sweep("x") == [1, 2, 0]
+    failed = sweep("2 // x")
+    (note,) = failed._state.sentences()
+    assert (
+        failed[:2] == [2, 1]
+        and "cannot be written" in note
+        and "resume=True" not in failed._state.resume_hint
+    )
+
+
+def test_a_long_success_keeps_some_values_but_is_not_resumed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(saver, "LONG_S", 0.0)
+    monkeypatch.setattr(saver, "FINISHED_BYTES", 2.5 * MB)
+    sweep(f"bytes({MB})", range(5), max_rate=1000)
+    assert rustray.runs("f")[0].results == [bytes(MB)] * 2
+    assert sweep("-1", range(5), resume=True) == [-1] * 5
+
+
+def test_cache_with_resume_keeps_its_run_while_the_code_is_the_same() -> None:
+    sweep("6 // x", cache=True)
+    for _ in range(3):
+        assert sweep("-1", cache=True, resume=True) == [6, 3, -1]
+    assert sweep("-2", cache=True, resume=True) == [-2] * 3
+    assert sweep("-1", resume=True) == [-1] * 3
+    assert sweep("-1", cache=True, resume=True) == [6, 3, -1]
+    main(["cache", "clear"])
+    assert sweep("-1", cache=True, resume=True) == [-1] * 3
+
+
+def test_only_an_edit_makes_code_earlier_code() -> None:
+    sweep("6 // x")
+    assert "2 from the earlier run" in sweep("6 // x", resume=True, cache=True)._state.summary()
+    for _ in range(2):
+        assert "2 from earlier code" in sweep("7 // x", resume=True)._state.summary()
+
+
+def test_equal_inputs_never_get_a_value_and_its_copy() -> None:
+    body = "os.urandom(8 // x)"
+    first = sweep(body)
+    sweep(body, [1, 0], resume=True)
+    kept, new = sweep(body, [1, 1], resume=True)
+    assert kept == first[0] != new
+
+
+def test_a_copied_value_still_depends_on_its_file(tmp_path: Path) -> None:
+    file = tmp_path / "number"
+    file.write_text("6")
+    sweep(f"int(__import__('pathlib').Path({str(file)!r}).read_text()) // x")
+    assert sweep("1 // x", resume=True)[:2] == [6, 3]
+    assert sweep("1 // x", resume=True)[:2] == [6, 3]
+    file.write_text("12")
+    assert sweep("-1", resume=True) == [-1] * 3
+
+
+def test_the_finished_part_of_a_running_map_can_be_read(tmp_path: Path, store: Path) -> None:
+    gate = Gate(tmp_path / "gate")
+
+    def double(row: Any) -> Any:
+        if row[0] == 4:
+            gate.wait()
+        return row * 2
+
+    running = rustray.map(double, np.arange(6).reshape(3, 2), block=False, resume=True, max_retries=0)
+    try:
+        eventually(lambda: (saved := rustray.runs("double")[0]).size and len(saved.results) == 2)
+        pairs = rustray.runs("double")[0].results.items()
+        assert np.array(pairs).tolist() == [[[0, 1], [0, 2]], [[2, 3], [4, 6]]]
+        assert pairs[0][1].flags.writeable
+        main(["runs", "--clear"])
+        assert len(megabytes()) == 1
+        assert not any(b"rustray._runtime" in path.read_bytes() for path in store.glob("runs/*/*/*"))
+    finally:
+        gate.open()
+    running.wait()
+
+
+def test_the_command_lists_shows_and_clears(capsys: pytest.CaptureFixture[str]) -> None:
+    def printed(*words: str) -> str:
+        capsys.readouterr()
+        assert main(["runs", *words]) == 0
+        return capsys.readouterr().out
+
+    sweep("print('reading', x) or 6 // x", name="nightly")
+    sweep("6 // x")
+    (failed,) = rustray.runs("nightly")
+    assert failed.results[:2] == [6, 3] and failed.results.failed[0].input == 0
+    assert "2 of 3 done, 1 failed" in printed() and "Saved runs use" in printed()
+    assert all(text in printed("nightly") for text in ("x=0", "ZeroDivisionError", "reading 2"))
+    sweep("x", name="nightly")
+    assert next(read_all(RunStore.here().folders())).run.state == "done"
+    with pytest.raises(RustRayError, match="a newer attempt replaces"):
+        _ = failed.results
+    assert printed("nightly", "--clear").startswith("Removed 2 saved runs")
+    assert sweep("-1", resume=True) == [6, 3, -1]

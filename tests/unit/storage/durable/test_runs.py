@@ -1,0 +1,91 @@
+"""The folder of a run: its records, its state, and the rules for removing it."""
+
+from __future__ import annotations
+
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from rustray._base.model.runs import Run, RunDetails
+from rustray._base.system.processes import Machine
+from rustray._storage.durable import record_file, runs
+from rustray._storage.durable.record_file import FileRecord
+from rustray._storage.durable.retention import KEPT_S, Cleanup, Disk, Usage, plan_cleanup
+from rustray._storage.durable.runs import Process, RunFolder, RunStore, SavedState
+
+MARKER = b"12345678"
+LARGE_DISK = Disk(total=10**6, free=10**6)
+
+
+def framed(head: object, blob: bytes = b"value", marker: bytes = MARKER) -> bytes:
+    return b"".join(record_file.frame(FileRecord(head, [blob, b""]), marker))
+
+
+def test_damage_at_any_byte_costs_only_its_record(tmp_path: Path) -> None:
+    file = tmp_path / "values"
+    middle = framed(2, blob=framed("a record of another run", marker=b"87654321"))
+    for position in range(len(middle)):
+        torn = middle[:position]
+        flipped = torn + bytes([middle[position] ^ 0x40]) + middle[position + 1 :]
+        for damaged in torn, flipped, torn.ljust(len(middle), b"\0"):
+            file.write_bytes(framed(1) + damaged + framed(3) + torn)
+            assert list(record_file.read(str(file), MARKER)) == [(1, [b"value", b""]), (3, [b"value", b""])]
+
+
+def cleanup(needed: int, limit: int = 100, disk: Disk = LARGE_DISK, now: float = 10.0) -> Cleanup:
+    saved = [Usage("new", 3.0, 30, evictable=30), Usage("failed", 1.0, 30, 0), Usage("old", 2.0, 30, 30)]
+    return plan_cleanup(saved, now=now, limit=limit, disk=disk, needed=needed)
+
+
+def test_only_finished_runs_are_evicted_and_only_if_that_helps() -> None:
+    assert cleanup(10) == ([], [], 10)
+    assert cleanup(11) == ([], ["old"], 40)
+    assert cleanup(70) == ([], ["old", "new"], 70)
+    assert cleanup(71) == ([], [], 10)
+
+
+def test_a_part_of_the_disk_stays_free() -> None:
+    assert cleanup(20, limit=10**6, disk=Disk(total=1000, free=105)) == ([], ["old"], 35)
+
+
+def test_any_run_expires() -> None:
+    assert cleanup(0, now=KEPT_S + 1.5) == (["failed"], [], 40)
+
+
+def running(store: RunStore, owner: Process) -> RunFolder:
+    folder = store.folder(runs.series_of("fit"), 1.0, "a" * 32)
+    folder.create()
+    run = Run("a" * 32, "map", "fit", "not UTF-8 \udcff.py", "running", started=1.0, seconds=1.0)
+    folder.write_state(SavedState(run, RunDetails(), owner, layout={}, status="RUNNING"))
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("change", "age_s", "state"),
+    [
+        ({}, 86400, "running"),
+        ({"created": -1.0}, 0, "lost"),
+        ({"machine": Machine("other", "system"), "created": -1.0}, -86400, "running"),
+        ({"machine": Machine("other", "system")}, 86400, "lost"),
+    ],
+)
+def test_a_run_without_an_owner_is_lost(tmp_path: Path, change: dict, age_s: int, state: str) -> None:
+    store = RunStore(str(tmp_path / "runs"), limit=1000)
+    folder = running(store, Process.current()._replace(**change))
+    os.utime(folder.file(runs.STATE), (0, time.time() - age_s))
+    assert store.find("a" * 32).run.state == state
+    assert store.find("*") is None
+
+
+def test_expiry_removes_damaged_runs_and_leaves_other_files(tmp_path: Path) -> None:
+    store = RunStore(str(tmp_path), limit=1000)
+    folder = running(store, Process.current())
+    Path(folder.file(runs.STATE)).write_text("{")
+    (tmp_path / "tensorboard" / "monday").mkdir(parents=True)
+    for path in tmp_path.rglob("*"):
+        os.utime(path, (0, 0))
+    assert folder.read() is None
+    store.expire()
+    assert store.folders() == [] and (tmp_path / "tensorboard" / "monday").exists()
