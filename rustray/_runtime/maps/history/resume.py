@@ -8,7 +8,8 @@ from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
 from rustray._runtime.cache.baselines import Baselines
-from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.cache.comparison import SHARING
+from rustray._runtime.cache.fingerprints import IGNORE_PART, Key
 from rustray._runtime.cache.verdicts import SAME, Baseline, State, Verdict, worst
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.maps.history import segments
@@ -39,11 +40,10 @@ def in_local_store(function: Callable[[RunStore], T], /) -> T:
 
 
 def has_same_code(before: Signature, now: Signature) -> bool:
-    """A part also differs if its variables differ, which is not an edit."""
-    return all(
-        before.parts[name] == now.parts[name] or before.variables.get(name) != now.variables.get(name)
-        for name in before.parts.keys() & now.parts.keys()
-    )
+    common = before.parts.keys() & now.parts.keys()
+    variables = before.variables.keys() & now.variables.keys()
+    code = common - variables - {IGNORE_PART, SHARING}
+    return all(before.parts[part] == now.parts[part] for part in code)
 
 
 def is_same_program(before: Signature, now: Signature) -> bool:
