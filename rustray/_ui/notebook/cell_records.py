@@ -86,8 +86,8 @@ class Record:
         Whether a kernel has got its end. is_seen: whether a later kernel has attached it after its end.
     is_background
         Whether its results wait for a later kernel, although its own kernel has received them.
-    is_being_read
-        Whether a kernel has the last report, and may be loading the values.
+    reader
+        The channel of the kernel that has the last report, and may be loading the values.
     """
 
     job: MapJob | RanksJob | EndedMap
@@ -99,10 +99,10 @@ class Record:
         self.is_seen = False
         self.is_received = False
         self.is_background = False
-        self.is_being_read = False
+        self.reader: object = None
         self.timer: asyncio.TimerHandle | None = None
         self.ended = asyncio.Event()
-        self._ended_at: float | None = None
+        self.ended_at: float | None = None
         self._started = time.time()
         self._loop = loop
         self._lock = threading.Lock()
@@ -116,9 +116,9 @@ class Record:
         return CellState(
             cell=self.id,
             name=layout.name,
-            status=Status.RUNNING if self._ended_at is None else self.job.state.status,
+            status=Status.RUNNING if self.ended_at is None else self.job.state.status,
             started=self._started,
-            ended=self._ended_at,
+            ended=self.ended_at,
             wanted=layout.outputs[1:],
             mapped=layout.kind.shows_elements,
             has_results=self.has_results,
@@ -146,7 +146,7 @@ class Record:
             self.job.saver.release()
 
     def end(self) -> None:
-        self._ended_at = time.time()
+        self.ended_at = time.time()
         self.ended.set()
         if self.timer is not None:
             self.timer.cancel()  # the timer holds a reference to the cell
@@ -207,7 +207,7 @@ class RestoredRecord(Record):
             self._output.add(printed)
         self._folder = stored.folder
         self._started = stored.run.started
-        self._ended_at = stored.run.started + (stored.run.seconds or 0.0)
+        self.ended_at = stored.run.started + (stored.run.seconds or 0.0)
         self.ended.set()
 
     def release(self) -> None:

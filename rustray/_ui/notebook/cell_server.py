@@ -81,6 +81,17 @@ class CellEnd(NamedTuple):
     results: list[object]
 
 
+def _caller() -> object:
+    """Return the channel of the running call."""
+    if call := running.get():
+        return call.channel
+    return None
+
+
+def _is_connected(channel: object) -> bool:
+    return isinstance(channel, Channel) and not channel.connection.closed
+
+
 class CellServer:
     """The actor. It ends after `grace_s` seconds without a kernel, if no cell is running."""
 
@@ -210,7 +221,7 @@ class CellServer:
         job = self._job(cell)
         report = await self._loop.run_in_executor(self._threads, job.report, received, timeout)
         if report.status is not Status.RUNNING and cell in self._cells:
-            self._cells[cell].is_being_read = True
+            self._cells[cell].reader = _caller()
         if job.refs and (task := task_of(job.refs[0])) is not None:
             key = task.target.key
             return dataclasses.replace(
@@ -259,7 +270,7 @@ class CellServer:
     async def keep_alive(self) -> None:
         """Record that a kernel is running."""
         self._last_query = time.monotonic()
-        self._kernel = call.channel if (call := running.get()) else None
+        self._kernel = _caller()
 
     async def states(self) -> list[CellState]:
         """Return the states of all cells, the oldest first."""
@@ -296,7 +307,8 @@ class CellServer:
         saved = Saved()
         if record is None:
             return saved
-        record.is_being_read = True
+        if record.timer is not None and record.ended.is_set():
+            record.timer.cancel()
         if not isinstance(record.job, EndedMap):
             saved = await self._loop.run_in_executor(self._threads, record.job.settle, is_success)
         record.is_received = True
@@ -350,9 +362,8 @@ class CellServer:
         record.timer = None
         if record.is_received:
             return
-        if record.is_being_read:
-            record.is_being_read = False
-            record.timer = self._loop.call_later(READING_S, self._on_no_receipt, record)
+        if _is_connected(record.reader) and time.time() < (record.ended_at or 0.0) + READING_S:
+            record.timer = self._loop.call_later(RECEIPT_S, self._on_no_receipt, record)
         else:
             self._loop.run_in_executor(self._threads, record.keep_on_disk)
 
@@ -393,7 +404,7 @@ class CellServer:
             self._grace_s = min(self._grace_s, idle.limit_s or self._grace_s)
         while True:
             await asyncio.sleep(min(10.0, self._grace_s / 4))
-            if isinstance(self._kernel, Channel) and not self._kernel.connection.closed:
+            if _is_connected(self._kernel):
                 self._last_query = time.monotonic()
             is_idle = time.monotonic() - self._last_query > self._grace_s and not self._running()
             if is_idle and await self._save():

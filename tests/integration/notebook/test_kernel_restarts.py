@@ -339,7 +339,8 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         wait_for_end(server)
         start()
         notebook.run(opening)
-        notebook.run("%rustray attach")
+        attached = notebook.run("%rustray attach")
+        assert len(attached.cards) == 3, (attached.error, attached.text, attached.cards)
         shown = notebook.run(
             "rustray.get(rustray_cells['fit']), int(model.sum()), [int(one[0]) for one in parts]"
         )

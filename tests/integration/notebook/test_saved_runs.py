@@ -130,7 +130,7 @@ def test_the_cell_server_keeps_one_result_for_a_name_and_moves_large_ones_to_the
 ) -> None:
     processes_of(notebook)
     held = "[cell.name for cell in cell_client(current()).cells() if cell.has_results]"
-    notebook.run("%%remote -b -o large\nlarge = bytes(70_000_000)")
+    notebook.run("%%remote -b --name large -o large\nlarge = bytes(70_000_000)")
     notebook.wait_until(lambda: notebook.run(held).value == "[]")
     for number in range(3):
         notebook.run(f"rustray.map(abs, [{number}], block=False).wait(), rustray.map(str, [1])")
