@@ -42,6 +42,13 @@ class KeptFiles(NamedTuple):
     undecided: Stamps
 
 
+class ImportedFiles(NamedTuple):
+    """`sources` is described at `Baseline`. `data` has the files that the imports of local modules have read."""
+
+    sources: Stamps
+    data: Stamps
+
+
 class FileReport(NamedTuple):
     """What the elements of a batch have done with files.
 
@@ -61,6 +68,8 @@ class FileReport(NamedTuple):
         Whether the process has read or written bytes that the files from Python's `open` do not explain.
     replaced, worker
         See `ElementFiles.replaced`, and the identity of the thread that has written them. They are only for a note.
+    imported
+        The files of the worker's local modules.
     """
 
     batch: bytes
@@ -73,6 +82,7 @@ class FileReport(NamedTuple):
     has_unseen_writes: bool = False
     replaced: Collection[str] = ()
     worker: str = ""
+    imported: ImportedFiles | None = None
 
 
 class Observer:
@@ -89,6 +99,7 @@ class Observer:
         if waits:
             time.sleep(FINE_TICK_S)
         self.loaded: Stamps = {}
+        self.imported: Callable[[], ImportedFiles | None] = lambda: None
         self.memos: dict[CodeType | None, Memo] = {}
         self.worker = f"{os.uname().nodename} {threading.get_native_id()}"
         self._id = os.urandom(8)
@@ -173,6 +184,7 @@ class BatchFiles:
         self._refused: dict[int, str] = {}
         self._counters = io_counters()
         self._modules = len(sys.modules)
+        self._connections = events.connections
         self.opened: Counter[str] = Counter()
         """How often Python has opened each file for reading, also for a library, a traceback or `per_worker`."""
 
@@ -214,6 +226,7 @@ class BatchFiles:
             has_unseen_writes=has_unseen_writes,
             replaced={path for files in stamps for path in files.replaced()},
             worker=self.observer.worker,
+            imported=self.observer.imported(),
         )
 
     def _unseen(self, elements: set[ElementFiles]) -> tuple[bool, bool]:
@@ -243,7 +256,8 @@ class BatchFiles:
                 with contextlib.suppress(OSError):
                     read -= count * os.path.getsize(path)
         # Imports, fonts and TLS connections are read too.
-        has_unseen_reads = read > 0 and len(sys.modules) == self._modules and not has_open_stream()
+        has_other_reads = len(sys.modules) != self._modules or events.connections != self._connections
+        has_unseen_reads = read > 0 and not has_other_reads and not has_open_stream()
         if 0 < written <= _WRITE_SLACK:
             return has_unseen_reads, any(files.has_changed_file(most_bytes=written) for files in elements)
         return has_unseen_reads, abs(written) > _WRITE_SLACK

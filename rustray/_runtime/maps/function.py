@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import math
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from rustray._base.errors import OptionError
@@ -14,12 +14,14 @@ from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.api.functions import RemoteFunction, code_hash
+from rustray._runtime.cache.comparison import Ignore
 from rustray._runtime.cache.dependencies import Dependencies, DependsOn
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.functions import signature_of
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.batch import FunctionCaller
 from rustray._runtime.maps.groups import group_caller
+from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.inputs import arguments_of
 from rustray._runtime.maps.limits import RETRY_DELAY_S, CallRules
 from rustray._runtime.maps.random_numbers import seeded_element
@@ -50,6 +52,7 @@ def map(  # noqa: A001
     batch_size: int | None = None,
     resume: bool | Literal["force"] | MapResults[Any] = False,
     depends_on: DependsOn | None = None,
+    ignore: Collection[str] | None = None,
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
@@ -69,6 +72,7 @@ def map(  # noqa: A001
     batch_size: int | None = None,
     resume: bool | Literal["force"] | MapResults[Any] = False,
     depends_on: DependsOn | None = None,
+    ignore: Collection[str] | None = None,
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
@@ -87,6 +91,7 @@ def map(  # noqa: A001
     batch_size: int | None = None,
     resume: bool | Literal["force"] | MapResults[Any] = False,
     depends_on: DependsOn | None = None,
+    ignore: Collection[str] | None = None,
     errors: Literal["raise", "keep"] = "raise",
     block: bool = True,
     seed: int | None = None,
@@ -125,6 +130,9 @@ def map(  # noqa: A001
     depends_on
         The files on which saved values depend, besides the observed ones: paths, folders, patterns, or a function that
         gets the arguments of one element and returns its paths. Without it, RustRay infers them from strings.
+    ignore
+        The names that `cache` and `resume` do not compare, such as `["args.resume", "API_KEY", "lab._table"]`:
+        variables, their direct attributes or keys, environment variables, settings, or local modules.
     errors
         "keep" returns the results even if elements have failed, and never stops early.
     block
@@ -216,11 +224,13 @@ def map(  # noqa: A001
     inputs.group = batch_size or 1
     start_owner = own_job
     keep = None
+    saved_runs: StoreAccess = in_local_store
     if kernel_shell() is not None and not session.is_worker:
-        from rustray._ui.notebook.map_owner import start_in_server, uploader
+        from rustray._ui.notebook.map_owner import saved_runs_of, start_in_server, uploader
 
         start_owner = start_in_server
         keep = uploader(session)
+        saved_runs = saved_runs_of(session)
     subject = Subject(
         name,
         function,
@@ -228,6 +238,7 @@ def map(  # noqa: A001
         settings=read_settings(),
         is_named=bool(task_options.name),
         depends_on=Dependencies.of(depends_on, functools.partial(FunctionCaller, spreads)),
+        ignore=Ignore.of(ignore),
     )
     build = functools.partial(group_caller if batch_size else FunctionCaller, spreads)
     work = Work(subject, function, build, code_hash(function))
@@ -252,6 +263,7 @@ def map(  # noqa: A001
         keep=keep,
         quiet_s=_quiet_s(progress, block),
         rules=rules,
+        saved_runs=saved_runs,
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads, batch_size)

@@ -15,6 +15,7 @@ from rustray._base.errors import MapError, OptionError, RustRayError, TaskError
 from rustray._base.model import ids
 from rustray._base.model.option_checks import suggestion
 from rustray._base.text.command_line import Parser, parse_line
+from rustray._base.text.documentation import docs_folder
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.api.connect import is_initialized
@@ -34,7 +35,8 @@ RUSTRAY = Parser(
     "%rustray",
     argument_default=argparse.SUPPRESS,
     description="Manage the notebook's cluster.",
-    epilog="Help for one command: %rustray COMMAND --help. The cell magics: %%remote --help and %%actor --help",
+    epilog="Help for one command: %rustray COMMAND --help. The cell magics: %%remote --help and %%actor --help"
+    f"\n\nDocumentation:\n  {docs_folder()}",
 )
 
 init = RUSTRAY.add_command(
@@ -93,14 +95,16 @@ RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python
 runs = RUSTRAY.add_command(
     "runs",
     runs_command.runs,
-    "List the cluster's recent cells and maps, and its workspaces and actors.",
+    "List the cells and maps of the last 30 days, and the cluster's workspaces and actors.",
     "A click on a row opens its errors and output.",
+    python="rustray.runs()",
 )
 runs.add_argument("name", nargs="?", metavar="NAME|ID", help="show the errors and output of this run")
 runs.add_argument(
     "--stop", action="store_true", help="stop this cell or map, or close this workspace or actor"
 )
 runs.add_argument("--all", action="store_true", help="include older runs that have succeeded")
+runs.add_argument("--clear", action="store_true", help="remove the saved runs of this name, or all of them")
 
 get = RUSTRAY.add_command(
     "get",
