@@ -121,7 +121,6 @@ def test_each_piece_of_work_gets_the_job_that_it_needs(hosts: Hosts, notebook: L
     assert "the jobs on gpu have 1 GPU" in str(refused) and "--gpus" in str(refused)
     assert jobs("gpu") == value("[with_gpu, *trained]")
     assert len(jobs("bigmem")) == 1
-    print(hosts("run", "login", "squeue -t all"))
 
     notebook.ok("%rustray stop")
     eventually(lambda: not hosts("run", "login", "squeue -h"), pause=0.5)

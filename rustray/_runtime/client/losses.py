@@ -103,7 +103,7 @@ def of_job_time(
         task.retries = 0
     return (
         f"ended at the time limit of its Slurm job, which is {short_duration(job.limit_s)}. Raise --time of sbatch, or "
-        "save checkpoints and give a higher max_retries (in a cell, --retries): each retry continues in a new job. "
+        "max_retries (in a cell, --retries) if your code continues from a checkpoint. Each retry gets a new job. "
         f"Attempt {task.attempt} had run for {short_duration(run_s)}."
     )
 

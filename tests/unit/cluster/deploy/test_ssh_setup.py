@@ -58,12 +58,12 @@ def test_a_wrong_address_is_refused(rest: str) -> None:
 
 def test_the_options_of_the_magic_reach_the_target() -> None:
     options = parse_line(
-        RUSTRAY, "init ssh://login --on slurm --max 8 --python '~/a&b c+/python' -- --mem=4G -p gpu"
+        RUSTRAY, "init ssh://login --on cpu --on gpu --max 8 --python '~/a&b c+/python' -- --mem=4G -p gpu"
     )
     address = options.pop("address")
     del options["command"], options["run"]
     target = SshTarget(
-        "login", python="~/a&b c+/python", on="slurm", max=8, arguments=["--mem=4G", "-p", "gpu"]
+        "login", python="~/a&b c+/python", on=("cpu", "gpu"), max=8, arguments=["--mem=4G", "-p", "gpu"]
     )
     assert SshTarget.parse(with_options(address, options)) == target
     assert login.remote_command(target).startswith("exec './a&b c+/python' -c ")
