@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 
 from rustray._base.model.launches import (
     LABEL,
@@ -46,11 +47,12 @@ class Growth:
 
     def without_node(self) -> Iterator[tuple[Demand, SlotDemand]]:
         """Yield the waiting demands that no present node could run."""
-        nodes = self._ledger.nodes.by_name.values()
         for demand in self._waiting():
             shape = demand.cls.shape
-            # The hosts in a placement group are its bundles, also while they have no node.
-            if not (shape.hosts and any(shape.request.fits(node.total) for node in nodes)):
+            if shape.constraint.group:
+                for slot in islice(self._groups.without_node(shape.constraint.group), 1):
+                    yield demand, slot
+            elif not shape.hosts:
                 yield demand, _slots(shape)
 
     def slot_of(self, key: bytes) -> SlotDemand | None:

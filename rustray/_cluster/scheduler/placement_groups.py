@@ -23,7 +23,7 @@ from math import inf
 
 from rustray._base.model.ids import NO_CLIENT, JobNumber
 from rustray._base.model.launches import SlotDemand, required_labels
-from rustray._base.model.resources import Match, Resources, match_text, meets
+from rustray._base.model.resources import UNIT, Match, Resources, match_text, meets
 from rustray._cluster.scheduler.events import ClassAdded, Constraint, Evict, GroupPlaced, PlacementGroupAdded
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.placement import (
@@ -440,6 +440,18 @@ class Groups:
                 yield from islice(demands, 1)  # all bundles share this slot
             else:
                 yield from demands
+
+    def without_node(self, identity: bytes) -> Iterator[SlotDemand]:
+        """Yield the bundles that fit on no present node. Nothing if tasks can still run in other bundles."""
+        group = self._groups.get(identity)
+        if group is None or len(group.missing) < len(group.bundles):
+            return
+        for demand in group.demands().values():
+            request = Resources({name: round(amount * UNIT) for name, amount in demand.resources.items()})
+            if not any(
+                request.fits(node.total) and meets(node.labels, demand.labels) for node in self._nodes()
+            ):
+                yield demand
 
     def place_of(self, shape: Shape, node: Node) -> Node | None:
         """Return where a lease of the shape is on a node: the node itself, or one of the bundles there."""

@@ -93,12 +93,12 @@ class CellCard(MapCard):
         duration = short_duration(self.state.elapsed_s)
         if not report.running:
             return f"waiting for a worker for {duration}"
-        _element, seconds, line, _attempt = report.running[0]
+        running = report.running[0]
         parts = [f"running for {duration}"]
         if report.expected_s is not None:
-            parts.append(time_left(report.expected_s - seconds))
-        if line and seconds > LONG_CELL_S:
-            parts.append(f"at {line}")
+            parts.append(time_left(report.expected_s - running.seconds))
+        if running.line and running.seconds > LONG_CELL_S:
+            parts.append(f"at {running.line}")
         return ", ".join(filter(None, parts))
 
     def _ending(self) -> str:

@@ -84,9 +84,10 @@ def test_drop_ins_ask_for_a_job_and_use_all_its_cpus(cluster, compute, tmp_path)
 
 def test_an_element_without_enough_memory_moves_once(cluster, monkeypatch, tmp_path):
     def add_job(megabytes, **resources):
-        monkeypatch.setenv("SLURM_JOB_ID", str(megabytes))
-        monkeypatch.setenv("SLURM_MEM_PER_NODE", str(megabytes))
-        cluster.add_node(labels={LABEL: f"slurm-{megabytes}"}, **resources)
+        with monkeypatch.context() as job:
+            job.setenv("SLURM_JOB_ID", str(megabytes))
+            job.setenv("SLURM_MEM_PER_NODE", str(megabytes))
+            cluster.add_node(labels={LABEL: f"slurm-{megabytes}"}, **resources)
 
     def fill(megabytes):
         limit = int(os.environ["SLURM_MEM_PER_NODE"])

@@ -6,6 +6,7 @@ import pytest
 
 from rustray._base.model.launches import LABEL, Launch, SlotDemand
 from rustray._base.model.resources import HAS_CPUS, IN, YES, Match, Resources
+from rustray._base.text.launches import too_large_text
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.core import Scheduler
 
@@ -56,6 +57,18 @@ def test_bundles_count_instead_of_their_tasks(scheduler: Scheduler, strategy: st
     scheduler.step(events.PlacementGroupAdded(group=b"g", job=1, bundles=bundles, strategy=strategy), 0.0)
     submit(scheduler, Resources.of(CPU=1), constraint=events.Constraint(group=b"g"))
     assert scheduler.status.growth.workload().waiting == [SlotDemand(1, {"CPU": count}) for count in cpus]
+
+
+def test_the_memory_of_the_login_node_does_not_help_a_workspace(scheduler: Scheduler) -> None:
+    request = Resources.of(memory=1000)
+    labels = (Match(HAS_CPUS, IN, (YES,)),)
+    group = events.PlacementGroupAdded(
+        group=b"g", job=1, bundles=(request,), strategy="PACK", selectors=(labels,)
+    )
+    scheduler.step(group, 0.0)
+    submit(scheduler, request, pinned=True, constraint=events.Constraint(group=b"g"))
+    ((_demand, slot),) = scheduler.status.growth.without_node()
+    assert "larger jobs with --mem" in too_large_text([GPU, CPU], slot)
 
 
 def test_neither_the_login_node_nor_a_gpu_job_is_a_larger_node(scheduler: Scheduler) -> None:

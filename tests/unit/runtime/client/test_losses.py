@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages.specs import JobTime
 from rustray._base.wire.messages.tasks import TaskAnswer, TasksDone
 from rustray._runtime.client import losses
@@ -185,3 +186,15 @@ def test_explicit_retries_hold_at_the_time_limit() -> None:
     task = SimpleNamespace(retries=3, attempt=1)
     text = losses.of_job_time(task, JobTime(3600, 5, 3595), 3600, 3600, "signal", has_explicit_retries=True)
     assert task.retries == 3 and "max_retries" in text
+
+
+@pytest.mark.parametrize("given", [{}, {"max_retries": 3}])
+def test_a_pickled_function_knows_whether_its_retries_are_explicit(given: dict[str, int]) -> None:
+    options = TaskOptions.build(given).updated({"num_cpus": 2})
+    assert TaskOptions.build(options.chosen()).has_explicit_retries == bool(given)
+
+
+def test_an_element_that_is_killed_beside_a_large_task_keeps_its_retries() -> None:
+    task = SimpleNamespace(retries=3, cancelled=False, is_element=True)
+    assert losses.of_lease({1: task}, 1, losses.REQUEUE, "") == ([task], [])
+    assert task.retries == 3
