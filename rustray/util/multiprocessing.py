@@ -13,15 +13,18 @@ import multiprocessing.pool
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from multiprocessing import TimeoutError  # noqa: A004
-from multiprocessing.pool import _helper_reraises_exception  # type: ignore[attr-defined]
+from multiprocessing.pool import _helper_reraises_exception, mapstar, starmapstar  # type: ignore[attr-defined]
 from queue import SimpleQueue
 from typing import Any
+from weakref import WeakValueDictionary
 
 from rustray._base.errors import ActorDiedError
 from rustray._base.model.options import ActorOptions
 from rustray._runtime.api.connect import init, is_initialized
 from rustray._runtime.api.core import get, wait
-from rustray.util.pool_workers import ActorWorkers, capacity
+from rustray._runtime.pools.sending import Call, SentFunction
+from rustray._runtime.pools.sizes import capacity, wait_for_first_node
+from rustray._runtime.pools.workers import ActorWorkers
 
 __all__ = ["Pool", "TimeoutError"]
 
@@ -35,7 +38,7 @@ class Pool(multiprocessing.pool.ThreadPool):
     Parameters
     ----------
     processes
-        Number of actors; by default the number of CPUs of the cluster.
+        Number of actors; by default the number of CPUs to which the cluster can grow.
     initializer, initargs
         Function that each actor calls first, and its arguments.
     maxtasksperchild
@@ -63,9 +66,11 @@ class Pool(multiprocessing.pool.ThreadPool):
             init(ray_address, ignore_reinit_error=True)  # another thread may be faster
         options = ray_remote_args or {}
         if processes is None:
+            wait_for_first_node(options)
             processes = capacity(ActorOptions.build(options))
         self._inqueue = calls = _Calls(processes)
         multiprocessing.pool.Pool.__init__(self, processes, maxtasksperchild=maxtasksperchild)
+        calls.results = self._cache  # type: ignore[attr-defined]
         try:
             calls.workers = ActorWorkers(
                 options, processes, initializer, tuple(initargs or ()), maxtasksperchild
@@ -139,9 +144,11 @@ class _Calls(SimpleQueue[object]):
 
     def __init__(self, processes: int) -> None:
         self.workers: ActorWorkers | None = None
+        self.results: Mapping[int, object] = {}  # the unfinished ones, by job
+        self._functions: WeakValueDictionary[int, SentFunction] = WeakValueDictionary()  # of maps, by job
         self._space = threading.Semaphore(max(processes, 1))
 
-    def send(self, task: tuple[int, int, Callable[..., object], tuple[object, ...], object] | None) -> None:
+    def send(self, task: tuple[int, int, Callable[..., object], Any, Any] | None) -> None:
         """Queue a call. The standard library reports an exception as the result of this call."""
         if task is None or self.workers is None:  # all calls have finished, or the pool is terminated
             if self.workers is not None:
@@ -150,9 +157,31 @@ class _Calls(SimpleQueue[object]):
         job, index, function, args, kwargs = task
         if function is _helper_reraises_exception:  # the iterable has raised this error
             function(*args)
-        self.put((job, index, self._run, (self.workers.pack(function, args, kwargs),), {}))
+        if function is mapstar or function is starmapstar:
+            call = self._pack_chunk(self.workers, job, *args[0], spreads=function is starmapstar)
+        else:
+            call = self.workers.value_of(self.workers.sender.pack_call(function, args, kwargs))
+        self.put((job, index, self._run, (call,), {}))
         while not self._space.acquire(timeout=0.1) and threading.current_thread()._state == "RUN":  # type: ignore[attr-defined]
             pass
+
+    def _pack_chunk(
+        self,
+        workers: ActorWorkers,
+        job: int,
+        function: Callable[..., object],
+        inputs: Iterable[Any],
+        *,
+        spreads: bool,
+    ) -> Callable[[], Any]:
+        if not spreads:
+            inputs = zip(inputs)
+        calls: list[Call] = [(function, tuple(args), {}) for args in inputs]
+        if isinstance(self.results.get(job), multiprocessing.pool.MapResult):
+            sent = self._functions[job] = self._functions.get(job) or workers.sender.send(function)
+        else:  # `imap` reads its inputs while the program continues
+            sent = workers.sender.current(function, expects_more=True)
+        return workers.values_of(workers.sender.pack(sent, calls))
 
     def _run(self, call: Callable[[], object]) -> object:
         self._space.release()

@@ -7,14 +7,15 @@ into a hash. Local modules are compared with their baseline.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, takewhile
 from pickle import PickleBuffer, PicklingError
 from time import perf_counter
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, TypeGuard
 
+from rustray._base.system.files import file_version
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.serialization import modules
@@ -22,11 +23,12 @@ from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable,
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting, is_bare_array, writable_map
 from rustray._pickling.serialization.identities import Identities
-from rustray._pickling.serialization.local import baseline, homes
+from rustray._pickling.serialization.local import baseline, homes, memory_maps
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.nodes import (
     ATOMS,
     UNCHANGING,
+    UNKNOWN,
     Kind,
     is_internal,
     layout_of,
@@ -57,8 +59,13 @@ _PLAIN = frozenset(
 """The classes of libraries whose instances do not change themselves when they are read."""
 _DECIDED_BY_VALUE = frozenset({*GENERATORS, "ndarray", "function"})
 """The pickler treats the instances of these classes differently from each other."""
+MANY_ITEMS = 10_000
 LONG_ITEMS = 1000
 """From this length, a container of numbers and strings is compared by identity, which is faster than its hash."""
+
+
+def is_large_container(value: Any) -> TypeGuard[Collection[Any]]:
+    return type(value) in (list, dict, set) and len(value) >= MANY_ITEMS
 
 
 def is_constant(value: Any) -> bool:
@@ -111,6 +118,8 @@ class _Hasher(DigestPickler):
             return self._ordinary[id(kind)](value)
         if self._bindings is None and issubclass(kind, type):
             return int, (id(value),)
+        if (view := memory_maps.view_of(value)) is not None:
+            return int, (*view, file_version(view.path))
         if is_bare_array(value, kind) and value.ndim and value.flags.c_contiguous and not _writes_file(value):
             data: Any = value.view("u1")  # NumPy's annotations know buffers only from Python 3.12
             return int, (value.dtype, value.shape, PickleBuffer(data))
@@ -200,6 +209,7 @@ class Watch:
         Objects whose changes do not count.
     is_plain
         Ignore changes inside the objects of libraries. A tokenizer or a table changes itself when it is read.
+        Also compare only the length of a large container. So such a watch must decide only about a note.
     in_worker
         Ignore the variables that have no value. Code may load one, as after `if model is None:`. Also ignore the local
         modules, which have a `local.guard.Guard`.
@@ -230,6 +240,7 @@ class Watch:
         self._is_plain = is_plain
         self._on_hashed = on_hashed
         self._flat: list[tuple[str, Identities]] = []
+        self._lengths: list[tuple[str, Any, int]] = []
         self._mutable: list[tuple[str, object]] = []
         self._digests: list[bytes | None] = []
         self._immutable: list[object] = []
@@ -272,9 +283,11 @@ class Watch:
         hasher = self._hasher(self._ignored, is_plain=self._is_plain, bindings=self.bindings)
         hasher.immutable = self._immutable
         for name, value in chain([("the function", root)], self._values(with_modules=with_modules)):
-            if is_constant(value) or is_code(value):
+            if is_constant(value) or is_code(value) or id(value) in self._ignored:
                 continue
-            if (identities := _flat_identities(value)) is not None:
+            if self._is_plain and is_large_container(value):
+                self._lengths.append((name, value, len(value)))
+            elif (identities := _flat_identities(value)) is not None:
                 self._flat.append((name, identities))
             else:
                 self._mutable.append((name, value))
@@ -298,7 +311,8 @@ class Watch:
                 self.scope = scope = imports_for(bindings.modules).scope
                 for node in scope.opaque:
                     self._ignored |= {id(generator): generator for generator in node.generators}
-                    yield str(scope.path_of(node)), node.value
+                    if (value := node.value) is not UNKNOWN:  # an array may have just been freed
+                        yield str(scope.path_of(node)), value
                 for node in scope.unique:  # their parts may have no nodes
                     yield str(scope.path_of(node)), list(read_state(node.value, node.kind).parts())
                 for edit in scope.entry_edits():
@@ -329,6 +343,9 @@ class Watch:
         for read, value, variable in self._readers:
             if read() is not value:
                 return variable.name
+        for name, container, length in self._lengths:
+            if len(container) != length:
+                return name
         for namespace in self._namespaces:
             if len(namespace.variables) != namespace.size:
                 if names := _visible(namespace.variables) ^ namespace.names:

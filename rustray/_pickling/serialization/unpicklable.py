@@ -36,9 +36,7 @@ class Unpicklable(NamedTuple):
 
 
 def serialization_error(value: object, name: str, error: Exception) -> SerializationError:
-    path, reason, part, _parent = find_unpicklable(
-        value, str(error) if isinstance(error, NotSendable) else ""
-    )
+    path, reason, part, parent = find_unpicklable(value, str(error) if isinstance(error, NotSendable) else "")
     reason = reason or _reason(error)
     place = f"{name} -> {path}" if path else name
     if isinstance(error, NotSendable):  # it has its own advice
@@ -49,6 +47,11 @@ def serialization_error(value: object, name: str, error: Exception) -> Serializa
         advice = (
             "If a lambda or a decorator wraps an async function, map over "
             "`async def call(x): return await function(x)`."
+        )
+    elif any(str(type(near).__module__).startswith("multiprocessing.") for near in (part, parent)):
+        advice = (
+            "Workers are not child processes of your program, so they cannot inherit it. Get it from a Manager, as in "
+            "multiprocessing.Manager().Lock(). For several machines, use an actor or rustray.util.queue.Queue."
         )
     else:
         advice = (

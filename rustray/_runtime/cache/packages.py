@@ -105,6 +105,7 @@ class LargePackage:
             else:
                 self.edits[f"{place.module}.{place.names[0]}"].append(row)
         self.generators = [generator.value for generator in scope.generators.values()]
+        self.memory_maps = [node.value for node in scope.opaque if node.has_memory_map]
         self.imported = _describe_import(name, baseline.version)
 
     def path_of(self, value: object) -> str | None:

@@ -21,6 +21,7 @@ from rustray._runtime.client.functions import signature_of
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.batch import FunctionCaller
 from rustray._runtime.maps.groups import group_caller
+from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.inputs import arguments_of
 from rustray._runtime.maps.limits import RETRY_DELAY_S, CallRules
 from rustray._runtime.maps.random_numbers import seeded_element
@@ -171,6 +172,12 @@ def map(  # noqa: A001
             {**options, **{key: value for key, value in named.items() if value is not None}}
         )
     except OptionError as error:
+        if foreign := options.keys() & {"n_jobs", "max_workers", "processes", "num_workers"}:
+            raise OptionError(
+                f"map() has no option {min(foreign)}. It uses all CPUs of the cluster. To run fewer elements at a "
+                "time, use max_concurrency. To pass this argument to each call, map over "
+                f"functools.partial({_name_of(function)}, {min(foreign)}=...)."
+            ) from None
         if unknown := options.keys() - TaskOptions.__dataclass_fields__.keys():
             raise OptionError(
                 "To pass an argument to each call, map over "
@@ -217,11 +224,13 @@ def map(  # noqa: A001
     inputs.group = batch_size or 1
     start_owner = own_job
     keep = None
+    saved_runs: StoreAccess = in_local_store
     if kernel_shell() is not None and not session.is_worker:
-        from rustray._ui.notebook.map_owner import start_in_server, uploader
+        from rustray._ui.notebook.map_owner import saved_runs_of, start_in_server, uploader
 
         start_owner = start_in_server
         keep = uploader(session)
+        saved_runs = saved_runs_of(session)
     subject = Subject(
         name,
         function,
@@ -254,6 +263,7 @@ def map(  # noqa: A001
         keep=keep,
         quiet_s=_quiet_s(progress, block),
         rules=rules,
+        saved_runs=saved_runs,
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads, batch_size)
