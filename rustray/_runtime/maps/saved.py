@@ -206,8 +206,11 @@ class Recorder:
 
 def plain_evidence(evidence: Evidence) -> tuple[object, ...]:
     """Each record has its own pickle, in which the name of a class would take most of the time and space."""
-    stamps = [(str(use), path, stamp) for (use, path), stamp in evidence.stamps.items()]
-    return stamps, list(map(tuple, evidence.folders)), evidence.baseline, evidence.version
+    stamps = [(str(use), str(path), stamp) for (use, path), stamp in evidence.stamps.items()]
+    folders = [
+        (str(path), *others) for path, *others in evidence.folders
+    ]  # an input may be a subclass of str
+    return stamps, folders, evidence.baseline, evidence.version
 
 
 def evidence_from(stamps: list[tuple[str, str, bytes]], folders: Sequence[Any], *others: Any) -> Evidence:

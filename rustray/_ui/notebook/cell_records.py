@@ -199,7 +199,8 @@ class RestoredRecord(Record):
         refs = []
         for result in loaded.results:
             if isinstance(result, Item):
-                refs.append(session.writer.put_pickled(Packed(result.pickle, result.buffers, [])))
+                buffers = list(map(memoryview, result.buffers))
+                refs.append(session.writer.put_pickled(Packed(result.pickle, buffers, [])))
             else:
                 refs.append(session.objects.add_error(result))
         self.job = EndedMap(loaded.layout, loaded.labels, loaded.report, refs, stored.size)

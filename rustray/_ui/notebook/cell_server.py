@@ -236,7 +236,9 @@ class CellServer:
     async def take_over(self, cell: str) -> tuple[Layout, list[Sequence[object] | Rows]]:
         """Return the layout and the labels of a map whose kernel has ended."""
         job = self._job(cell)
-        self._cells[cell].is_seen = self._cells[cell].ended.is_set()
+        record = self._cells[cell]
+        record.is_background = True
+        record.is_seen = record.ended.is_set()
         if isinstance(job, MapJob):
             job.abandon()
         return job.layout, job.labels
@@ -314,7 +316,7 @@ class CellServer:
         record.is_received = True
         if record.is_seen:
             record.release()
-        elif record.is_background:
+        if record.is_background:
             self._trim_soon()
         return saved
 

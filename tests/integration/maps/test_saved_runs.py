@@ -124,6 +124,15 @@ def test_a_copied_value_still_depends_on_its_file(tmp_path: Path) -> None:
     assert sweep("-1", resume=True) == [-1] * 3
 
 
+def test_paths_may_be_numpy_strings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in "01":
+        Path(f"{name}.txt").write_text(name)
+    paths = np.array(["1.txt", "0.txt"])
+    sweep("6 // int(__import__('numpy').loadtxt(x))", paths)
+    assert sweep("-1", paths, resume=True) == [6, -1]
+
+
 def test_the_finished_part_of_a_running_map_can_be_read(tmp_path: Path, store: Path) -> None:
     gate = Gate(tmp_path / "gate")
 

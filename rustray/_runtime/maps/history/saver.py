@@ -173,7 +173,8 @@ class RunSaver:
         self.update_state()
         writer.store.expire()
         with_values = read_all(folder for folder in older if folder.has(VALUES))
-        return writer.exists or self._has_resumed or any(not run.is_finished for run in with_values)
+        may_replace = any(run.state.signature and not run.is_finished for run in with_values)
+        return writer.exists or self._has_resumed or may_replace
 
     def update_state(self) -> None:
         if self._writer.exists or self._is_worth_listing:
@@ -334,7 +335,7 @@ class RunSaver:
             if older.is_finished and not writer.size:
                 continue
             addresses = segments.saved_addresses(older.folder)
-            if not addresses:  # it has only errors, or values without hashes
+            if not (addresses or older.is_received):  # its values have no hashes, and wait for a kernel
                 continue
             if is_success and not older.is_finished:
                 if addresses <= in_driver():

@@ -138,7 +138,9 @@ def saved_addresses(folder: RunFolder) -> Counter[bytes]:
 
 
 def write_baselines(folder: RunFolder, baselines: Mapping[bytes, Baseline]) -> None:
-    folder.replace(BASELINES, FileRecord(msgspec.to_builtins(dict(baselines), builtin_types=[bytes])))
+    # A path may be a subclass of str, such as an element of a NumPy array.
+    plain = msgspec.to_builtins(dict(baselines), builtin_types=[bytes], enc_hook=str.__str__)
+    folder.replace(BASELINES, FileRecord(plain))
 
 
 def read_baselines(folder: RunFolder) -> dict[bytes, Baseline]:

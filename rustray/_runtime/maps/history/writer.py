@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterator
 
 from rustray._base import config
-from rustray._base.errors import RustRayError
 from rustray._base.text import byte_size
 from rustray._runtime.maps.history.messages import Destination
 from rustray._runtime.maps.records import Layout
@@ -64,13 +63,14 @@ class RunWriter:
 
     @contextlib.contextmanager
     def guarded(self) -> Iterator[None]:
-        """Turn an error of the disk or of the object store into the `problem`."""
+        """Turn an error into the `problem`. The user still gets the values that cannot be saved."""
         try:
             yield
         except OSError as error:
             self._give_up(f"{self.store.root} cannot be written ({error.strerror or error})")
-        except RustRayError as error:
-            self.problem = self.problem or f"Further values are not saved: {str(error).rstrip('.')}."
+        except Exception as error:  # such as a lost object, or too little memory
+            reason = f"{type(error).__name__}: {error}".rstrip(".")
+            self.problem = self.problem or f"Further values are not saved for resume: {reason}."
 
     def _give_up(self, reason: str) -> None:
         command = "rustray runs --clear"
@@ -84,7 +84,7 @@ class RunWriter:
     def write_state(self) -> None:
         self._state_due = time.monotonic() + STATE_EVERY_S
         # The next attempt may succeed. Only a value that is not saved is worth a note.
-        with contextlib.suppress(OSError):
+        with self.guarded(), contextlib.suppress(OSError):
             self._write_state()
         if not (self._is_synced or (self._syncing and self._syncing.is_alive())):
             self._is_synced = True
