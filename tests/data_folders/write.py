@@ -7,6 +7,7 @@ because bytecode works with only one version of Python.
 """
 
 import enum
+import json
 import os
 import sys
 import tempfile
@@ -42,6 +43,20 @@ def store_values() -> None:
         rustray.put(value, name=name, durable=True)
 
 
+def fail_a_sweep() -> None:
+    def fit(n: int) -> pd.DataFrame:
+        print("fitting", n)
+        return pd.DataFrame({"share": [6 // n]})
+
+    rustray.map(fit, rustray.grid(n=[1, 2, 0]), errors="keep", progress=False)
+
+
+def hide_machine(state_file: Path) -> None:
+    state = json.loads(state_file.read_text())
+    state["owner"][0] = ["host", "system"]
+    state_file.write_text(json.dumps(state))
+
+
 if __name__ == "__main__":
     with (
         tempfile.TemporaryDirectory() as folder,
@@ -51,6 +66,9 @@ if __name__ == "__main__":
         os.chdir("/")
         with rustray.init("local", num_cpus=1, namespace="stored"):
             store_values()
+            fail_a_sweep()
+        for path in Path(folder).glob("runs/*/*/state"):
+            hide_machine(path)
         for path in sorted(Path(folder).rglob("*")):
             if path.name != "reserve":  # only keeps space free
                 archive.write(path, path.relative_to(folder))

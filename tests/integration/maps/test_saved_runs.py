@@ -48,6 +48,17 @@ def test_attempts_replace_each_other_and_expire(store: Path) -> None:
     assert not any(megabytes())
 
 
+@pytest.mark.parametrize(("cheap_s", "kept"), [(1000.0, 3), (0.0, 6)])
+def test_a_loop_of_failing_maps_keeps_only_costly_attempts(
+    monkeypatch: pytest.MonkeyPatch, cheap_s: float, kept: int
+) -> None:
+    monkeypatch.setattr(saver, "MAX_ATTEMPTS", 2)
+    monkeypatch.setattr(saver, "CHEAP_S", cheap_s)
+    for number in range(1, 7):
+        sweep("1 / x", [0, number])
+    assert len(megabytes()) == kept
+
+
 def test_a_run_that_does_not_fit_keeps_a_part_and_leaves_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     for setting in "RUSTRAY_RUNS_GIB", "RUSTRAY_CACHE_GIB":
         monkeypatch.setenv(setting, str(3.5 * MB / 2**30))

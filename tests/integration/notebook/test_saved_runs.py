@@ -117,6 +117,7 @@ def test_results_that_no_kernel_has_received_survive_the_cluster(notebook: Noteb
         return False
 
     eventually(are_saved)
+    assert not any(b"rustray._" in file.read_bytes() for file in tmp_path.glob("data/runs/*/*/values"))
     kill([server, node, *node.children(recursive=True)])
     notebook.restart(crash=True)
     assert "train" in notebook.run("%load_ext rustray\n%rustray runs").value

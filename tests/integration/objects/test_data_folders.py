@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pandas as pd
@@ -34,3 +36,25 @@ def test_durable_values(archive: Path, tmp_path: Path, monkeypatch: pytest.Monke
         assert results.items()[0] == ("a", 1)
         ((key, error),) = results.failed
         assert key == "b" and isinstance(error, ValueError)
+
+
+READ_RUN = """
+import sys
+sys.modules["IPython"] = None  # a script needs no Jupyter
+import rustray
+(run,) = rustray.runs("fit")
+assert (run.state, run.errors[0].source) == ("failed", "n=0") and "fitting 2" in run.output
+point, table = run.results.items()[1]
+assert point == {"n": 2} and table.share[0] == 3
+assert isinstance(run.results[2], ZeroDivisionError)
+"""
+
+
+@pytest.mark.parametrize(
+    "archive", [path for path in ARCHIVES if path.stem != "0.2.0"], ids=lambda archive: archive.stem
+)
+def test_a_failed_run(archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    shutil.unpack_archive(archive, tmp_path)  # the files get the present time, so the run has not expired
+    assert not any(b"rustray._" in file.read_bytes() for file in tmp_path.glob("runs/*/*/values"))
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
+    subprocess.run([sys.executable, "-c", READ_RUN], check=True)

@@ -36,8 +36,9 @@ FINISHED_BYTES = 100_000_000
 """A finished run that took longer than `LONG_S` keeps this many bytes of values."""
 MAX_COMPARED = 20
 """An attempt can replace this many earlier ones, besides those that it resumes. A loop may have left thousands."""
-MAX_SUCCESSES = 100
-"""A series keeps its successful runs without values for this many attempts."""
+MAX_ATTEMPTS = 100
+CHEAP_S = 1.0
+"""A series keeps more attempts only if they have values, which took this long or were never received."""
 
 
 class RunSaver:
@@ -106,8 +107,12 @@ class RunSaver:
 
     def add(self, piece: Piece, outcome: Outcome) -> None:
         """Take ended elements."""
-        if (report := outcome.reads) is not None:
-            self._work_s += sum(outcome.seconds[piece.offset : piece.offset + len(piece.indices)])
+        seconds = sum(outcome.seconds[piece.offset : piece.offset + len(piece.indices)])
+        report = outcome.reads
+        if report is not None:
+            self._work_s += seconds
+        if seconds > 0:  # the time of a crashed element is NaN
+            self._writer.work_s += seconds
         if piece.origin in (Origin.RESUMED, Origin.EARLIER):
             self._has_resumed = True
             self._has_new_copies = True
@@ -199,6 +204,8 @@ class RunSaver:
                     notes = [f"Not saved for resume: {reason}." for reason in elements.reasons]
             with contextlib.suppress(OSError):
                 self._replace_older(is_success)
+                if writer.exists:
+                    self._remove_oldest()
             self.update_state()
             writer.mark(RECEIVED)
             if not self._is_complete:
@@ -239,9 +246,6 @@ class RunSaver:
             writer.remove()
         elif not (self._has_resumed or writer.size):
             writer.folder.remove_file(BASELINES)
-        for older in read_all(writer.older_attempts()[MAX_SUCCESSES : MAX_SUCCESSES + MAX_COMPARED]):
-            if older.is_finished and not older.size:
-                older.folder.remove()
 
     def _save_results(self, refs: Sequence[ObjectRef]) -> bool:
         """Save the results of a cell without `--map`, if it is one. Return whether nothing of the run is missing."""
@@ -325,6 +329,13 @@ class RunSaver:
             is_equal = compare_variables(signature.variables, own.variables).state is State.SAME
             if is_resumed or (is_equal and is_same_program(signature, own)):
                 yield older
+
+    def _remove_oldest(self) -> None:
+        """An optimiser may run thousands of tiny maps with failures. Each attempt passes this place in the list."""
+        for older in read_all(self._writer.older_attempts()[MAX_ATTEMPTS : MAX_ATTEMPTS + 5]):
+            is_cheap = older.is_received and older.run.kind == "map" and older.state.work_s < CHEAP_S
+            if (is_cheap or not older.size) and not older.run.is_active:
+                older.folder.remove()
 
     def _replace_older(self, is_success: bool) -> None:
         """After a success, the driver has all values. So unfinished attempts go even if this run keeps nothing."""

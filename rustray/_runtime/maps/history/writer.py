@@ -43,6 +43,7 @@ class RunWriter:
         self.exists = False
         self.size = 0
         self.problem = ""
+        self.work_s = 0.0  # see `SavedState`
         self._destination = destination
         self._layout = layout
         self._tracker = tracker
@@ -120,6 +121,7 @@ class RunWriter:
                 notebook=self._destination.notebook,
                 driver=self._destination.driver,
                 signature=self.signature,
+                work_s=self.work_s,
             )
             if not self.exists:
                 self.folder.create()

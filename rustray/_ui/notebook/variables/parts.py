@@ -15,6 +15,7 @@ from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from rustray._pickling.integrations import class_name
+from rustray.stable import stable_name
 
 MAX_PARTS = 20_000
 MAX_ITEMS = 10_000
@@ -30,6 +31,7 @@ class Part(NamedTuple):
     path: Path
 
 
+@stable_name("Place")
 class Place(NamedTuple):
     """Where another process finds a part, and the name of the part's class."""
 

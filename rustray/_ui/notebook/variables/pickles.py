@@ -21,10 +21,12 @@ from rustray._pickling.serialization.pickler import ByValuePickler, OnArrival
 from rustray._runtime.maps.records import Item, decode
 from rustray._ui.notebook.variables.parts import SIMPLE, Part, find, place_of
 from rustray._ui.notebook.variables.records import Bundle
+from rustray.stable import stable_name
 
 _receiver: ContextVar[dict[str, Any]] = ContextVar("receiver")
 
 
+@stable_name("globals_of_receiver")
 def _globals_of_receiver() -> dict[str, Any]:
     return _receiver.get()
 

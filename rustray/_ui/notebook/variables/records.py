@@ -10,6 +10,7 @@ from typing import NamedTuple
 from rustray._runtime.maps.records import Item
 from rustray._ui.notebook.variables.parts import Place
 from rustray._ui.notebook.variables.random_states import States
+from rustray.stable import stable_name
 
 OUTPUTS = "<returned>", "<stored>"
 """The results of a cell without `-o`, after its value: a `Returned`, and the list of the bundles that stay behind."""
@@ -42,6 +43,7 @@ class Targets(NamedTuple):
     imports: Sequence[Import]
 
 
+@stable_name("Bundle")
 class Bundle(NamedTuple):
     """Variables in one pickle.
 
@@ -69,6 +71,7 @@ class Bundle(NamedTuple):
         return self.item.size + self.copies.size
 
 
+@stable_name("Reason")
 class Reason(Enum):
     """Why the notebook does not get a value."""
 
@@ -85,6 +88,7 @@ class Reason(Enum):
     """The cell has changed a module, an object of a module, or a class."""
 
 
+@stable_name("Stayed")
 class Stayed(NamedTuple):
     """Variables that have stayed behind together. `position` is the index of their bundle, if they have one."""
 
@@ -95,6 +99,7 @@ class Stayed(NamedTuple):
     reads: frozenset[str] = frozenset()
 
 
+@stable_name("Returned")
 @dataclass
 class Returned:
     """What a cell has done to its variables.
