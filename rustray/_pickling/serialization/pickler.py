@@ -222,6 +222,12 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     _cells: dict[int, tuple[CellType, CellType]]
     """Each closure variable by its id, with the empty cell that stands for it."""
 
+    def scope_ids(self) -> set[int]:
+        """Return the ids of the global dicts and the closure cells that the functions in this pickle share."""
+        if self.globals_ref is None:
+            return set()
+        return {*self.globals_ref, *self._cells}
+
     def reducer_override(self, value: Any) -> object:
         kind = type(value)
         if noted_code.found is not None and issubclass(kind, _CODE):
@@ -368,7 +374,7 @@ class _HashWriter:
 def dumps(
     value: object,
     buffer_callback: Callable[[pickle.PickleBuffer], object] | None = None,
-    pickler: type[ByValuePickler] = ByValuePickler,
+    pickler: Callable[..., ByValuePickler] = ByValuePickler,
 ) -> bytes:
     out = BytesIO()
     pickler(out, 5, buffer_callback=buffer_callback).dump(value)

@@ -50,6 +50,7 @@ _EVENTS = frozenset(
     }
 )
 _STANDARD = os.path.dirname(os.__file__) + os.sep
+_IMPORT_SYSTEM = importlib.__import__.__globals__
 _READERS_OF_CODE = frozenset({"inspect", "traceback", "warnings", "_py_warnings", "zipimport"})
 _CALLERS_OF_USER_CODE = (
     "rustray._pickling.integrations.",
@@ -111,7 +112,10 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
     if _is_machinery(event, caller):
         return
     try:
-        uses = [(use, _absolute(name)) for use, name in _uses(event, args)]
+        if event == "os.stat":  # the most frequent event needs no generator
+            uses = [(_USES[event], _absolute(args[0] or "."))]
+        else:
+            uses = [(use, _absolute(name)) for use, name in _uses(event, args)]
         if event == "os.scandir" and (expression := _glob_expression(caller)):
             uses = [(Use.MATCHED, folder + MATCHING + expression) for _use, folder in uses]
         for observation in observations():
@@ -207,18 +211,28 @@ def _absolute(name: Any) -> str:
 
 def _is_machinery(event: str, frame: FrameType | None) -> bool:
     """Return whether the event comes from RustRay, from the search for code, or from the import of a library."""
+    # Each read of `f_code` is an audit event, and so it is slow. `f_globals` decides most cases.
     module = ""
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
-        if not frame.f_code.co_filename.startswith((_STANDARD, "<frozen")):
-            break
+        if module == "genericpath":  # it has `exists` and `getsize`, and no detail of Python
+            frame = frame.f_back
+            continue
         if module.partition(".")[0] not in sys.stdlib_module_names:  # site-packages may be in Python's folder
             break
-        if _is_detail_of_python(event, module, frame):
+        code = frame.f_code
+        if not code.co_filename.startswith((_STANDARD, "<frozen")):
+            break
+        if _is_detail_of_python(event, module, code.co_name, frame):
             return True
         frame = frame.f_back
     if module.startswith("rustray.") and not module.startswith(_CALLERS_OF_USER_CODE):
         return True
+    importer = frame
+    while importer is not None and importer.f_globals is not _IMPORT_SYSTEM:
+        importer = importer.f_back
+    if importer is None:
+        return False
     while frame is not None and frame.f_code.co_name != "<module>":
         frame = frame.f_back
     if frame is None or frame.f_back is None:
@@ -227,9 +241,8 @@ def _is_machinery(event: str, frame: FrameType | None) -> bool:
     return is_import and _is_installed(frame.f_code.co_filename)
 
 
-def _is_detail_of_python(event: str, module: str, frame: FrameType) -> bool:
+def _is_detail_of_python(event: str, module: str, function: str, frame: FrameType) -> bool:
     """Return whether this frame of the standard library uses paths that are not the element's data."""
-    function = frame.f_code.co_name
     if event == "os.fspath":  # the standard library reports what it opens
         return module in ("os", "posixpath", "subprocess", "tempfile") or module.startswith("pathlib")
     if module == "linecache":

@@ -43,6 +43,7 @@ class OpenFiles:
         if present <= self._of_others:
             self._of_others = present
             return
+        snapshots.kept_for_lease.clear()
         has_dropped = _drop_copies(ended)
         # A function and its global variables are a cycle. They are usually young, which is much faster to collect.
         gc.collect(1)

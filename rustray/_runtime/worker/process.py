@@ -21,7 +21,7 @@ from typing import Any, NoReturn
 
 from rustray._base import logs, patches
 from rustray._base.errors import RuntimeEnvSetupError
-from rustray._base.model.ids import RANK_CLASS, LeaseNumber, is_internal_code
+from rustray._base.model.ids import RANK_CLASS, LeaseNumber, is_internal_code, node_client, node_of
 from rustray._base.model.inspection import ThreadStack
 from rustray._base.runtime_env import Filter, set_warning_filters
 from rustray._base.system.memory import return_free_memory
@@ -47,6 +47,7 @@ from rustray._base.wire.messages.tasks import (
     UseFunction,
 )
 from rustray._base.wire.page import LeasePage
+from rustray._pickling.integrations.multiprocessing import name_process
 from rustray._pickling.integrations.settings.task_settings import task_settings
 from rustray._pickling.serialization import copies
 from rustray._runtime.client import snapshots
@@ -80,6 +81,8 @@ TINY_TASK_S = 5e-5
 """No library opens a data file this fast. After such a task, the search for open files follows the answer."""
 COLLECT_BYTES = 16 << 20
 """The garbage collector runs at the end of a lease if the peak memory has grown by this much since its last run."""
+COLLECT_SHARE = 0.05
+"""A worker with a lease spends at most this share of its time on freeing old functions."""
 SHORT_QUEUE = 16
 """If fewer calls than this wait for an actor, each result is sent immediately. Otherwise, results are sent together."""
 
@@ -99,6 +102,7 @@ class Worker:
         self._is_spent = False
         """Whether this process takes no further task. It ends when no other process needs it."""
         self._collected_at = peak_memory()
+        self._next_collection = 0.0
         self._find: Find = self._find_function
         self._found: Any = None
         """The function of the last task."""
@@ -216,6 +220,8 @@ class Worker:
         self._session.start(timeout=60.0)
         logs.start_in_worker(self._session.info["folder"])
         logs.debug("worker %d: started", self._session.client)
+        node = node_of(self._session.client)
+        name_process(f"RustRayNode{node}Worker", number=self._session.client - node_client(node))
         self._prepare_inspection()
         kept_failures.worker = self._session.client
         os.register_at_fork(after_in_child=self._abandon)
@@ -500,13 +506,18 @@ class Worker:
                 if self._interruption.current is None:
                     self._release()
         self._lease_has_ended = False
+        # In a loop of maps with changing variables, each map leaves old code. An idle worker frees it at once.
+        if self._channels and not has_grown and time.monotonic() < self._next_collection:
+            return
         has_removed = self._functions.remove_unused()
         if has_removed and self._interruption.current is None:  # a running task may be writing
             flush_files()
         if has_removed or has_grown:
             self._collected_at = peak_memory()
+            began = time.thread_time()
             gc.collect()
             return_free_memory()
+            self._next_collection = time.monotonic() + (time.thread_time() - began) / COLLECT_SHARE
 
     def _running_tasks(self) -> list[Running]:
         current = self._interruption.current

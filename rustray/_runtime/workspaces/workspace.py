@@ -29,9 +29,11 @@ from rustray._base.errors import (
 )
 from rustray._base.model import option_checks as check
 from rustray._base.model.ids import WORKSPACE_PREFIX
+from rustray._base.model.launches import SlotDemand
 from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy
 from rustray._base.text import amounts, close_text
+from rustray._base.text.launches import too_large_text
 from rustray._base.wire.messages.queries import FindGroup, ListGroups, ListLaunches, ListNodes
 from rustray._pickling.integrations.cython import magic_folders
 from rustray._pickling.integrations.settings.cell_settings import read_settings
@@ -208,8 +210,8 @@ def close(name: str, namespace: str = "") -> None:
     if namespace == session.info["namespace"]:
         _used.pop(name, None)
     remove_placement_group(PlacementGroup(session.requests.query(FindGroup(key, namespace))[0]))
-    for one in kv.keys(f"{key}/", namespace=namespace):
-        kv.delete(one, namespace=namespace)
+    for inner_key in kv.keys(f"{key}/", namespace=namespace):
+        kv.delete(inner_key, namespace=namespace)
 
 
 def variables_by_workspace() -> dict[str, set[str]]:
@@ -337,13 +339,13 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
     names: list[Names] = core.get(refs)
     if ranks.gives_lists:
         # Each run gets a new port. On the old one, `init_process_group` would read the addresses of the old group.
-        machines = [one.machine for one in names]
+        machines = [rank_names.machine for rank_names in names]
         is_local = len({machine.host for machine in machines}) == 1
         core.get(
             [actor.join.remote(rank_variables(machines, at), is_local) for at, actor in enumerate(actors)]
         )
     _used[name] = options
-    own = {name for one in names for name in one.own}
+    own = {name for rank_names in names for name in rank_names.own}
     read = {name for rank in names for name in rank.read} - own
     modules = list(dict.fromkeys(name for rank in names for name in rank.modules))
     return Prepared(ranks, own, read, modules, is_new)
@@ -424,13 +426,16 @@ def _check_size(name: str, options: Options) -> None:
 
     def free_capacity(size: Mapping[str, float]) -> int:
         # The small addition undoes the rounding of fractions such as 0.1.
-        fitting = (math.floor(size.get(one, 0) / amount + 1e-9) for one, amount in bundle.items())
+        fitting = (math.floor(size.get(resource, 0) / amount + 1e-9) for resource, amount in bundle.items())
         return min(fitting, default=count)
 
     fitting = sum(free_capacity(node["resources"]) for node in query(ListNodes()))
-    if fitting < count and not any(
-        not launch.size or free_capacity(launch.size) for launch in query(ListLaunches())
-    ):
+    if fitting >= count:
+        return
+    launches = query(ListLaunches())
+    if text := too_large_text(launches, SlotDemand(count, bundle)):
+        raise InfeasibleError(f"The workspace {name!r} cannot start: {text}")
+    if not launches:
         raise InfeasibleError(
             f"The workspace {name!r} needs {count} × {amounts(bundle)}, but the nodes have capacity for "
             f"{fitting}. Request less, or add nodes first. rustray.status() shows their resources."

@@ -63,10 +63,13 @@ init.add_argument("--num-cpus", type=int, metavar="N", help="start a cluster wit
 init.add_argument("--new", action="store_true", help="start a new cluster even if others are running")
 init.add_argument("--python", metavar="PATH", help="with ssh://: use this environment of the server")
 init.add_argument(
-    "--on", metavar="WHERE", help="with ssh://: slurm, or a launcher in the server's config.toml"
+    "--on",
+    action="append",
+    metavar="WHERE",
+    help="with ssh://: slurm, or a launcher in the server's config.toml; can be repeated",
 )
 init.add_argument(
-    "--max", type=int, metavar="N", help="with --on: start up to N nodes while tasks wait (default 1)"
+    "--max", type=int, metavar="N", help="for each --on: start up to N nodes while tasks wait (default 1)"
 )
 init.add_argument(
     "--idle", metavar="TIME", help="with ssh://: stop the cluster after this idle time, such as 2h"
@@ -92,14 +95,16 @@ RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python
 runs = RUSTRAY.add_command(
     "runs",
     runs_command.runs,
-    "List the cluster's recent cells and maps, and its workspaces and actors.",
+    "List the cells and maps of the last 30 days, and the cluster's workspaces and actors.",
     "A click on a row opens its errors and output.",
+    python="rustray.runs()",
 )
 runs.add_argument("name", nargs="?", metavar="NAME|ID", help="show the errors and output of this run")
 runs.add_argument(
     "--stop", action="store_true", help="stop this cell or map, or close this workspace or actor"
 )
 runs.add_argument("--all", action="store_true", help="include older runs that have succeeded")
+runs.add_argument("--clear", action="store_true", help="remove the saved runs of this name, or all of them")
 
 get = RUSTRAY.add_command(
     "get",

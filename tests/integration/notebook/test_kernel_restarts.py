@@ -182,7 +182,7 @@ def test_a_function_with_a_failure_continues_after_a_restart(tmp_path: Path) -> 
 
 
 def cached_values() -> int:
-    """The table also has lists of files and unfinished runs. Their names contain parentheses."""
+    """The table also has lists of files. Their name contains parentheses."""
     return sum(row.entries for row in ResultTable(store_folder()).summary() if "(" not in row.function)
 
 
@@ -334,6 +334,7 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         server = server_of(notebook)
         notebook.run("%%remote\n'delivered'")
         notebook.run("%%remote -b --name fit -o model\nprint('fitted')\nmodel = np.ones(100_000)\n42")
+        notebook.run("%%remote -b --name night\nimport json\nlate = [3]")
         notebook.run("%%remote -b --name broken\n1 / 0")
         notebook.run("%%remote -b --map 'n in range(3)' -o parts\nnp.full(100_000, n)")
         notebook.run(
@@ -343,7 +344,8 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         wait_for_end(server)
         start()
         notebook.run(opening)
-        notebook.run("%rustray attach")
+        attached = notebook.run("%rustray attach")
+        assert len(attached.cards) == 3, (attached.error, attached.text, attached.cards)
         shown = notebook.run(
             "rustray.get(rustray_cells['fit']), int(model.sum()), [int(one[0]) for one in parts]"
         )
@@ -352,7 +354,7 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         notebook.run(
             "try:\n    rustray.get(rustray_cells['broken'])\nexcept ZeroDivisionError:\n    failed = 1"
         )
-        assert notebook.run("failed, rustray.names(namespace='rustray-cells')").value == "(1, [])"
+        assert notebook.run("failed").value == "1"
     finally:
         notebook.close()
         for cluster in rustray.clusters.list():

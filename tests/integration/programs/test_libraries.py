@@ -19,7 +19,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray.errors import OptionError, SerializationError, TaskCancelledError
+from rustray.errors import SerializationError, TaskCancelledError
 from rustray.util.executor import Executor
 from rustray.util.multiprocessing import Pool, TimeoutError  # noqa: A004
 from tests.support import Gate, eventually, is_running, run_program, tick
@@ -124,7 +124,7 @@ class TestExecutor:
             assert executor.submit(lambda: sklearn.get_config()["transform_output"]).result() == "pandas"
 
     def test_a_generator_is_not_replaced_by_its_first_value(self):
-        with Executor() as executor, pytest.raises(OptionError, match="returned a generator"):
+        with Executor() as executor, pytest.raises(SerializationError, match="generator"):
             executor.submit(lambda: (number for number in range(3))).result()
 
     def test_large_arrays_refs_and_any_keyword_arrive(self):
@@ -333,7 +333,7 @@ class TestJoblib:
     def backend(self):
         joblib = pytest.importorskip("joblib")
         importlib.import_module("rustray.util.joblib")  # registers the backend
-        with joblib.parallel_config("rustray"):
+        with joblib.parallel_config("rustray", n_jobs=-1):
             yield
 
     def test_calls_run_on_the_cluster(self):
@@ -345,16 +345,21 @@ class TestJoblib:
         with pytest.raises(ValueError, match="no three"):
             Parallel()(delayed(fail_at_three)(x) for x in range(10))
 
-    def test_nested_calls_run_on_the_cluster(self):
+    def test_nested_calls_use_threads_unless_they_select_the_backend(self):
         from joblib import Parallel, delayed
 
-        def outer(n_jobs):
-            return os.getpid(), Parallel(n_jobs=n_jobs)(delayed(os.getpid)() for _ in range(4))
+        def place():
+            return os.getpid(), threading.get_ident()
 
-        for process, inner in Parallel()(delayed(outer)(-1) for _ in range(3)):
-            assert process not in inner
-        for process, inner in Parallel()(delayed(outer)(None) for _ in range(3)):
-            assert set(inner) == {process}, "a nested call without n_jobs is sequential"
+        def outer(**options):
+            return place(), Parallel(**options)([delayed(place)()])[0]
+
+        plain, threads, cluster = Parallel()(
+            [delayed(outer)(), delayed(outer)(n_jobs=2), delayed(outer)(n_jobs=2, backend="rustray")]
+        )
+        assert plain[0] == plain[1]
+        assert threads[0] != threads[1] and threads[0][0] == threads[1][0]
+        assert cluster[0][0] != cluster[1][0]
 
     def test_a_task_can_choose_the_backend(self):
         def task():
@@ -398,7 +403,7 @@ class TestJoblib:
         parallel = Parallel(2, return_as="generator", pre_dispatch="all", batch_size=1, num_cpus=0.5)
         results = parallel(delayed(gate.wait)() for _ in range(4))
         gate.wait_for_waiters(2)
-        assert parallel._backend._executor._threads._work_queue.qsize() == 2
+        assert len(parallel._backend._queue.waiting) == 2
         assert Parallel(2, num_cpus=0.5)([delayed(abs)(-1)]) == [1], "another call leaves the generator alone"
         gate.open()
         assert list(results) == [None] * 4

@@ -53,7 +53,7 @@ class BackgroundCell:
     release: Callable[[], object] = lambda: None
     expected: frozenset[str] | None = None
     before: dict[str, object] = field(default_factory=dict)
-    digests: dict[str, bytes | None] = field(default_factory=dict)
+    digests: dict[str, object] = field(default_factory=dict)
     assigned: set[str] = field(default_factory=set)
     inherited: set[str] = field(default_factory=set)
     session: Session | None = field(default_factory=current_or_none)

@@ -31,7 +31,7 @@ class Part(NamedTuple):
     path: Path
 
 
-@stable_name("CellPlace")
+@stable_name("Place")
 class Place(NamedTuple):
     """Where another process finds a part, and the name of the part's class."""
 

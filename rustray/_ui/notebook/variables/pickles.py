@@ -26,7 +26,7 @@ from rustray.stable import stable_name
 _receiver: ContextVar[dict[str, Any]] = ContextVar("receiver")
 
 
-@stable_name("cell_globals")
+@stable_name("globals_of_receiver")
 def _globals_of_receiver() -> dict[str, Any]:
     return _receiver.get()
 

@@ -50,7 +50,7 @@ class Targets(NamedTuple):
     imports: Sequence[Import]
 
 
-@stable_name("CellBundle")
+@stable_name("Bundle")
 class Bundle(NamedTuple):
     """Variables in one pickle.
 
@@ -78,7 +78,7 @@ class Bundle(NamedTuple):
         return self.item.size + self.copies.size
 
 
-@stable_name("CellReason")
+@stable_name("Reason")
 class Reason(Enum):
     """Why the notebook does not get a value. Saved runs have the numbers of the members, so add new ones at the end."""
 
@@ -93,7 +93,7 @@ class Reason(Enum):
     """The cell has changed a module, an object of a module, or a class."""
 
 
-@stable_name("CellStayed")
+@stable_name("Stayed")
 class Stayed(NamedTuple):
     """Variables that have stayed behind together. `position` is the index of their bundle, if they have one."""
 
@@ -104,7 +104,7 @@ class Stayed(NamedTuple):
     reads: frozenset[str] = frozenset()
 
 
-@stable_name("CellReturned")
+@stable_name("Returned")
 @dataclass
 class Returned:
     """What a cell has done to its variables.
