@@ -345,11 +345,12 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         start()
         notebook.run(opening)
         attached = notebook.run("%rustray attach")
-        assert len(attached.cards) == 3, (attached.error, attached.text, attached.cards)
+        assert len(attached.cards) == 4, (attached.error, attached.text, attached.cards)
         shown = notebook.run(
             "rustray.get(rustray_cells['fit']), int(model.sum()), [int(one[0]) for one in parts]"
         )
         assert shown.value == "(42, 100000, [0, 1, 2])"
+        assert notebook.run("%rustray get late\njson.dumps(late)").value == "'[3]'"
         assert "fitted" in notebook.run("%rustray logs fit").text["stdout"]
         notebook.run(
             "try:\n    rustray.get(rustray_cells['broken'])\nexcept ZeroDivisionError:\n    failed = 1"

@@ -90,6 +90,8 @@ class BackgroundCell:
         for name in names:
             self.assigned.add(name)
             self.before.pop(name, None)
+            if name in self.digests:
+                self.digests[name] = None  # a digest may hold parts of the old value
 
     def inherit(self, names: Iterable[str], space: Mapping[str, object]) -> None:
         """An older cell has brought these variables. As in their order of start, this cell may assign them again."""
