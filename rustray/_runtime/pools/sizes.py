@@ -28,7 +28,7 @@ def wait_for_first_node(options: Mapping[str, Any]) -> None:
     """Call this before a size is chosen that cannot change. Only the first node shows how large a job is."""
     if not cluster_resources().get("CPU"):
         needs = {name: value for name, value in options.items() if name in _NEEDS}
-        get(remote(**task_options(needs))(first_worker_of_pool).remote())
+        get(remote(first_worker_of_pool).options(**task_options(needs)).remote())
 
 
 def first_worker_of_pool() -> None:

@@ -298,7 +298,7 @@ def _create_group(key: str, options: Options) -> PlacementGroup:
     return placement_group(bundles, strategy, name=key, lifetime=_lifetime(), bundle_label_selector=selectors)
 
 
-def _ranks_on_node(name: str, group: PlacementGroup, rank: int) -> int:
+def _ranks_on_node(name: str, options: Options, group: PlacementGroup, rank: int) -> int:
     """Return how many ranks run on the node of this rank. This waits until the group has its nodes."""
     if group.bundle_count == 1:
         return 1
@@ -307,6 +307,7 @@ def _ranks_on_node(name: str, group: PlacementGroup, rank: int) -> int:
     while (details := placement_group_table(group))["state"] not in ("CREATED", "REMOVED"):
         if time.monotonic() > explain_at and _explain_missing_resources(name, group):
             explain_at = math.inf
+        _check_size(name, options)  # the first job may show that all jobs are too small
         time.sleep(POLL_S)
     nodes = list(details["bundles_to_node_id"].values())
     return nodes.count(nodes[rank])
@@ -332,7 +333,7 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
                 "scheduling_strategy": strategy,
             }
             if options["num_cpus"] is None:
-                placed["_processes_on_node"] = _ranks_on_node(name, group, rank)
+                placed["_processes_on_node"] = _ranks_on_node(name, options, group, rank)
             actors.append(core.remote(**placed)(WorkspaceRank).remote(key))
     refs = [actor.prepare.remote(magic_folders()) for actor in actors]
     _explain_wait(name, group, refs)

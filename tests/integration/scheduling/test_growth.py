@@ -10,9 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import rustray
-from rustray._base.model.launches import LABEL
-from rustray._base.wire.messages.queries import GetWorkload
+from rustray._base.model.launches import LABEL, Launch
+from rustray._base.wire.messages.queries import GetWorkload, ReportLaunches
 from rustray._runtime.client.session import current
+from rustray.errors import InfeasibleError
 from rustray.exceptions import OutOfMemoryError
 from rustray.testing import Cluster
 from rustray.util.executor import Executor
@@ -80,6 +81,19 @@ def test_drop_ins_ask_for_a_job_and_use_all_its_cpus(cluster, compute, tmp_path)
         finally:
             gate.open()
         assert login not in nodes.result(WAIT_S)
+
+
+@pytest.mark.parametrize("ranks", [1, 2])
+def test_a_waiting_workspace_fails_when_the_jobs_turn_out_too_small(cluster, ranks):
+    query = current().requests.query
+    query(ReportLaunches([Launch("slurm", [])]))
+    measured = Launch("slurm", [], size={"CPU": 1.0, "memory": 1e8}, is_measured=True)
+    with ThreadPoolExecutor() as threads:
+        workspace = threads.submit(rustray.Workspace, "large", ranks=ranks, memory="200MB")
+        eventually(lambda: query(GetWorkload()).waiting)
+        eventually(lambda: query(ReportLaunches([measured])) or workspace.done())
+    with pytest.raises(InfeasibleError, match="larger jobs with --mem"):
+        workspace.result()
 
 
 def test_an_element_without_enough_memory_moves_once(cluster, monkeypatch, tmp_path):
