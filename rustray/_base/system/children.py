@@ -23,6 +23,7 @@ END_S = 5.0
 """Seconds after which `end_children` stops waiting. A process may be blocked in the kernel."""
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
+TRACKER_COMMAND = ".resource_tracker import main"
 
 
 def is_fork_safe() -> bool:
@@ -37,11 +38,43 @@ def is_fork_safe() -> bool:
 def signal_group(pid: int, number: int = signal.SIGKILL) -> None:
     """Send a signal to the worker `pid` and the processes in its group. Does nothing if the worker has ended."""
     try:
-        os.killpg(pid, number)
+        if number == signal.SIGKILL and _may_need_tracker():
+            _kill_all_but_trackers(pid)
+        else:
+            os.killpg(pid, number)
     except (ProcessLookupError, PermissionError):
         # The worker has not created its group yet, or has ended.
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
+
+
+def _may_need_tracker() -> bool:
+    """Return whether this machine has named semaphores or shared memory of `multiprocessing` or joblib."""
+    with contextlib.suppress(OSError):  # only Linux has this folder
+        return any(name.startswith(("sem.", "psm_", "joblib_")) for name in os.listdir("/dev/shm"))
+    return False
+
+
+def _kill_all_but_trackers(group: int) -> None:
+    """A resource tracker removes the files of the killed processes from /dev/shm, and then ends by itself."""
+    os.killpg(group, signal.SIGSTOP)  # so that no member starts another process
+    members = []
+    trackers = []
+    with contextlib.suppress(OSError):  # the list is hidden, or no descriptor is free
+        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+            with contextlib.suppress(OSError):  # it has ended
+                if os.getpgid(pid) == group:
+                    members.append(pid)
+                    with open(f"/proc/{pid}/cmdline", errors="replace") as file:
+                        if TRACKER_COMMAND in file.read():
+                            trackers.append(pid)
+    if not trackers:
+        os.killpg(group, signal.SIGKILL)
+        return
+    # The trackers come first. Linux sends SIGHUP to a group that loses its leader while a member is stopped.
+    for pid in [*trackers, *(member for member in members if member not in (*trackers, group)), group]:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, signal.SIGCONT if pid in trackers else signal.SIGKILL)
 
 
 def exit_code(pid: int) -> int | None:

@@ -304,12 +304,27 @@ def open_files() -> set[tuple[int, int]]:
     return files
 
 
+def count_descriptors() -> int:
+    """Return a number that grows with each open descriptor. This is much faster than `open_files`."""
+    try:
+        # Since Linux 6.2, the size of this folder is the number of its entries.
+        return (sys.platform == "linux" and os.stat("/proc/self/fd").st_size) or len(os.listdir("/dev/fd"))
+    except OSError:
+        return 0
+
+
+def is_writable(fd: int) -> bool:
+    with contextlib.suppress(OSError):  # it was just closed
+        return bool(fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE)
+    return False
+
+
 def is_open_for_writing(path: str) -> bool:
     """Return whether this process has a descriptor that can write to the file."""
     with contextlib.suppress(FileNotFoundError):
         status = os.stat(path)
         for fd in map(int, os.listdir("/dev/fd")):
             with contextlib.suppress(OSError):  # it was just closed
-                if os.path.samestat(os.fstat(fd), status) and fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE:
+                if os.path.samestat(os.fstat(fd), status) and is_writable(fd):
                     return True
     return False

@@ -13,6 +13,7 @@ import signal
 import time
 from typing import TYPE_CHECKING
 
+from rustray._base.system.children import TRACKER_COMMAND
 from rustray._base.system.processes import create_time, has_proc
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ def kill_family(leader: int) -> None:
 
 
 def _is_resource_tracker(process: Process) -> bool:
-    return any(".resource_tracker import main" in argument for argument in process.cmdline())
+    return any(TRACKER_COMMAND in argument for argument in process.cmdline())
 
 
 def _outlives(process: Process) -> bool:

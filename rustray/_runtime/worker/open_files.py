@@ -12,7 +12,7 @@ import time
 from collections.abc import Collection, Iterable
 from functools import cache
 
-from rustray._base.system.files import open_files
+from rustray._base.system.files import count_descriptors, is_writable, open_files
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization import copies
 from rustray._pickling.serialization.bindings import ABSENT
@@ -22,6 +22,7 @@ from rustray._pickling.serialization.local import homes
 from rustray._pickling.serialization.pickler import PER_WORKER
 from rustray._runtime.client import snapshots
 from rustray._runtime.worker.kept_values import has_part, is_of_process, must_be_closed
+from rustray._runtime.worker.process_exit import flush_files
 
 SLOW_SEARCH_S = 0.02
 """A copy is not searched again if a search of this length has found nothing."""
@@ -32,6 +33,11 @@ class OpenFiles:
 
     def __init__(self) -> None:
         self._of_others = open_files()
+        self._count = count_descriptors()
+
+    def has_other_count(self) -> bool:
+        """Return whether the number of descriptors has changed since the last `release`."""
+        return count_descriptors() != self._count
 
     def release(self, ended: list[Copy], *, is_alone: bool = True) -> None:
         """Drop the copies that may have opened files.
@@ -42,7 +48,11 @@ class OpenFiles:
         present = open_files()
         if present <= self._of_others:
             self._of_others = present
+            self._count = count_descriptors()
             return
+        self._count = -1
+        if any(is_writable(fd) for fd, _inode in present - self._of_others):
+            flush_files()
         has_dropped = _drop_copies(ended)
         # A function and its global variables are a cycle. They are usually young, which is much faster to collect.
         gc.collect(1)

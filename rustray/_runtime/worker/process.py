@@ -76,8 +76,6 @@ from rustray._runtime.worker.time_limits import Clocks
 
 LAST_SEND_S = 2.0
 """Seconds within which the sockets must take the last messages of a worker that ends."""
-TINY_TASK_S = 5e-5
-"""No library opens a data file this fast. After such a task, the search for open files follows the answer."""
 COLLECT_BYTES = 16 << 20
 """The garbage collector runs at the end of a lease if the peak memory has grown by this much since its last run."""
 SHORT_QUEUE = 16
@@ -261,8 +259,8 @@ class Worker:
         while True:
             if not queue and not inbox.creates_actor:
                 self._flush()
-                if self._has_unchecked_task:
-                    self._release_files()
+                if self._has_unchecked_task:  # the tasks behind it were withdrawn
+                    self._release_files(after_short_task=True)
                 self._node.leases.offer_idle()
                 while inbox.ending:
                     self._end_lease(inbox.ending.pop())
@@ -296,8 +294,10 @@ class Worker:
         self._found = None
         snapshots.release()
 
-    def _release_files(self) -> None:
+    def _release_files(self, *, after_short_task: bool) -> None:
         self._has_unchecked_task = False
+        if after_short_task and not self._open_files.has_other_count():
+            return  # the search would take longer than the task
         self._state.restore()  # a signal handler of the task may refer to its variables
         self._found = None
         self._open_files.release(copies.active_copies())
@@ -347,8 +347,8 @@ class Worker:
             self._lending.end_all()
         self._has_unchecked_task = is_task
         # Before the answer, because the program may write to the files as soon as it has the last result.
-        if is_task and spent > (FLUSH_S if self._inbox.queue else TINY_TASK_S):
-            self._release_files()
+        if is_task and (spent > FLUSH_S or not self._inbox.queue):
+            self._release_files(after_short_task=spent <= FLUSH_S)
         self._durations[function] = spent
         if is_task and (self._interruption.has_raised or self._executor.retiring):
             self._refuse_tasks(channel)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import multiprocessing
 import os
+import signal
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import rustray
-from tests.support import local_modules
+from tests.support import eventually, local_modules
 from tests.support.fixtures import cluster_fixture
 from tests.support.local_modules import Load
 from tests.support.open_files import LIBRARIES, check_that_workers_close, has_open, open_sample
@@ -71,3 +73,19 @@ def test_an_actor_keeps_its_files(tmp_path: Path) -> None:
 
     server = Server.remote()
     assert has_open(rustray.get(server.run.remote()), tmp_path / "sample")
+
+
+@pytest.mark.linux
+def test_a_killed_worker_leaves_no_semaphore() -> None:
+    @rustray.remote
+    class Holder:
+        def lock(self) -> tuple[int, str]:
+            self.kept: Any = multiprocessing.get_context("spawn").Lock()  # tqdm has one since Python 3.14
+            return os.getpid(), self.kept._semlock.name
+
+    holder = Holder.remote()
+    pid, name = rustray.get(holder.lock.remote())
+    semaphore = Path(f"/dev/shm/sem.{name[1:]}")
+    assert semaphore.exists()
+    os.kill(pid, signal.SIGKILL)
+    eventually(lambda: not semaphore.exists())
