@@ -55,19 +55,22 @@ def _may_need_tracker() -> bool:
     return False
 
 
+def _is_tracker(pid: int) -> bool:
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", errors="replace") as file:
+        return TRACKER_COMMAND in file.read()
+    return False
+
+
 def _kill_all_but_trackers(group: int) -> None:
     """A resource tracker removes the files of the killed processes from /dev/shm, and then ends by itself."""
     os.killpg(group, signal.SIGSTOP)  # so that no member starts another process
     members = []
-    trackers = []
     with contextlib.suppress(OSError):  # the list is hidden, or no descriptor is free
         for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
             with contextlib.suppress(OSError):  # it has ended
                 if os.getpgid(pid) == group:
                     members.append(pid)
-                    with open(f"/proc/{pid}/cmdline", errors="replace") as file:
-                        if TRACKER_COMMAND in file.read():
-                            trackers.append(pid)
+    trackers = list(filter(_is_tracker, members))
     if not trackers:
         os.killpg(group, signal.SIGKILL)
         return
@@ -180,6 +183,10 @@ def end_children(accepts: Callable[[int], bool] = lambda _pid: True) -> None:
     while (pids := [pid for pid in children() if pid not in others and accepts(pid)]) and (
         time.monotonic() < deadline
     ):
+        if time.monotonic() < deadline - END_S / 2:  # a tracker ends by itself, after its work
+            pids = [pid for pid in pids if not _is_tracker(pid)]
+            if not pids:
+                time.sleep(0.005)
         for pid in tuple(pids):
             try:
                 os.kill(pid, signal.SIGKILL)

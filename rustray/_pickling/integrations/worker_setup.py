@@ -137,5 +137,5 @@ class AfterImport:
                 if self._calls.pop(name, None) is not None:
                     call()
 
-            spec.loader.exec_module = exec_module  # type: ignore[method-assign]
+            spec.loader.exec_module = exec_module
         return spec

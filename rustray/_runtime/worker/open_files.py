@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import gc
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from functools import cache
 
 from rustray._base.system.files import count_descriptors, is_writable, open_files
@@ -94,7 +94,7 @@ def _may_hold_file(copy: Copy) -> bool:
 
 
 def _has_resource(values: Iterable[object], ignored: Collection[int]) -> bool:
-    is_resource = cache(must_be_closed)
+    is_resource: Callable[[type], bool] = cache(must_be_closed)
 
     def is_skipped(part: object) -> bool:
         if id(part) in ignored or id(part) in homes.nodes:

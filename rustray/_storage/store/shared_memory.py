@@ -159,7 +159,12 @@ class Mapping:
         self._costs[offset] = before + cost
         if before < _COST_OF_HUGE_PAGES <= before + cost and can_use_huge_pages(self._file):
             with suppress(OSError):  # small pages work too
-                _start_thread(self._map_shared()[0].use_huge_pages, offset, size)
+                # A reader must not keep this mapping. Its pages would count as the reader's memory for ever.
+                if (shared := self._shared) is None:
+                    pages = SharedPages(self._fd, self.size)
+                else:
+                    pages = shared[0]
+                _start_thread(pages.use_huge_pages, offset, size)
 
     def close(self) -> None:
         """End writing and viewing. Existing views remain valid.
