@@ -148,10 +148,11 @@ add_old_versions() {
 # The hosts of tests/ssh have no internet. Their package index has these wheels.
 add_ssh_wheels() {
     local folder="$venv/ssh-wheels" checksum
-    checksum=$(cat pyproject.toml constraints.txt | cksum)
+    checksum=$(cat install.sh pyproject.toml constraints.txt | cksum)
     if [ "$(cat "$folder/installed" 2>/dev/null)" = "$checksum" ]; then return; fi
     rm -rf "$folder"
     "$venv/bin/python" -m pip wheel -qq --disable-pip-version-check -c constraints.txt --wheel-dir "$folder" . ipykernel uv
+    "$venv/bin/python" -m pip wheel -qq --disable-pip-version-check -c constraints.txt --wheel-dir "$folder/scikit-learn" scikit-learn
     printf '%s' "$checksum" >"$folder/installed"
 }
 
@@ -234,6 +235,7 @@ case "$*" in
         add_servers
         failed=0
         run_tests --need-packages || failed=$?
+        "$venv/bin/python" -m tests.dask_types || failed=$?
         "$venv/bin/python" -m pytest "${in_parallel[@]}" -p tests.support.jumping_clock -m "not slow" tests/unit || failed=$?
         # pytest runs the following tests only if their folders are named. Those of Slurm mostly wait for time limits.
         "$venv/bin/python" -m pytest --need-packages tests/launchers >"$venv/launchers.log" 2>&1 &

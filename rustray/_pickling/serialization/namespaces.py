@@ -57,8 +57,11 @@ class Receiver:
         # The variables that were not owned at the last load.
         self._arrived: dict[tuple[int, str], object] = {}
 
+    def owned(self) -> dict[tuple[int, str], object]:
+        return {key: value for key, value in self._items() if self._arrived.get(key, self) is not value}
+
     def load(self, unpickle: Callable[[], T], is_initializer: bool) -> T:
-        owned = {key: value for key, value in self._items() if self._arrived.get(key, self) is not value}
+        owned = self.owned()
         _received.set(self._namespaces)
         try:
             return unpickle()

@@ -77,7 +77,17 @@ class _FunctionRuns:
         self._counts = counts
         self._totals = totals
         memory, self.memory = self.memory, 0
-        return Ran(name, runs, seconds, errors, self.longest, cpu, memory, stopped, elements)
+        return Ran(
+            name=name,
+            runs=runs,
+            seconds=seconds,
+            errors=errors,
+            longest=self.longest,
+            cpu=cpu,
+            memory=memory,
+            stopped=stopped,
+            elements=elements,
+        )
 
 
 class RunMetrics:
@@ -135,11 +145,11 @@ class RunMetrics:
             function.stopped += not elements
         else:
             runs = elements or 1
-            each = spent / runs
-            function.counts[bisect_left(SECONDS, each)] += runs
+            mean_s = spent / runs
+            function.counts[bisect_left(SECONDS, mean_s)] += runs
             function.seconds += spent
             function.elements += elements
-            function.longest = max(function.longest, each)
+            function.longest = max(function.longest, mean_s)
             function.errors += error and not elements
         self._ended += 1
         if self._reported:

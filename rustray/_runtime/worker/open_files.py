@@ -53,6 +53,7 @@ class OpenFiles:
         self._count = -1
         if any(is_writable(fd) for fd, _inode in present - self._of_others):
             flush_files()
+        snapshots.kept_for_lease.clear()
         has_dropped = _drop_copies(ended)
         # A function and its global variables are a cycle. They are usually young, which is much faster to collect.
         gc.collect(1)

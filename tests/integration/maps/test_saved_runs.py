@@ -48,6 +48,17 @@ def test_attempts_replace_each_other_and_expire(store: Path) -> None:
     assert not any(megabytes())
 
 
+@pytest.mark.parametrize(("cheap_s", "kept"), [(1000.0, 3), (0.0, 6)])
+def test_a_loop_of_failing_maps_keeps_only_costly_attempts(
+    monkeypatch: pytest.MonkeyPatch, cheap_s: float, kept: int
+) -> None:
+    monkeypatch.setattr(saver, "MAX_ATTEMPTS", 2)
+    monkeypatch.setattr(saver, "CHEAP_S", cheap_s)
+    for number in range(1, 7):
+        sweep("1 / x", [0, number])
+    assert len(megabytes()) == kept
+
+
 def test_a_run_that_does_not_fit_keeps_a_part_and_leaves_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     for setting in "RUSTRAY_RUNS_GIB", "RUSTRAY_CACHE_GIB":
         monkeypatch.setenv(setting, str(3.5 * MB / 2**30))
@@ -122,6 +133,15 @@ def test_a_copied_value_still_depends_on_its_file(tmp_path: Path) -> None:
     assert sweep("1 // x", resume=True)[:2] == [6, 3]
     file.write_text("12")
     assert sweep("-1", resume=True) == [-1] * 3
+
+
+def test_paths_may_be_numpy_strings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in "01":
+        Path(f"{name}.txt").write_text(name)
+    paths = np.array(["1.txt", "0.txt"])
+    sweep("6 // int(__import__('numpy').loadtxt(x))", paths)
+    assert sweep("-1", paths, resume=True) == [6, -1]
 
 
 def test_the_finished_part_of_a_running_map_can_be_read(tmp_path: Path, store: Path) -> None:
