@@ -14,14 +14,15 @@ from __future__ import annotations
 
 import contextlib
 import pickle
+import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
+from itertools import islice
+from typing import Any, NamedTuple
 
 from joblib.parallel import (
-    AutoBatchingMixin,
     BatchedCalls,
     FallbackToBackend,
     Parallel,
@@ -37,11 +38,14 @@ from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.api.core import get, put
 from rustray._runtime.client.capacity import max_cpus
 from rustray._runtime.client.session import auto_init
+from rustray._runtime.maps.plan import longest_s
 from rustray._runtime.pools.call_queue import CallQueue
+from rustray._runtime.pools.running import Answer
 from rustray._runtime.pools.sending import Call, PackedChunk, SentFunction, identity_of
 from rustray._runtime.pools.sizes import wait_for_first_node
 from rustray._runtime.pools.workers import ActorWorkers, TaskWorkers, Workers
 
+MAX_GROWTH = 8  # from one batch to the next, because later calls may take longer than the first ones
 SHORT_CALL_S = 0.3  # see `retrieval_context`
 SHARED_BYTES = 1 << 20  # larger arrays and tables are stored once, and not sent with each task
 
@@ -59,7 +63,12 @@ _SIZES: tuple[tuple[str, str, Callable[[Any], int]], ...] = (
 )
 
 
-class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
+class _Batch(NamedTuple):
+    calls: list[Call]
+    future: Future[object]
+
+
+class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
     """Runs the batches of `joblib.Parallel` on the cluster, `n_jobs` at a time.
 
     `parallel_config` and `Parallel` take the arguments of loky, such as `initializer`, and the options of
@@ -74,6 +83,10 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self._users = 0  # generators of several `Parallel`s may use the backend at the same time
         self._sent: SentFunction | None = None  # the function of the last batch
         self._has_read_inputs = False
+        self._batch_size = 1
+        self._asked_size = 0  # the last result of `compute_batch_size`
+        self._read_size = 0  # the size with which joblib has last read inputs
+        self._collected: dict[int, list[_Batch]] = {}  # by thread: see `submit`
         self._shared: dict[int, tuple[object, OnArrival]] = {}
         """Stored arguments by `id`. A weak reference removes the entry with its argument."""
 
@@ -132,32 +145,74 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
     def start_call(self) -> None:
         """Read the settings of libraries, because joblib submits the later batches in other threads."""
         self._context = call_settings.snapshot()
+        self._batch_size = 1
+        self._asked_size = 0
         nested, n_jobs = self.get_nested_backend()
         self._scope = pickle.dumps(partial(parallel_config, nested, n_jobs=n_jobs))
+
+    def compute_batch_size(self) -> int:
+        """Return the size for `batch_size="auto"`. It comes from the run time that the last worker has measured."""
+        self._asked_size = self._batch_size
+        return self._asked_size
 
     def submit(
         self, func: BatchedCalls, callback: Callable[[object], object] | None = None
     ) -> Future[object]:
-        """Run a batch of calls as one task."""
-        calls: list[Call] = [
-            (
-                function,
-                tuple(map(self._share, args)),
-                {name: self._share(value) for name, value in kwargs.items()},
-            )
-            for function, args, kwargs in func.items
-        ]
+        """Run a batch of calls as a task."""
+        batch = _Batch(func.items, Future())
+        if callback is not None:
+            batch.future.add_done_callback(callback)
+        thread = threading.get_ident()
+        if thread in self._collected:
+            self._collected[thread].append(batch)
+            return batch.future
+        batches = [batch]
+        if len(func) < self._read_size and self._users == 1:
+            # joblib has divided its last inputs into ten batches for each worker, however short the calls are.
+            self._collected[thread] = batches
+            try:
+                while self.parallel.dispatch_one_batch(iter(())):
+                    pass
+            finally:
+                del self._collected[thread]
+        # Neighbours go to different workers, because sorted inputs often take longer and longer.
+        count = min(len(batches), self._queue.limit)
+        for first in range(count):
+            self._submit_together(batches[first::count])
+        return batch.future
+
+    def _submit_together(self, batches: list[_Batch]) -> None:
         try:
+            calls: list[Call] = [
+                (
+                    function,
+                    tuple(map(self._share, args)),
+                    {name: self._share(kwargs[name]) for name in kwargs},
+                )
+                for batch in batches
+                for function, args, kwargs in batch.calls
+            ]
             context = self._context.copy()
             packed = context.run(self._pack, calls)
-            future = self._queue.submit(partial(context.run, self._workers.values_of(packed)))
+            future = self._queue.submit(partial(context.run, self._workers.run, self._workers.stops, packed))
         except Exception as error:
             # joblib also submits in callbacks, where it would wait forever after an error.
             future = Future()
             future.set_exception(error)
-        if callback is not None:
-            future.add_done_callback(callback)
-        return future
+        sizes = {batch.future: len(batch.calls) for batch in batches}
+        future.add_done_callback(partial(self._on_done, sizes))
+
+    def _on_done(self, sizes: dict[Future[object], int], done: Future[Answer]) -> None:
+        if (error := done.exception()) is not None:
+            for future in sizes:
+                future.set_exception(error)
+            return
+        answer = done.result()
+        growth = min(MAX_GROWTH, longest_s(self._queue.limit) / answer.seconds)
+        self._batch_size = max(1, int(growth * len(answer.values)))
+        values = iter(answer.values)
+        for future, size in sizes.items():
+            future.set_result(list(islice(values, size)))
 
     def _pack(self, calls: list[Call]) -> PackedChunk:
         sender = self._workers.sender
@@ -199,7 +254,6 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self._users -= 1
         if not self._users:
             self._stop()
-            self.reset_batch_stats()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Cancel all tasks, because one of them has failed or the caller was interrupted."""
@@ -210,6 +264,7 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
     def get_nested_backend(self) -> Any:
         """Return loky's choice for calls inside the tasks. joblib asks for it each time that it has read inputs."""
         self._has_read_inputs = True
+        self._read_size = self._asked_size
         return super().get_nested_backend()
 
     @contextlib.contextmanager

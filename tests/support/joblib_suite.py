@@ -17,6 +17,7 @@ NO_WARNING = "expects loky's warning that the inner loop is sequential, but ours
 NO_MEMMAP = "expects a temporary np.memmap, but the object store shares arrays"
 EXPECTED_FAILURES = {
     "test_auto_memmap_on_arrays_from_generator": NO_MEMMAP,
+    "test_backend_batch_statistics_reset": "reads private attributes of loky's batching",
     "test_error_capture": "a KeyboardInterrupt in a task arrives as TaskCancelledError",
     "test_memmapping_leaks": NO_MEMMAP,
     "test_multiple_generator_call_separated_gc": "expects that a dropped generator breaks another call",
