@@ -136,12 +136,13 @@ class SmoothedHistory(SampleHistory):
         while len(measured) > 2 and measured[1]["time"] <= now - SMOOTH_S:
             measured.popleft()
         # The rate of a sample is the mean since the sample before it.
-        shares = [_weight_within(now - one["time"]) for one in measured]
+        shares = [_weight_within(now - measurement["time"]) for measurement in measured]
         weights = [shares[at - 1] - shares[at] if at else 0.0 for at in range(len(shares))]
         smoothed = sample.copy()
         for name in ("tasks_per_s", "failed_per_s") if shares[0] else ():
             smoothed[name] = (
-                sum(one[name] * weight for one, weight in zip(measured, weights, strict=True)) / shares[0]
+                sum(measurement[name] * weight for measurement, weight in zip(measured, weights, strict=True))
+                / shares[0]
             )
         return smoothed
 
@@ -242,7 +243,15 @@ class TaskTimeline(AnswerReader[EventPage]):
         self.running = {}
         for since, node, pid, function, task in answer["running"]:
             if not is_internal_code(function):
-                bar = TaskBar(min(since, now), now, max(0.0, now - since), function, RUNNING, 1, task)
+                bar = TaskBar(
+                    start=min(since, now),
+                    end=now,
+                    busy=max(0.0, now - since),
+                    function=function,
+                    outcome=RUNNING,
+                    tasks=1,
+                    task=task,
+                )
                 self.running.setdefault((node, pid), []).append(bar)
         self.last_task = max((bar.end for bar in self.bars()), default=now)
         self._remove_older(self.end(now) - STREAM_S)
@@ -269,7 +278,17 @@ class TaskTimeline(AnswerReader[EventPage]):
             last.tasks += 1
             last.task = task
         else:
-            bars.append(TaskBar(start, start + seconds, seconds, function, outcome, 1, task))
+            bars.append(
+                TaskBar(
+                    start=start,
+                    end=start + seconds,
+                    busy=seconds,
+                    function=function,
+                    outcome=outcome,
+                    tasks=1,
+                    task=task,
+                )
+            )
 
     def _remove_older(self, limit: float) -> None:
         for worker, bars in list(self.workers.items()):
