@@ -79,13 +79,17 @@ def _map(key: str, title: str, *, once: bool = False, in_readme: bool = False, r
     return Row(key, title, "s", group=key, rivals="pool", once=once, in_readme=in_readme, reason=reason)
 
 
-def _loop(key: str, title: str, *, in_readme: bool = False) -> Row:
-    return Row(key, title, "ms", "loops", "loky", in_readme=in_readme, reason=EACH_MAP)
+def _loop(key: str, title: str, *, in_readme: bool = False, reason: str = EACH_MAP) -> Row:
+    return Row(key, title, "ms", "loops", "loky", in_readme=in_readme, reason=reason)
 
 
 def _drop_ins(key: str, title: str) -> list[Row]:
     return [
-        _loop(f"{key}_executor", f"{title}, with our `Executor`"),
+        _loop(
+            f"{key}_executor",
+            f"{title}, with our `Executor`",
+            reason="Each call gets its own copy of the function.",
+        ),
         _loop(f"{key}_joblib", f"{title}, with our joblib backend"),
     ]
 

@@ -74,15 +74,19 @@ def use_authkey(authkey: bytes) -> None:
     multiprocessing.current_process().authkey = authkey
 
 
-def run_task(_authkey: None, function: Function | None, work: Chunk | Elements) -> Answer | Outcome:
-    """Run a chunk, or a batch of chunks. The code of a task is a partial with the first two arguments."""
+def run_task(
+    work: Chunk | Elements, *, authkey: None = None, function: Function | None = None
+) -> Answer | Outcome:
+    """Run a chunk, or a batch of chunks. If a partial gives the keywords, unpickling `authkey` has set the key."""
     if isinstance(work, Chunk):
         return _run_chunk(work, function)
 
     def run_element(position: int) -> object:
         fresh = function
         if position:
-            _authkey, fresh = snapshots.code_for_next_call().args
+            code = snapshots.code_for_next_call()
+            if function is not None:
+                fresh = code.keywords["function"]
         answer = _run_chunk(work.items[position], fresh)
         outcome.changed = outcome.changed or answer.changed
         # A single number needs no pickle.

@@ -30,6 +30,7 @@ from rustray._runtime.maps.records import Item
 from rustray._runtime.pools.running import Chunk, Frozen, Function, run_task, use_authkey
 
 Call = tuple[Function, Sequence[object], Mapping[str, object]]
+MAX_CHANGES = 2
 _WITHOUT_IDENTITY = (str, bytes, tuple, type, Enum, FunctionType, BuiltinFunctionType, ModuleType)
 """Two pickles may both contain such an object. Its mutable parts count separately."""
 
@@ -77,6 +78,8 @@ class SentFunction:
         The function, if it has its own pickle.
     watch
         Shows whether later chunks can use this object too.
+    changes
+        How many comparisons in a row have found a change. From `MAX_CHANGES`, each chunk pickles the function.
     """
 
     function: Function
@@ -86,6 +89,7 @@ class SentFunction:
     pickled: _Pickle | None = None
     frozen: Frozen | None = None
     watch: Watch | None = None
+    changes: int = 0
 
 
 class PackedChunk(NamedTuple):
@@ -131,12 +135,23 @@ class Sender:
         """Do the same as `send` for a single chunk. Use the function of earlier chunks, unless it has changed."""
         # A remote function does not notice that the settings of its context have changed.
         key = identity_of(function), call_settings.current()
-        sent = self._functions.get(key)
-        if sent is None and not (expects_more or self._is_for_task(function)):
-            sent = self.with_each_chunk(function)  # many programs create a new partial for each call
-        elif sent is None or sent.watch is None or sent.watch.change() is not None:
+        earlier = self._functions.get(key)
+        changes = 0
+        if earlier is not None and earlier.changes >= MAX_CHANGES and not earlier.is_in_task:
+            return earlier
+        if earlier is not None and earlier.watch is not None:
+            if earlier.watch.change() is None:
+                earlier.changes = 0
+                return earlier
+            changes = earlier.changes + 1
+        # Many programs create a new partial for each call, and some objects change when they are pickled.
+        is_reusable = (expects_more or earlier is not None) and changes < MAX_CHANGES
+        if is_reusable or self._is_for_task(function):
             sent = self.send(function)
             sent.watch = sent.watch or Watch(function)
+        else:
+            sent = self.with_each_chunk(function)
+        sent.changes = changes
         self._functions[key] = sent
         return sent
 
@@ -199,12 +214,14 @@ class Sender:
 
     def _new_task(self, name: str, function: Function | None) -> RemoteFunction:
         assert self._task_options is not None
+        options = TaskOptions.build({"name": name, **self._task_options, "num_returns": 1})
+        if function is None:
+            return RemoteFunction(run_task, options)
         # The key must arrive before the proxies among the variables of the function.
         key: Any = None
         if (authkey := _authkey()) is not None:
             key = OnArrival(use_authkey, authkey)
-        options = {"name": name, **self._task_options, "num_returns": 1}
-        return RemoteFunction(partial(run_task, key, function), TaskOptions.build(options))
+        return RemoteFunction(partial(run_task, authkey=key, function=function), options)
 
 
 def name_of(function: object) -> str:

@@ -124,6 +124,14 @@ def test_joblib_without_n_jobs_stays_in_the_program():
         assert joblib.Parallel()([joblib.delayed(os.getpid)()]) == [os.getpid()]
 
 
+@pytest.mark.parametrize("count", [5, 23, 1000])
+def test_joblib_keeps_the_order_of_batches_that_share_a_task(count):
+    joblib = pytest.importorskip("joblib")
+    with opened("joblib", workers=2):
+        parallel = joblib.Parallel(2, backend="rustray")
+        assert parallel(map(joblib.delayed(abs), range(count))) == list(range(count))
+
+
 class TestBatchesOfExecutor:
     @pytest.fixture(autouse=True)
     def expects_tiny_calls(self, monkeypatch):
