@@ -28,7 +28,7 @@ from rustray._runtime.client import session as this_process
 from rustray._runtime.client.functions import signature_of
 from rustray._runtime.client.notebook_identity import NOTEBOOK_VARIABLE, notebook_id
 from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.records import Target, num_returns_of, returns_of
+from rustray._runtime.client.records import Sink, Target, num_returns_of, returns_of
 from rustray._runtime.client.scheduling_classes import (
     key_of,
     scheduling_class,
@@ -206,10 +206,19 @@ class RemoteFunction:
             session.code.on_expiry(origin)
         return pickled.code
 
-    def _fix(self) -> Watch:
-        """Let all later calls use the present variables. Return what shows that the program has changed them."""
-        self._fixed, watch = self._snapshot(this_process.auto_init())
-        return watch
+    def _fix(self) -> Watched:
+        """Let all later calls use the present variables. Each call must bring its own context."""
+        watched = self._snapshot(this_process.auto_init())
+        self._fixed = watched.taken._replace(generators=[], classes=frozenset())
+        return watched
+
+    def _submit_batch(self, argument: object, output: Sink) -> Any:
+        """Submit a task of a fixed function, without retries. `output` gets its notices."""
+        session = self._session
+        _settings, target = self._target
+        if session is None or target is None:
+            session, target = self._prepare()
+        return session.tasks.submit(target, TaskTemplate(output=output), (argument,), {})
 
     def expire_code(self) -> None:
         self._session = None

@@ -1,0 +1,145 @@
+"""The threads that wait for the calls of an executor.
+
+Unlike `ThreadPoolExecutor`, their number follows a growing cluster, and a batch can return its rest after a shutdown.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, NamedTuple, Protocol
+
+from rustray._base.errors import RustRayError
+
+IDLE_S = 0.05
+"""A thread ends after this time without work. The threads are no daemons, so a program waits for its calls."""
+RESIZE_S = 0.5
+
+
+class Work(Protocol):
+    """The queue calls one of these methods. They do not raise."""
+
+    def run(self) -> None: ...
+    def cancel(self) -> None: ...
+
+
+class _Call(NamedTuple):
+    future: Future[Any]
+    function: Callable[[], object]
+
+    def run(self) -> None:
+        if not self.future.set_running_or_notify_cancel():
+            return
+        try:
+            value = self.function()
+        except BaseException as error:  # the future reports every error
+            self.future.set_exception(error)
+            del self  # the traceback would form a cycle with the future
+        else:
+            self.future.set_result(value)
+
+    def cancel(self) -> None:
+        self.future.cancel()
+        self.future.set_running_or_notify_cancel()
+
+
+class CallQueue:
+    """Runs work in at most `limit` threads. While work waits, `find_limit` may raise this number."""
+
+    def __init__(self, limit: int, find_limit: Callable[[], int] | None = None) -> None:
+        self.limit = limit
+        self.waiting: deque[Work] = deque()
+        self._find_limit = find_limit
+        self._lock = threading.RLock()
+        self._has_work = threading.Condition(self._lock)
+        self._is_idle = threading.Condition(self._lock)
+        self._threads = 0
+        self._busy: set[int] = set()
+        self._is_resizing = False
+        self._is_closed = False
+
+    def submit(self, function: Callable[[], object]) -> Future[Any]:
+        call = _Call(Future(), function)
+        self.add(call)
+        return call.future
+
+    def add(self, work: Work) -> None:
+        with self._lock:
+            if self._is_closed:
+                raise RuntimeError("cannot schedule new futures after shutdown")
+            self.waiting.append(work)
+            self._wake()
+
+    def resume(self, work: Work) -> None:
+        """Queue a further part of running work, before all other work."""
+        with self._lock:
+            self.waiting.appendleft(work)
+            self._wake()
+
+    def close(self, *, cancels: bool = False) -> None:
+        """Accept no new work. With `cancels`, the waiting work does not run."""
+        cancelled = []
+        with self._lock:
+            self._is_closed = True
+            if cancels:
+                cancelled = list(self.waiting)
+                self.waiting.clear()
+            self._has_work.notify_all()
+            self._is_idle.notify_all()
+        for work in cancelled:
+            work.cancel()
+
+    def wait_until_idle(self, timeout: float | None = None) -> None:
+        with self._lock:
+            if timeout is None and threading.get_ident() in self._busy:
+                raise RuntimeError("A callback cannot wait for its own executor. Use shutdown(wait=False).")
+            self._is_idle.wait_for(lambda: not (self.waiting or self._busy), timeout)
+
+    def _wake(self) -> None:
+        self._has_work.notify()
+        needed = len(self._busy) + len(self.waiting)
+        try:
+            while self._threads < min(needed, self.limit):
+                threading.Thread(target=self._serve, name="rustray-executor", daemon=False).start()
+                self._threads += 1
+            if needed > self.limit and self._find_limit is not None and not self._is_resizing:
+                threading.Thread(target=self._resize, name="rustray-executor-size", daemon=True).start()
+                self._is_resizing = True
+        except RuntimeError:  # the system allows no further thread, so the present ones do the work
+            if not self._threads:
+                self.waiting.clear()
+                raise
+
+    def _serve(self) -> None:
+        while (work := self._take()) is not None:
+            work.run()
+            del work
+
+    def _take(self) -> Work | None:
+        with self._lock:
+            self._busy.discard(threading.get_ident())
+            if not (self.waiting or self._busy):
+                self._is_idle.notify_all()
+            self._has_work.wait_for(lambda: self.waiting or self._is_closed, IDLE_S)
+            if not self.waiting:
+                self._threads -= 1
+                return None
+            self._busy.add(threading.get_ident())
+            return self.waiting.popleft()
+
+    def _resize(self) -> None:
+        assert self._find_limit is not None
+        while True:
+            time.sleep(RESIZE_S)
+            with self._lock:
+                if not self.waiting:
+                    self._is_resizing = False
+                    return
+            with contextlib.suppress(RustRayError):  # the calls report a lost cluster
+                self.limit = max(self.limit, self._find_limit())
+            with self._lock:
+                self._wake()
