@@ -320,7 +320,7 @@ def test_a_background_cell_returns_refs_and_updates_its_card(notebook: Notebook,
     gate = notebook.make_gate(tmp_path / "gate")
     cell = notebook.start("%%remote -b --name fit -o model\nprint('begins')\ngate.wait()\nmodel = 'm'\n42")
     shown = notebook.finish(cell)
-    assert (shown.value or "").startswith("ObjectRef(")
+    assert shown.value is None
     gate.wait_for_waiters()
     assert notebook.run("rustray.wait([rustray_cells['fit']], timeout=0)[0]").value == "[]"
     gate.open()

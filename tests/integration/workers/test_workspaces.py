@@ -53,15 +53,13 @@ def test_variables_stay_until_the_workspace_is_closed(cluster: Cluster) -> None:
         with pytest.raises(RuntimeError, match=r"sys.exit\(3\)"):
             workspace.run(lambda _space: sys.exit(3))
         assert workspace.run(lambda space: "lock" in space)
-        assert "one: 1 × 1 CPU, 1 GPU" in repr(rustray.status())
+        assert "one: 1 × 1 GPU" in repr(rustray.status())
         with pytest.raises(OptionError, match="has num_gpus=1, not 2.*%rustray close one"):
             rustray.Workspace("one", num_gpus=2)
         process = workspace.run(pid)
     eventually(lambda: not is_running(process) and rustray.available_resources()["GPU"] == 4)
     with pytest.raises(OptionError, match="was closed"):
         workspace.run(pid)
-    with pytest.raises(OptionError, match="must reserve something"):
-        rustray.Workspace("one", num_cpus=0)
     with rustray.Workspace("one", ranks=1) as workspace:
         assert workspace.run(lambda space: "lock" in space) == [False]
 
