@@ -20,7 +20,7 @@ from rustray._runtime.maps.history.elements import ElementSaver, stored_item
 from rustray._runtime.maps.history.messages import Description, Identity, Saved
 from rustray._runtime.maps.history.resume import is_same_program
 from rustray._runtime.maps.history.segments import Attachment
-from rustray._runtime.maps.history.writer import RunWriter
+from rustray._runtime.maps.history.writer import SMALL_BYTES, RunWriter
 from rustray._runtime.maps.records import Chunk, Item, MapRequest, Origin, Outcome, Piece, Rows
 from rustray._runtime.maps.saved import needs_cluster
 from rustray._runtime.maps.stamping import SLOW_SHARE
@@ -322,6 +322,14 @@ class RunSaver:
         for position, folder in enumerate(self._writer.older_attempts()):
             is_resumed = folder.name.endswith(resumed)
             if not ((is_resumed or position < MAX_COMPARED) and folder.has(VALUES)):
+                continue
+            # After a failure, replacing only saves space. A loop of tiny failing maps must stay quick.
+            if (
+                self._tracker.has_failed
+                and position
+                and not is_resumed
+                and folder.size_of(VALUES) < SMALL_BYTES
+            ):
                 continue
             older = folder.read()
             if older is None or older.run.is_active or (signature := older.state.signature) is None:
