@@ -4,14 +4,23 @@ from __future__ import annotations
 
 import concurrent.futures
 import itertools
-from collections.abc import Callable, Iterable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator, Sized
+from functools import partial
 from typing import Any, TypeVar
 
 from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray._pickling.integrations.settings import call_settings
-from rustray.util.pool_workers import ActorWorkers, TaskWorkers, capacity
+from rustray._runtime.client.session import is_connected
+from rustray._runtime.pools.batches import BatchedMap
+from rustray._runtime.pools.call_queue import CallQueue
+from rustray._runtime.pools.sending import Call
+from rustray._runtime.pools.sizes import capacity, wait_for_first_node
+from rustray._runtime.pools.workers import ActorWorkers, TaskWorkers, Workers
 
 T = TypeVar("T")
+TASKS_PER_SLOT = 2
+"""Half of the tasks wait in the cluster. So no CPU waits for the program, and a launcher adds nodes."""
 
 
 class Executor(concurrent.futures.Executor):
@@ -20,7 +29,7 @@ class Executor(concurrent.futures.Executor):
     Parameters
     ----------
     max_workers
-        The most calls at a time. By default, it is enough for the cluster at its present size.
+        The most calls at a time. By default, it is enough for the cluster, and grows with it.
     mp_context
         Has no effect. The standard library has this parameter.
     initializer, initargs
@@ -28,7 +37,7 @@ class Executor(concurrent.futures.Executor):
     max_tasks_per_child
         Number of calls after which a worker is replaced by a new one.
     options
-        Options of `rustray.remote`, such as ``num_cpus=2``. Each call is a task with these options. With `initializer`
+        Options of `rustray.remote`, such as ``num_cpus=2``. They apply to each call. With `initializer`
         or `max_tasks_per_child`, each worker is an actor with these options.
 
     Examples
@@ -52,26 +61,37 @@ class Executor(concurrent.futures.Executor):
             raise ValueError(
                 f"max_tasks_per_child={max_tasks_per_child!r} is not allowed. Use a number >= 1."
             )
-        has_actors = initializer is not None or max_tasks_per_child is not None
-        # Half of the tasks wait in the cluster, so that no CPU waits for the program.
-        default = (
-            capacity(ActorOptions.build(options)) if has_actors else 2 * capacity(TaskOptions.build(options))
-        )
-        self._max_workers = default if max_workers is None else max_workers  # Dask reads this attribute
-        self._threads = concurrent.futures.ThreadPoolExecutor(self._max_workers, "rustray-executor")
-        if has_actors:
-            self._workers: ActorWorkers | TaskWorkers = ActorWorkers(
-                options, self._max_workers, initializer, tuple(initargs), max_tasks_per_child
+        if max_workers is not None and max_workers <= 0:
+            raise ValueError("max_workers must be greater than 0")
+        self._workers: Workers
+        if initializer is not None or max_tasks_per_child is not None:
+            if max_workers is None:
+                wait_for_first_node(options)
+                max_workers = capacity(ActorOptions.build(options))
+            self._workers = ActorWorkers(
+                options, max_workers, initializer, tuple(initargs), max_tasks_per_child
             )
+            self._slots = max_workers
         else:
             self._workers = TaskWorkers(options)
+            self._slots = capacity(TaskOptions.build(options))
+        if max_workers is None:
+            self._queue = CallQueue(TASKS_PER_SLOT * self._slots, partial(_limit, TaskOptions.build(options)))
+        else:
+            self._queue = CallQueue(max_workers)
+
+    @property
+    def _max_workers(self) -> int:
+        """Dask reads this attribute."""
+        return self._queue.limit
 
     def submit(
         self, fn: Callable[..., T], /, *args: object, **kwargs: object
     ) -> concurrent.futures.Future[T]:
         """Run ``fn(*args, **kwargs)`` on the cluster and return its future. Raises SerializationError."""
         context = call_settings.snapshot()
-        return self._threads.submit(context.run, context.run(self._workers.pack, fn, args, kwargs))
+        packed = context.run(self._workers.sender.pack_call, fn, args, kwargs)
+        return self._queue.submit(partial(context.run, self._workers.value_of(packed)))
 
     def map(
         self,
@@ -83,32 +103,40 @@ class Executor(concurrent.futures.Executor):
     ) -> Iterator[T]:
         """Return the results of ``fn(*items)`` in order, as `concurrent.futures.Executor.map` does.
 
-        Each task runs `chunksize` calls. Larger numbers are faster for many short calls.
+        Short calls share a task by themselves. A larger `chunksize` is still faster for very many tiny calls.
         """
         if chunksize < 1:
             raise ValueError(f"chunksize={chunksize!r} is not allowed. Use a number >= 1.")
-        if chunksize == 1:
-            return super().map(fn, *iterables, timeout=timeout, **options)
-        calls = zip(*iterables, strict=False)
+        calls: Iterator[Call] = ((fn, args, {}) for args in zip(*iterables, strict=False))
         chunks = iter(lambda: list(itertools.islice(calls, chunksize)), [])
-        results = super().map(_call_many, itertools.repeat(fn), chunks, timeout=timeout, **options)
-        return itertools.chain.from_iterable(results)
+        if any(value is not None for value in options.values()):
+            # With `buffersize`, the standard library decides when the next input is read.
+            if chunksize == 1:
+                return super().map(fn, *iterables, timeout=timeout, **options)
+            return itertools.chain.from_iterable(super().map(_call_many, chunks, timeout=timeout, **options))
+        deadline = None
+        if timeout is not None:
+            deadline = time.monotonic() + timeout
+        run = BatchedMap(self._workers, self._queue, fn, chunksize, slots=min(self._slots, self._queue.limit))
+        # The code of an iterator may change the variables of the function, and may take long.
+        run.add_all(chunks, is_lazy=not all(isinstance(iterable, Sized) for iterable in iterables))
+        return run.values(deadline)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop accepting calls. With `wait`, return when all calls have finished. Ctrl-C then interrupts them.
 
         `cancel_futures` cancels the calls that are not running. Without `wait`, actors end with this object.
         """
-        try:
-            self._threads.shutdown(wait, cancel_futures=cancel_futures)
-        finally:
-            if wait:
+        self._queue.close(cancels=cancel_futures)
+        if wait:
+            try:
+                self._queue.wait_until_idle()
+            finally:
                 self.terminate_workers()
 
     def terminate_workers(self, *, force: bool = False) -> None:
         """Shut down, and let the running and the waiting calls fail. `force` kills the processes of tasks."""
-        # `cancel_futures` would run callbacks with a lock that `submit` needs.
-        self._threads.shutdown(wait=False)
+        self._queue.close()
         self._workers.interrupt(force)
 
     def kill_workers(self) -> None:
@@ -121,5 +149,11 @@ class Executor(concurrent.futures.Executor):
             self.shutdown()
 
 
-def _call_many(function: Callable[..., T], calls: list[tuple[object, ...]]) -> list[T]:
-    return [function(*args) for args in calls]
+def _limit(options: TaskOptions) -> int:
+    if not is_connected():
+        return 0  # a query would start a new cluster
+    return TASKS_PER_SLOT * capacity(options)
+
+
+def _call_many(calls: list[Call]) -> list[Any]:
+    return [function(*args, **kwargs) for function, args, kwargs in calls]

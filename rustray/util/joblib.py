@@ -6,32 +6,47 @@
     with joblib.parallel_config("rustray"):
         GridSearchCV(SVC(), grid, n_jobs=-1).fit(X, y)
 
-Large arrays and tables are stored once for all tasks of a call. Nested calls run on the cluster, too.
+Large arrays and tables are stored once for all tasks of a call. As with loky, a call without `n_jobs` is sequential,
+and a nested call uses threads, unless it selects this backend itself.
 """
 
 from __future__ import annotations
 
+import contextlib
+import pickle
+import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from typing import Any
+from functools import partial
+from itertools import islice
+from typing import Any, NamedTuple
 
 from joblib.parallel import (
-    AutoBatchingMixin,
     BatchedCalls,
     FallbackToBackend,
     Parallel,
     ParallelBackendBase,
     SequentialBackend,
+    parallel_config,
     register_parallel_backend,
 )
 
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.pickler import OnArrival
-from rustray._runtime.api.core import cluster_resources, get, put
-from rustray.util.executor import Executor
+from rustray._runtime.api.core import get, put
+from rustray._runtime.client.capacity import max_cpus
+from rustray._runtime.client.session import auto_init
+from rustray._runtime.maps.plan import longest_s
+from rustray._runtime.pools.call_queue import CallQueue
+from rustray._runtime.pools.running import Answer
+from rustray._runtime.pools.sending import Call, PackedChunk, SentFunction, identity_of
+from rustray._runtime.pools.sizes import wait_for_first_node
+from rustray._runtime.pools.workers import ActorWorkers, TaskWorkers, Workers
 
+MAX_GROWTH = 8  # from one batch to the next, because later calls may take longer than the first ones
+SHORT_CALL_S = 0.3  # see `retrieval_context`
 SHARED_BYTES = 1 << 20  # larger arrays and tables are stored once, and not sent with each task
 
 IGNORED = "context idle_worker_timeout max_nbytes mmap_mode prefer require temp_folder verbose".split()
@@ -48,8 +63,13 @@ _SIZES: tuple[tuple[str, str, Callable[[Any], int]], ...] = (
 )
 
 
-class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
-    """Runs the batches of `joblib.Parallel` in an `Executor` with `n_jobs` workers.
+class _Batch(NamedTuple):
+    calls: list[Call]
+    future: Future[object]
+
+
+class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
+    """Runs the batches of `joblib.Parallel` on the cluster, `n_jobs` at a time.
 
     `parallel_config` and `Parallel` take the arguments of loky, such as `initializer`, and the options of
     `rustray.remote`: ``parallel_config("rustray", num_gpus=1)``. The options can also be in `ray_remote_args`.
@@ -57,28 +77,38 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
 
     supports_retrieve_callback = True
     supports_inner_max_num_threads = True
-    default_n_jobs = -1
 
     def __init__(self, nesting_level: int | None = None, **arguments: object) -> None:
         super().__init__(nesting_level=nesting_level, **arguments)
         self._users = 0  # generators of several `Parallel`s may use the backend at the same time
+        self._sent: SentFunction | None = None  # the function of the last batch
+        self._has_read_inputs = False
+        self._batch_size = 1
+        self._asked_size = 0  # the last result of `compute_batch_size`
+        self._read_size = 0  # the size with which joblib has last read inputs
+        self._collected: dict[int, list[_Batch]] = {}  # by thread: see `submit`
         self._shared: dict[int, tuple[object, OnArrival]] = {}
         """Stored arguments by `id`. A weak reference removes the entry with its argument."""
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """Return how many tasks can run at the same time. -1 stands for all CPUs of the cluster."""
+        """Return how many tasks can run at the same time. -1 stands for all CPUs to which the cluster can grow."""
         if n_jobs == 0:
-            raise ValueError("n_jobs=0 is not allowed. Use n_jobs=-1 for all CPUs of the cluster.")
+            raise ValueError(
+                "n_jobs == 0 in Parallel has no meaning. Use n_jobs=-1 for all CPUs of the cluster."
+            )
         if n_jobs is None or n_jobs > 0:
             return n_jobs or 1
-        return max(1, int(cluster_resources().get("CPU", 1)) + 1 + n_jobs)
+        # With one job, joblib computes in the program, which may be on a login node.
+        least = 2
+        if auto_init().info.get("node_resources", {}).get("CPU"):
+            least = 1
+        return max(least, max_cpus() + 1 + n_jobs)
 
     def configure(self, n_jobs: int = 1, parallel: Parallel = None, **arguments: object) -> int:
         """Prepare the calls of `parallel`."""
-        self.parallel = parallel
-        n_jobs = self.effective_n_jobs(n_jobs)
-        if n_jobs == 1:
+        if self.effective_n_jobs(n_jobs) == 1:
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
+        self.parallel = parallel
         options = {
             name: value for name, value in (self.backend_kwargs | arguments).items() if name not in IGNORED
         }
@@ -87,38 +117,118 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
             env = options.get("runtime_env") or {}
             threads = dict.fromkeys(self.MAX_NUM_THREADS_VARS, str(self.inner_max_num_threads))
             options["runtime_env"] = {**env, "env_vars": threads | env.get("env_vars", {})}
-        if options.get("initializer") is None:  # names of actors must be unique
-            options.setdefault("name", "joblib")
-        self._options = options | {"max_workers": n_jobs}
-        self._executor = Executor(**self._options)
+        if n_jobs < 0:
+            wait_for_first_node(options)
+            n_jobs = self.effective_n_jobs(n_jobs)
+        self._options = options
+        self._start(n_jobs)
         self._users += 1
         return n_jobs
+
+    def _start(self, n_jobs: int) -> None:
+        options = dict(self._options)
+        initializer = options.pop("initializer", None)
+        initargs = tuple(options.pop("initargs", ()))
+        max_calls = options.pop("max_tasks_per_child", None)
+        self._workers: Workers
+        if initializer is None and max_calls is None:
+            self._workers = TaskWorkers({"name": "joblib", **options}, is_like_loky=True)
+        else:
+            self._workers = ActorWorkers(options, n_jobs, initializer, initargs, max_calls, is_like_loky=True)
+        self._queue = CallQueue(n_jobs)
+        self._sent = None
+
+    def _stop(self) -> None:
+        self._queue.close()
+        self._workers.interrupt()
 
     def start_call(self) -> None:
         """Read the settings of libraries, because joblib submits the later batches in other threads."""
         self._context = call_settings.snapshot()
+        self._batch_size = 1
+        self._asked_size = 0
+        nested, n_jobs = self.get_nested_backend()
+        self._scope = pickle.dumps(partial(parallel_config, nested, n_jobs=n_jobs))
+
+    def compute_batch_size(self) -> int:
+        """Return the size for `batch_size="auto"`. It comes from the run time that the last worker has measured."""
+        self._asked_size = self._batch_size
+        return self._asked_size
 
     def submit(
         self, func: BatchedCalls, callback: Callable[[object], object] | None = None
     ) -> Future[object]:
-        """Run a batch of calls as one task."""
-        func.items = [
-            (
-                function,
-                tuple(map(self._share, args)),
-                {name: self._share(value) for name, value in kwargs.items()},
-            )
-            for function, args, kwargs in func.items
-        ]
+        """Run a batch of calls as a task."""
+        batch = _Batch(func.items, Future())
+        if callback is not None:
+            batch.future.add_done_callback(callback)
+        thread = threading.get_ident()
+        if thread in self._collected:
+            self._collected[thread].append(batch)
+            return batch.future
+        batches = [batch]
+        if len(func) < self._read_size and self._users == 1:
+            # joblib has divided its last inputs into ten batches for each worker, however short the calls are.
+            self._collected[thread] = batches
+            try:
+                while self.parallel.dispatch_one_batch(iter(())):
+                    pass
+            finally:
+                del self._collected[thread]
+        # Neighbours go to different workers, because sorted inputs often take longer and longer.
+        count = min(len(batches), self._queue.limit)
+        for first in range(count):
+            self._submit_together(batches[first::count])
+        return batch.future
+
+    def _submit_together(self, batches: list[_Batch]) -> None:
         try:
-            future = self._context.copy().run(self._executor.submit, func)
+            calls: list[Call] = [
+                (
+                    function,
+                    tuple(map(self._share, args)),
+                    {name: self._share(kwargs[name]) for name in kwargs},
+                )
+                for batch in batches
+                for function, args, kwargs in batch.calls
+            ]
+            context = self._context.copy()
+            packed = context.run(self._pack, calls)
+            future = self._queue.submit(partial(context.run, self._workers.run, self._workers.stops, packed))
         except Exception as error:
             # joblib also submits in callbacks, where it would wait forever after an error.
             future = Future()
             future.set_exception(error)
-        if callback is not None:
-            future.add_done_callback(callback)
-        return future
+        sizes = {batch.future: len(batch.calls) for batch in batches}
+        future.add_done_callback(partial(self._on_done, sizes))
+
+    def _on_done(self, sizes: dict[Future[object], int], done: Future[Answer]) -> None:
+        if (error := done.exception()) is not None:
+            for future in sizes:
+                future.set_exception(error)
+            return
+        answer = done.result()
+        growth = min(MAX_GROWTH, longest_s(self._queue.limit) / answer.seconds)
+        self._batch_size = max(1, int(growth * len(answer.values)))
+        values = iter(answer.values)
+        for future, size in sizes.items():
+            future.set_result(list(islice(values, size)))
+
+    def _pack(self, calls: list[Call]) -> PackedChunk:
+        sender = self._workers.sender
+        function = calls[0][0]
+        identities = {identity_of(call[0]) for call in calls}
+        sent = self._sent
+        if len(identities) > 1:
+            sent = sender.with_each_chunk(function)
+        elif sent is None:
+            sent = sender.current(function, expects_more=True)
+        elif self._has_read_inputs or identity_of(sent.function) not in identities:
+            # The generator of the inputs may have changed the variables of the function.
+            sent = sender.current(function)
+        self._sent = sent
+        self._has_read_inputs = False
+        return sender.pack(sent, calls, self._scope)
 
     def _share(self, value: object) -> object:
         """Store a large value, and return a placeholder for it."""
@@ -137,28 +247,32 @@ class RustRayBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
     def stop_call(self) -> None:
         """Release the stored arguments at the end of a call."""
         self._shared = {}
+        self._sent = None
 
     def terminate(self) -> None:
         """End the actors, if there are any."""
         self._users -= 1
         if not self._users:
-            self._executor.terminate_workers()
-            self.reset_batch_stats()
+            self._stop()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Cancel all tasks, because one of them has failed or the caller was interrupted."""
-        self._executor.terminate_workers()
+        self._stop()
         if ensure_ready or self._users > 1:
-            self._executor = Executor(**self._options)
+            self._start(self._queue.limit)
 
-    def get_nested_backend(self) -> tuple[RustRayBackend, None]:
-        """Return the backend for calls inside the tasks. They are sequential unless they set `n_jobs`."""
-        arguments = {
-            name: value for name, value in self.backend_kwargs.items() if not name.startswith("init")
-        }
-        nested = RustRayBackend((self.nesting_level or 0) + 1, **arguments)
-        nested.default_n_jobs = 1
-        return nested, None
+    def get_nested_backend(self) -> Any:
+        """Return loky's choice for calls inside the tasks. joblib asks for it each time that it has read inputs."""
+        self._has_read_inputs = True
+        self._read_size = self._asked_size
+        return super().get_nested_backend()
+
+    @contextlib.contextmanager
+    def retrieval_context(self) -> Iterator[None]:
+        """Wait for the end of a short call. joblib itself looks for results only every 10 ms."""
+        if self._users == 1 and not self.parallel.return_generator and self.parallel.timeout is None:
+            self._queue.wait_until_idle(SHORT_CALL_S)
+        yield
 
 
 def _size(value: Any) -> int:

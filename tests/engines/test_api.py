@@ -174,7 +174,9 @@ def test_tasks_that_wait_for_futures_do_not_need_more_cpus_than_there_are() -> N
 
 def test_nested_joblib_calls_do_not_need_more_cpus_than_there_are() -> None:
     def inner(number: int) -> Any:
-        return sum(joblib.Parallel(n_jobs=-1)(joblib.delayed(pow)(number, 2) for _ in range(4)))
+        return sum(
+            joblib.Parallel(n_jobs=-1, backend="rustray")(joblib.delayed(pow)(number, 2) for _ in range(4))
+        )
 
     with joblib.parallel_config("rustray"):
         outer = joblib.Parallel(n_jobs=6, timeout=60)(joblib.delayed(inner)(n) for n in range(6))

@@ -6,11 +6,14 @@ private mappings. There, a file in the temporary folder is used. The system cach
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import functools
+import gc
 import os
 import sys
+from collections.abc import Iterator
 
 from rustray._base.advice import advise
 from rustray._base.system.files import allocate
@@ -123,6 +126,19 @@ def keep_big_buffers() -> None:
     if mallopt is not None:
         mallopt(_MMAP_THRESHOLD, SEPARATE_BYTES)
         mallopt(_TRIM_THRESHOLD, KEPT_BYTES)
+
+
+@contextlib.contextmanager
+def without_garbage_collection() -> Iterator[None]:
+    """Speed up a block that creates many lasting objects. The collector would visit them again and again."""
+    if not gc.isenabled():  # perhaps by another thread, which enables it again
+        yield
+        return
+    try:
+        gc.disable()
+        yield
+    finally:
+        gc.enable()
 
 
 def return_free_memory() -> None:

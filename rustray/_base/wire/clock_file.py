@@ -63,13 +63,18 @@ def clock_path(folder: str, worker: ClientNumber) -> str:
 
 
 class ClockFile:
-    """The worker's side. `fd` is an empty file, and stays open."""
+    """The worker's side. `fd` is an empty file, and stays open until `close`."""
 
     def __init__(self, fd: int, path: str) -> None:
         self.path = path
+        self._fd = fd
         os.write(fd, bytes(_HEADER_BYTES))
         self._memory = mmap.mmap(fd, _HEADER_BYTES)
         faulthandler.register(STACK_SIGNAL, fd, all_threads=True)
+
+    def close(self) -> None:
+        faulthandler.unregister(STACK_SIGNAL)
+        os.close(self._fd)
 
     def now(self) -> float:
         now = time.monotonic()  # first, so that a suspension between the two lines does not count
@@ -115,7 +120,9 @@ def request_stacks(path: str, receiver: int) -> list[ThreadStack]:
         parts = _read(path).split("hread 0x")[:0:-1] if _signal(path, receiver) else []
         stacks = (user_lines(StackLine(*frame) for frame in _frames(part)) for part in parts)
         return [
-            ThreadStack(f"thread {at}" if at else "MainThread", one) for at, one in enumerate(stacks) if one
+            ThreadStack(f"thread {at}" if at else "MainThread", stack)
+            for at, stack in enumerate(stacks)
+            if stack
         ]
     return []
 

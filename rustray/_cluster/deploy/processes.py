@@ -29,7 +29,7 @@ from rustray._base import config, errors, logs
 from rustray._base.advice import advise
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import amount, byte_count, mapping_or_none, plain
-from rustray._base.model.resources import check_labels
+from rustray._base.model.resources import check_labels, offered_memory
 from rustray._base.system.files import is_in_memory, write_private
 from rustray._base.system.gpus import count_gpus, gpu_type
 from rustray._base.system.limits import memory, usable_cpus
@@ -160,7 +160,7 @@ def count_resources(
         if plain(name) in ("CPU", "GPU"):
             raise OptionError(f"resources={resources!r} is not allowed. Use num_cpus= and num_gpus=.")
         counted[plain(name)] = (byte_count if name == "memory" else amount)(f"resources[{name!r}]", value)
-    counted.setdefault("memory", float(memory()[1] * 7 // 10))
+    counted.setdefault("memory", float(offered_memory(memory()[1])))
     return counted
 
 
@@ -254,7 +254,7 @@ class StartedProcess:
         if self._predecessor is not None:
             registry.update(self.folder, pid=pid, create_time=create_time(pid), address="", leads=False)
             return
-        shared = {one.name for one in fields(self.settings)} & set(registry.Process._fields)
+        shared = {setting.name for setting in fields(self.settings)} & set(registry.Process._fields)
         registry.register(
             registry.Process(
                 pid=pid,
@@ -398,12 +398,12 @@ def start_all(settings: Sequence[Settings], started: list[StartedProcess]) -> No
     `started` receives each process at its start, so the caller can stop them after an error or an interruption.
     """
     registry.sweep()
-    if not all(isinstance(one, HeadSettings) for one in settings):
+    if not all(isinstance(process_settings, HeadSettings) for process_settings in settings):
         warn_without_memfd()
     for first in range(0, len(settings), PARALLEL_STARTS):
         batch = len(started)
-        for one in settings[first : first + PARALLEL_STARTS]:
-            started.append(StartedProcess(one))
+        for process_settings in settings[first : first + PARALLEL_STARTS]:
+            started.append(StartedProcess(process_settings))
             started[-1].begin()
         for process in started[batch:]:
             process.wait_until_ready()

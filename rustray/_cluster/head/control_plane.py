@@ -14,7 +14,7 @@ from typing import assert_never, cast
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.wire.boundary import ErrorBoundary
 from rustray._base.wire.messages import Dispatcher, Message, client_node, messages_of, node_head
-from rustray._base.wire.messages.queries import GetIdleState, ListLaunches, ReportLaunches, SetIdleLimit
+from rustray._base.wire.messages.queries import GetIdleState, SetIdleLimit
 from rustray._cluster.head import commands
 from rustray._cluster.head.actor_starts import ActorStarts
 from rustray._cluster.head.actors import ActorCallers, ActorRegistry
@@ -88,7 +88,16 @@ class Head:
         status = self.scheduler.status
         step = self.step
         self.status = status
-        shared = Shared(log.state, now, wall, commits, nodes, status, step, wake_at)
+        shared = Shared(
+            state=log.state,
+            now=now,
+            wall=wall,
+            commits=commits,
+            nodes=nodes,
+            status=status,
+            step=step,
+            wake_at=wake_at,
+        )
         classes = TaskClasses()
         metrics = self.metrics = NodeMetrics(shared, history or History(), epoch)
         run_times = self.run_times = FunctionEstimates(shared, classes)
@@ -97,9 +106,24 @@ class Head:
         starts = self.starts = ActorStarts(shared, jobs, lambda actor: self._leases.check_actor(actor))
         callers = self.callers = ActorCallers(shared)
         actors = self.actors = ActorRegistry(shared, jobs, starts, callers)
-        leases = self._leases = Leases(shared, classes, run_times, jobs, starts, actors, may_grow)
+        leases = self._leases = Leases(
+            shared=shared,
+            classes=classes,
+            run_times=run_times,
+            jobs=jobs,
+            starts=starts,
+            actors=actors,
+            may_grow=may_grow,
+        )
         members = self.members = NodeMembership(
-            shared, metrics, jobs, leases, actors, starts, accepts_connections, disconnect
+            shared=shared,
+            metrics=metrics,
+            jobs=jobs,
+            leases=leases,
+            actors=actors,
+            starts=starts,
+            accepts_connections=accepts_connections,
+            disconnect=disconnect,
         )
         launches = Launches(shared, leases)
         remote = self._remote = RemoteQueries(shared, classes, actors, run_times, metrics, launches)
@@ -108,14 +132,12 @@ class Head:
         self._versions = VersionQueries(shared, named, durable)
         self.queries = Queries(shared, log, classes, actors, metrics, run_times)
         runs = Runs(shared, metrics.runs, actors, remote.errors)
-        for part in (groups, remote, self._versions, named, durable, runs):
+        for part in (groups, remote, self._versions, named, durable, runs, launches):
             part.add_queries(self.queries.handlers)
 
         self.idle_stop = IdleStop(shared, idle_s)
         self.queries.handlers.on(GetIdleState, lambda _query, answer: answer(self.idle_stop.state()))
         self.queries.handlers.on(SetIdleLimit, self.idle_stop.on_limit)
-        self.queries.handlers.on(ReportLaunches, launches.on_report)
-        self.queries.handlers.on(ListLaunches, lambda _query, answer: answer(launches.current()))
 
         on = self.handlers.on
         on(client_node.Ask, self.queries.on_ask)

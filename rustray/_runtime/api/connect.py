@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Literal
 
-from rustray._base import config, logs
+from rustray._base import config, logs, patches
 from rustray._base import runtime_env as runtime_envs
 from rustray._base.advice import advise
 from rustray._base.errors import OptionError, SessionError, VersionMismatchError
@@ -17,6 +17,7 @@ from rustray._base.model import option_checks
 from rustray._base.model.options import job_options
 from rustray._base.system import batch_jobs
 from rustray._base.system.limits import raise_file_limit
+from rustray._base.system.modules import ipython_shell
 from rustray._base.text.table import html_table
 from rustray._base.wire import builds
 from rustray._base.wire.codec import from_plain
@@ -26,6 +27,7 @@ from rustray._base.wire.messages.specs import JobOptions, JobSpec
 from rustray._cluster.deploy import discovery, processes, registry
 from rustray._cluster.deploy.registry import socket_path
 from rustray._pickling import serialization
+from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._pickling.integrations.logging import LoggingConfig
 from rustray._runtime.api import debug, engine_addresses
 from rustray._runtime.api.functions import driver_environment
@@ -49,6 +51,7 @@ from rustray._runtime.console.output import Output, terminal
 
 if TYPE_CHECKING:
     import distributed
+    import distributed.deploy.cluster
 
     from rustray._cluster.deploy.job_cluster import JobCluster
 
@@ -100,8 +103,15 @@ class Context(dict[str, Any]):
         shutdown()
 
 
+class _NotebookContext(Context):
+    """The connection that a notebook already had. It stays open after a `with` block."""
+
+    def __exit__(self, *_exc: object) -> None:
+        pass
+
+
 def init(
-    address: str | distributed.Client | distributed.deploy.Cluster | None = None,
+    address: str | distributed.Client | distributed.deploy.cluster.Cluster | None = None,
     *,
     num_cpus: float | None = None,
     num_gpus: float | None = None,
@@ -124,6 +134,8 @@ def init(
     **others: object,
 ) -> Context:
     """Connect this process to a cluster. Without an address, start a cluster on this machine.
+
+    In a notebook that is already connected, a call without arguments uses that connection.
 
     Parameters
     ----------
@@ -205,9 +217,11 @@ def init(
     >>> rustray.init("head1:6380,head2:6380")  # a cluster in the network
     """
     global _server
+    arguments = locals().copy()
+    is_bare = all(arguments[name] is default for name, default in _INIT_DEFAULTS.items())
     for name in others:
         if name not in IGNORED_INIT:
-            raise option_checks.unknown_name("argument of init()", name, _INIT_NAMES)
+            raise option_checks.unknown_name("argument of init()", name, _INIT_DEFAULTS)
     if others.get("job_config") is not None:
         raise OptionError("job_config is not supported. Pass namespace= and runtime_env= to init() instead.")
     if others.get("local_mode"):
@@ -233,6 +247,8 @@ def init(
         if session is not None and session.ended is None:
             if ignore_reinit_error:
                 return _context(session)
+            if is_bare and kernel_shell() is not None and not session.is_worker:
+                return _NotebookContext(_context(session))
             raise SessionError.already_a_worker() if session.is_worker else SessionError.already_initialised()
         if session is not None:
             shutdown()
@@ -243,7 +259,7 @@ def init(
             None,
         ) * 6
         if address in (None, "auto"):
-            address = _default_address(address, needs_new_cluster)
+            address = _default_address(address, needs_new_cluster)  # type: ignore[arg-type, unused-ignore]
         if address in (None, "auto") and not needs_new_cluster and engine_addresses.is_in_ray_job():
             address = "ray"
             cells.writer()(
@@ -279,7 +295,7 @@ def init(
             )
             _server = processes.start(settings)
             path = settings.socket
-        elif ssh_address := discovery.ssh_address(address):
+        elif ssh_address := discovery.ssh_address(address):  # type: ignore[arg-type, unused-ignore]
             from rustray._cluster.deploy.ssh.login import SshCluster
 
             remote = SshCluster(ssh_address)
@@ -287,9 +303,9 @@ def init(
             path = _server.socket
             update_packages = None if remote.target.python else remote.update_packages
         else:
-            path = discovery.find_node(address) or ""
+            path = discovery.find_node(address) or ""  # type: ignore[arg-type, unused-ignore]
             if not path:
-                _server = discovery.start_gateway(address)
+                _server = discovery.start_gateway(address)  # type: ignore[arg-type, unused-ignore]
                 path = _server.socket
         try:
             session = _connect(
@@ -400,6 +416,9 @@ def _connect(
         "options": from_plain(terms, JobOptions),
         **driver_environment(),
     }
+    hello["environment"]["has_cells"] = ipython_shell() is not None
+    if "max_cpus" in terms:
+        hello["environment"]["max_cpus"] = terms["max_cpus"]
     process_context = ProcessContext()
     if runtime_env:
         prepared = runtime_envs.prepare(runtime_env, os.path.dirname(path))
@@ -469,7 +488,11 @@ def _context(session: Session) -> Context:
     )
 
 
-_INIT_NAMES = [name for name in inspect.signature(init).parameters if name != "others"]
+_INIT_DEFAULTS = {
+    name: parameter.default
+    for name, parameter in inspect.signature(init).parameters.items()
+    if name != "others"
+}
 set_auto_init(lambda: (init(), current())[1])
 
 
@@ -502,6 +525,7 @@ def shutdown(_exiting_interpreter: bool = False) -> None:
             if session is not None:
                 set_current(None)
                 serialization.on_ref_pickled_outside(None)
+                patches.undo()
             if server is not None:
                 server.stop()
 

@@ -16,9 +16,9 @@ tests/unit/runtime/cache/test_rules.py has the tests of these rules.
   `imported` has the local modules of the worker.
 - Files, in the driver: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
   `listings`. `verdicts` later compares all of them with the present state.
-- On disk: `baselines`, the unfinished `runs`, and the command in `results`.
+- On disk: `baselines`, and the command in `results`.
 
-`maps/reuse.py` and `maps/saving.py` put these together.
+`maps/reuse.py`, `maps/saving.py` and `maps/history/` put these together.
 """
 
 import time

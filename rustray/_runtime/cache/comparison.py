@@ -137,7 +137,7 @@ def differences(before: Parts, now: Parts) -> list[str]:
 def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Verdict:
     """Compare the variables of an earlier run with the present ones, for `resume`."""
     parts = differing(ignore.applied_to(before), ignore.applied_to(now))
-    parts += [part for part in ignore.applied_to(before) if part.endswith(_WAS_IGNORED)]
+    parts += [part for part in ignore.applied_to(before) if part.endswith(_WAS_IGNORED) and part not in now]
     if not parts:
         return SAME
     changes = []

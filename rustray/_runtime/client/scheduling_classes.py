@@ -98,11 +98,15 @@ def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> P
         spec["constraint"] = constraint
     if options.priority:
         spec["priority"] = options.priority
+    if options._processes_on_node:
+        spec["processes_on_node"] = options._processes_on_node
     if isinstance(options, TaskOptions):
         if not options.preemptible:
             spec["preemptible"] = False
         if options.max_retries:
             spec["retriable"] = True
+            if options.has_explicit_retries:
+                spec["has_explicit_retries"] = True
     return spec
 
 

@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from types import CodeType, ModuleType
 from typing import Any, NamedTuple, Protocol
-from weakref import WeakSet
+from weakref import WeakSet, ref
 
 from rustray._base.advice import advise
 from rustray._pickling import serialization
@@ -28,7 +28,7 @@ from rustray._pickling.integrations.settings.cell_settings import with_own_chang
 from rustray._pickling.serialization import Packed, copies, snapshot
 from rustray._pickling.serialization.changes import NarrowWatch, Watch
 from rustray._pickling.serialization.copies import Copy
-from rustray._pickling.serialization.hooks import opened_files
+from rustray._pickling.serialization.local import baseline
 from rustray._pickling.serialization.local.notes import left_behind_text
 from rustray._pickling.serialization.local.scopes import Path
 from rustray._pickling.serialization.pickler import OnArrival
@@ -87,6 +87,7 @@ class Snapshots:
         """A new cell begins. Drop the snapshots, because they keep values that the cell may delete."""
         self.modules.expire()
         self._parts.age()
+        baseline.release_old_edits()
         self._additions = {}
         note_change()
         owners = list(self._owners)
@@ -216,10 +217,10 @@ class FreshCopy:
 
     def enter(self) -> Copy:
         kept = {}
-        if self._loaded is not None:
-            copy, watch = self._loaded
-            if self._narrow is not None and copy.is_alone():
-                if self._narrow.change() is None:
+        if (loaded := self._loaded) is not None:
+            copy, watch = loaded
+            if (narrow := self._narrow) is not None and copy.is_alone():
+                if narrow.change() is None:
                     return copy
                 self._narrow = None
             if copy.enter(is_new_task=True):
@@ -231,10 +232,9 @@ class FreshCopy:
                     return copy
                 kept = {variable.name: variable.reader()() for variable in watch.unset}
                 copy.leave()
-            del copy, watch
-            self._loaded = self._narrow = None
-            self._reuses = 0
-        files = opened_files.count
+            del loaded, copy, watch, narrow
+        self._loaded = self._narrow = None
+        self._reuses = 0
         copy = Copy(self._code, self._is_addition)
         watch = Watch(copy.value, copy.generators, in_worker=True)
         if kept:
@@ -242,17 +242,41 @@ class FreshCopy:
                 value = kept.get(variable.name, variable.value)
                 if not isinstance(value, ModuleType):  # the import runs again
                     variable.write(value)
-        # An idle worker must not keep files open.
-        if opened_files.count == files:
-            self._loaded = copy, watch
+        copy.variables = watch.bindings.variables
+        self._loaded = copy, watch
+        copies.add_cache(self)
         return copy
+
+    def copies(self) -> list[Copy]:
+        if (loaded := self._loaded) is None:
+            return []
+        return [loaded[0]]
+
+    def drop(self, dropped: Collection[Copy]) -> None:
+        if any(copy in dropped for copy in self.copies()):
+            self._loaded = self._narrow = None
 
 
 class _Running(threading.local):
     generators: Sequence[object] = ()
+    code: ref[ReceivedCode]
 
 
 _running = _Running()
+kept_for_lease: dict[int, Any] = {}
+"""What the calls of a pool have loaded, by thread. It stays until `release`."""
+
+
+def running_generators() -> Sequence[object]:
+    """Return the random generators among the variables of the running task."""
+    return _running.generators
+
+
+def code_for_next_call() -> Any:
+    """Return the function of the running task, with the variables that a new task would get."""
+    code = _running.code()
+    assert code is not None
+    return code.for_call()
 
 
 class ReceivedCode:
@@ -271,6 +295,7 @@ class ReceivedCode:
         """Return the function for the next task."""
         copy = self._copy.enter()
         _running.generators = copy.generators
+        _running.code = ref(self)
         if not self._max_calls:
             return copy.value
         self._limited = self._limited or LimitedCalls(copy.value, self._max_calls)
@@ -311,4 +336,5 @@ def release() -> None:
     if not copies.is_actor():
         copies.release()
         _addition.cache_clear()
+        kept_for_lease.clear()
         _running.generators = ()

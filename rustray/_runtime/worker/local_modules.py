@@ -6,7 +6,7 @@ import contextlib
 from types import ModuleType
 
 from rustray._base.wire.messages.tasks import ModuleNote
-from rustray._pickling.serialization.local import importer, notes
+from rustray._pickling.serialization.local import importer, notes, turns
 from rustray._runtime.worker.channel import running
 
 _may_run_maps = True
@@ -15,7 +15,7 @@ _may_run_maps = True
 def become_actor() -> None:
     """Observing slows a process down for good, and no later map asks for the imports of an actor."""
     global _may_run_maps
-    _may_run_maps = False
+    _may_run_maps = turns.current.get() is not None  # a Dask worker also runs tasks
 
 
 def install() -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import codecs
 import contextlib
+import importlib
 import io
 import os
 import socket
@@ -17,6 +18,7 @@ import traceback
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
+from rustray._base import patches
 from rustray._base.system.files import path_of, unbuffer_c_output
 from rustray._base.system.modules import imported
 from rustray._base.wire.messages.tasks import Logged, Notice, Printed
@@ -216,14 +218,15 @@ class TaskOutput:
             for stream in self._streams:
                 stream.log = self._log
                 stream.main_task = self._main_task
-        sys.stdout, sys.stderr = self._streams
+        patches.replace(sys, "stdout", self._streams[0])
+        patches.replace(sys, "stderr", self._streams[1])
         unbuffer_c_output()
         worker_setup.install(
             publish=self.publish,
             send_record=self.log,
             current_task=running.get,
             is_in_map=self._is_in_map,
-            import_joblib_backend=lambda: __import__("rustray.util.joblib"),
+            import_joblib_backend=lambda: importlib.import_module("rustray.util.joblib"),
         )
 
     def _is_in_map(self) -> bool:

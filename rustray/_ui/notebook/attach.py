@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import threading
 from collections import Counter
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from rustray import clusters
 from rustray._base.errors import RustRayError
@@ -15,21 +17,30 @@ from rustray._base.wire.messages.queries import ListActorNames
 from rustray._cluster.deploy.discovery import find_remaining_server
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._runtime.api import core
-from rustray._runtime.client.notebook_identity import adoption_hint
+from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id
+from rustray._runtime.client.program_identity import PROCESS_ID
 from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.history.loading import waiting_runs
 from rustray._runtime.maps.records import Status, decode
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.run import MapReader
 from rustray._runtime.maps.state import MapState
-from rustray._ui.notebook import connect, saved_cells
+from rustray._ui.notebook import connect
 from rustray._ui.notebook.cell_card import CellCard
-from rustray._ui.notebook.cell_client import CellClient, earlier_clients, result_of
+from rustray._ui.notebook.cell_client import (
+    CellClient,
+    earlier_clients,
+    restoring_client,
+    result_of,
+)
 from rustray._ui.notebook.cell_records import CellState
 from rustray._ui.notebook.connect import notebook_session
-from rustray._ui.notebook.map_owner import ServerOwner
+from rustray._ui.notebook.map_owner import ServerOwner, saved_runs_of
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
-from rustray._ui.notebook.variables.records import OUTPUTS
+from rustray._ui.notebook.variables.background import BackgroundCell
+from rustray._ui.notebook.variables.left_behind import left_behind
+from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -42,6 +53,7 @@ class AttachedCell(NamedTuple):
     card: MapCard
     results: Sequence[ObjectRef | MapResults[object]]
     """The cell's value, then its `-o` variables. [] if they are lost."""
+    release: Callable[[], None]
 
 
 class Attached(dict[str, Any]):
@@ -79,7 +91,7 @@ def attach() -> Attached:
 
     The refs of their values are added to `rustray_cells`. Their variables get their values as soon as these are
     available, unless the notebook already has a variable with this name. New output of running cells appears in the
-    current notebook cell.
+    current notebook cell. The variables of a background cell without `-o` wait for `%rustray get`.
 
     Raises
     ------
@@ -97,32 +109,59 @@ def attach() -> Attached:
             ]
         except RustRayError as error:
             print(f"rustray: the cells of an earlier kernel are not available: {error}")
+    found += _restore_saved({state.cell for _client, state in found})
     if (program := notebook_session().project.program) is not None:
         program.receive_earlier()
         program.wait(None)
-    # A cell appears twice if this kernel has arrived while its cell server saved it.
-    found = sorted({item[1].cell: item for item in found}.values(), key=lambda item: item[1].started)
+    found.sort(key=lambda item: item[1].started)
     names = labels([state.name for _client, state in found])
     attached = {name: _attached(*item, name) for name, item in zip(names, found, strict=True)}
     if (shell := kernel_shell()) is not None:
         named_cells(shell.user_ns).update(Attached(attached))
-        for cell in reversed(attached.values()):
-            _bind_variables(shell, cell)
+        for label, cell in reversed(attached.items()):
+            _bind_variables(shell, label, cell)
     if found or not notebook_session().backend.is_native:
         return Attached(attached)
     return Attached({}, _other_clusters(), adoption_hint("cells of earlier kernels", _has_cells))
 
 
+def _restore_saved(in_memory: set[str]) -> list[tuple[CellClient, CellState]]:
+    """Load the runs of earlier kernels that are only on the disk."""
+    session = notebook_session()
+    saved = saved_runs_of(session)(partial(waiting_runs, notebook_id()))
+    saved = [
+        stored for stored in saved if stored.run.id not in in_memory and stored.state.driver != PROCESS_ID
+    ]
+    if not saved:
+        return []
+    client = restoring_client(session)
+    for stored in saved:
+        try:
+            result_of(client.server.restore.remote(stored))
+        except (OSError, RustRayError) as error:  # it must not block the other cells
+            print(f"rustray: {stored.run.name} cannot be loaded, and stays in {stored.folder.path}: {error}")
+    return [(client, state) for state in client.cells()]
+
+
 def _has_cells(notebook: str) -> bool:
     actors = notebook_session().requests.query(ListActorNames(notebook))
     has_cell_server = any(name.startswith(CELL_SERVER_PREFIX) for _namespace, name in actors)
-    return bool(has_cell_server or saved_cells.names(notebook) or find_remaining_server(notebook))
+    saved = saved_runs_of(notebook_session())(partial(waiting_runs, notebook))
+    return bool(has_cell_server or saved or find_remaining_server(notebook))
 
 
-def _bind_variables(shell: InteractiveShell, cell: AttachedCell) -> None:
+def _bind_variables(shell: InteractiveShell, label: str, cell: AttachedCell) -> None:
     """Assign the variables of a cell that the notebook does not have, as soon as the cell has ended."""
     threads = []
-    if cell.state.wanted == OUTPUTS:
+    if cell.state.wanted == BACKGROUND_OUTPUTS:
+        if cell.results:
+            refs = cast("Sequence[ObjectRef]", cell.results)
+            table = left_behind(shell.user_ns)
+            waiting = BackgroundCell(label, cell.card.state, refs, cell.release, assigned=set(table.groups()))
+            table.add_background(waiting)
+            if waiting.state.has_ended and not waiting.names():
+                cell.release()
+    elif cell.state.wanted == OUTPUTS:
         if cell.results:
             arguments = shell, cell.state.name, *cell.results[1:]
             threads.append(threading.Thread(target=_bind_returned, args=arguments, daemon=True))
@@ -140,7 +179,10 @@ def _bind_variables(shell: InteractiveShell, cell: AttachedCell) -> None:
 
 def _bind_returned(shell: InteractiveShell, cell: str, returned: ObjectRef, stored: ObjectRef) -> None:
     with contextlib.suppress(RustRayError):  # the card shows the error of the cell
-        arrival.receive(shell, cell, core.get(returned), stored, is_attached=True)
+        # This kernel has its own settings, random numbers and variables.
+        variables = dataclasses.replace(core.get(returned), random_states={}, settings={})
+        conflicts = {*shell.user_ns, *left_behind(shell.user_ns).groups()}
+        arrival.receive(shell, cell, variables, stored, conflicts)
 
 
 def _bind_value(variables: dict[str, Any], name: str) -> None:
@@ -166,8 +208,12 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     else:
         card = CellCard(state, cell.cell, label)
     owner = ServerOwner(client, cell.cell, state)
+    owner.is_attached = True
     if cell.ended is None:
         owner.show_output()
+    refs = []
+    if not cell.mapped:  # first, because the cell server may drop results that this kernel has received
+        refs = client.results(cell.cell)
     reader = MapReader(state, owner, card)
     reader.receive(0.0)
     reader.follow_in_thread()
@@ -176,8 +222,8 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
         results[0].cancel()  # waits for the thread
     if isinstance(card, CellCard):
         client.cards.add(card)
-        return AttachedCell(cell, card, client.results(cell.cell))
-    return AttachedCell(cell, card, results)
+        return AttachedCell(cell, card, refs, owner.drop_results)
+    return AttachedCell(cell, card, results, owner.drop_results)
 
 
 def labels(names: list[str]) -> list[str]:

@@ -88,6 +88,7 @@ def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
     try:
         notebook.run(f"{OPEN}\ndata, history = [1], []")
         gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run("%%remote -b --name night\nlate = [3]")
         notebook.start("%%remote\ngate.wait()\nmodel, score = [data], 0.9\nhistory.append(2)")
         gate.wait_for_waiters()
         notebook.restart()
@@ -95,7 +96,10 @@ def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
         gate.open()
         notebook.wait_until(lambda: notebook.run("model, score").value == "([[1]], 0)")
         assert notebook.run("%%remote\nscore").value == "0"
-        assert notebook.run("%rustray get score history\nscore, history").value == "(0.9, [2])"
+        assert notebook.run("%rustray get score\nscore, history").value == "(0.9, [2])"
+        assert "%rustray get night" in notebook.run("late").text["stderr"]
+        notebook.restart()
+        assert notebook.run(f"{OPEN}\n%rustray get night\nlate").value == "[3]"
     finally:
         notebook.close()
 
@@ -178,7 +182,7 @@ def test_a_function_with_a_failure_continues_after_a_restart(tmp_path: Path) -> 
 
 
 def cached_values() -> int:
-    """The table also has lists of files and unfinished runs. Their names contain parentheses."""
+    """The table also has lists of files. Their name contains parentheses."""
     return sum(row.entries for row in ResultTable(store_folder()).summary() if "(" not in row.function)
 
 
@@ -330,6 +334,7 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         server = server_of(notebook)
         notebook.run("%%remote\n'delivered'")
         notebook.run("%%remote -b --name fit -o model\nprint('fitted')\nmodel = np.ones(100_000)\n42")
+        notebook.run("%%remote -b --name night\nimport json\nlate = [3]")
         notebook.run("%%remote -b --name broken\n1 / 0")
         notebook.run("%%remote -b --map 'n in range(3)' -o parts\nnp.full(100_000, n)")
         notebook.run(
@@ -339,16 +344,18 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         wait_for_end(server)
         start()
         notebook.run(opening)
-        notebook.run("%rustray attach")
+        attached = notebook.run("%rustray attach")
+        assert len(attached.cards) == 4, (attached.error, attached.text, attached.cards)
         shown = notebook.run(
             "rustray.get(rustray_cells['fit']), int(model.sum()), [int(one[0]) for one in parts]"
         )
         assert shown.value == "(42, 100000, [0, 1, 2])"
+        assert notebook.run("%rustray get late\njson.dumps(late)").value == "'[3]'"
         assert "fitted" in notebook.run("%rustray logs fit").text["stdout"]
         notebook.run(
             "try:\n    rustray.get(rustray_cells['broken'])\nexcept ZeroDivisionError:\n    failed = 1"
         )
-        assert notebook.run("failed, rustray.names(namespace='rustray-cells')").value == "(1, [])"
+        assert notebook.run("failed").value == "1"
     finally:
         notebook.close()
         for cluster in rustray.clusters.list():

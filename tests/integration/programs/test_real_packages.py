@@ -34,7 +34,7 @@ task = rustray.remote(f)
 assert rustray.get([task.remote(i) for i in range(3)]) == first
 """
 CHECK_CACHE = """
-import json, re
+import json, re, rustray, sys
 
 def cached(ignore):
     results = rustray.map(f, range(3), cache=True, ignore=ignore)
@@ -102,7 +102,9 @@ def test_a_local_package_gives_the_values_of_a_loop(
         monkeypatch.setattr(sys, "executable", str(install_editable(source, EDITABLE[package], tmp_path)))
     else:
         (folder / package).symlink_to(source)
-    assert "has given other values" not in run_program(program, package, folder=folder)
+    output = run_program(program, package, folder=folder)
+    # loguru keeps the time of its import.
+    assert package == "loguru" or "has given other values" not in output
 
 
 @pytest.mark.slow
@@ -118,8 +120,13 @@ def test_the_cache_hits_after_a_local_call_or_its_message_says_how(
     folder.mkdir()
     (folder / package).symlink_to(Path(spec.origin).parent)
 
+    program = PROGRAMS[package] + CHECK_CACHE
+    # Some modules of Pygments replace themselves, which works only before the import of RustRay.
+    if package != "pygments":
+        program = "import rustray" + program
+
     def outcome(ignore: str) -> str:
-        output = run_program("import rustray, sys" + PROGRAMS[package] + CHECK_CACHE, ignore, folder=folder)
+        output = run_program(program, ignore, folder=folder)
         print(output)
         return output.partition("outcome: ")[2].splitlines()[0]
 

@@ -139,7 +139,7 @@ def report_differences(described: bytes, value: Any, cell: CodeType | None) -> N
         owner = modules.recorded[module].module
         imported = _imported_variables(module)[name]
         is_unchanged = modules.variables_of(owner).get(name) is imported and _text_of(imported, edited)
-        if is_unchanged and reach.may_read_variable(owner, name):
+        if is_unchanged and reach.seems_to_read(owner, name):
             names.append(f"{module}.{name}")
     if names:
         notes.send(ModuleNote(notes.other_constants_text(names), topics=names, is_advice=True))

@@ -8,6 +8,7 @@ then return to their baseline as a whole, because a package may break if only so
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import pickle
 import sys
@@ -23,7 +24,6 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import classes, modules
-from rustray._pickling.serialization.hooks import opened_files
 from rustray._pickling.serialization.local import baseline, dependencies, homes, importer
 from rustray._pickling.serialization.local.arrays import EditedArrays
 from rustray._pickling.serialization.local.contents import read_contents
@@ -116,6 +116,9 @@ class ReferenceUnpickler(pickle.Unpickler):
 
     def read(self) -> Any:
         """Raises DeserializationError."""
+        # With many small containers, the garbage collector would double the time. It can free none of them.
+        was_collecting = gc.isenabled()
+        gc.disable()
         try:
             return self.load()
         except (MemoryError, DeserializationError):
@@ -124,6 +127,9 @@ class ReferenceUnpickler(pickle.Unpickler):
             if self.unplaced:  # for example, it is the class of an object
                 self.unplaced[0].fail()
             raise serialization.deserialization_error(error) from error
+        finally:
+            if was_collecting:
+                gc.enable()
 
 
 @dataclass(eq=False)
@@ -161,13 +167,12 @@ class Layer:
         return scope_of(self.names | self.below if self.below else self.names)
 
     def load(self, packed: PackedModules) -> list[Edit]:
-        files = opened_files.count
         unpickler = ReferenceUnpickler(packed.pieces, packed.buffers, shared={})
         unplaced = unpickler.unplaced = []
         with classes.recording() as self.updates:
             edits: list[Edit] = unpickler.read()
         self.shared = unpickler.memo.copy()
-        self.holds_resources = packed.uses_store or opened_files.count != files
+        self.holds_resources = packed.uses_store
         if unplaced:
             return placeable(edits, unplaced, self.scope)
         return edits
@@ -306,6 +311,7 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
             spoiled |= late & dependencies.dependents(layer.names)
         layer.shared = {}
         layer.guard = None
+        baseline.release_old_edits()
         if spoiled:
             import_again(spoiled, protected)
 
@@ -339,6 +345,12 @@ def import_again(names: Collection[str], protected: Collection[str]) -> None:
 def release(active: Collection[Layer]) -> None:
     """Remove the layers that keep stored objects or open files. An idle worker must not do that."""
     _remove([layer for layer in _layers if layer.holds_resources and layer not in active])
+
+
+def remove_all() -> None:
+    """Undo all edits, and forget the modules that were imported from the source of a driver."""
+    _remove(list(_layers))
+    import_again(importer.drop_sources(), protected=())
 
 
 class _SetupEdit(NamedTuple):
