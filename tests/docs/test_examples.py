@@ -1,4 +1,4 @@
-"""The code of the tutorial and of the how-to pages runs, and prints what the pages show.
+"""The code of the guide and of some reference pages runs, and prints what the pages show.
 
 A block marked `python` or `ipython` is code. A block marked `text` is the output of the code before it.
 In a notebook, "…" in an output stands for any text, and the comment `# raises NAME` expects an error.
@@ -21,9 +21,9 @@ from tests.support.notebook import Notebook
 pytestmark = pytest.mark.slow
 
 RESTART = "Now restart the kernel"
-TESTED_APART = {"ssh", "sweep"}  # in tests/ssh, and below
-HOW_TO = sorted(page for page in (ROOT / "docs/how-to").glob("*.md") if page.stem not in TESTED_APART)
-HOW_TO.append(ROOT / "docs/models.md")
+TESTED_APART = {"ssh", "sweep", "migrate", "variables"}  # in tests/ssh, and below
+SCRIPTS = sorted(page for page in (ROOT / "docs/guide").glob("*.md") if page.stem not in TESTED_APART)
+SCRIPTS += [ROOT / "docs/models.md", ROOT / "docs/runtime-env.md"]
 
 
 def cells_of(page: str) -> list[tuple[str, str]]:
@@ -44,8 +44,22 @@ def run_cells(notebook: Notebook, text: str) -> None:
         assert re.search(pattern, actual), f"{code}\n{actual}"
 
 
-@pytest.mark.parametrize("name", ["tutorial", "how-to/sweep", "map", "functions", "actors", "workspaces"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "tutorial",
+        "guide/migrate",
+        "guide/sweep",
+        "guide/variables",
+        "map",
+        "functions",
+        "actors",
+        "workspaces",
+    ],
+)
 def test_a_page_in_a_notebook(name: str, tmp_path: Path) -> None:
+    if name == "guide/migrate":
+        pytest.importorskip("submitit")
     if name == "workspaces":
         pytest.importorskip("torch")
     page = (ROOT / f"docs/{name}.md").read_text(encoding="utf-8")
@@ -59,8 +73,8 @@ def test_a_page_in_a_notebook(name: str, tmp_path: Path) -> None:
             run_cells(notebook, part)
 
 
-@pytest.mark.parametrize("page", HOW_TO, ids=lambda page: page.stem)
-def test_a_how_to_page(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("page", SCRIPTS, ids=lambda page: page.stem)
+def test_a_page_as_a_script(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("OMP_NUM_THREADS", "CUDA_VISIBLE_DEVICES"):
         monkeypatch.delenv(name, raising=False)
     cells = cells_of(page.read_text(encoding="utf-8"))
@@ -77,7 +91,7 @@ def test_a_how_to_page(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 def test_the_script_of_the_sweep_resumes_after_a_fix_of_its_package(tmp_path: Path) -> None:
-    cells = cells_of((ROOT / "docs/how-to/sweep.md").read_text(encoding="utf-8"))
+    cells = cells_of((ROOT / "docs/guide/sweep.md").read_text(encoding="utf-8"))
     broken, fixed, script = [code.partition("\n")[2] for code, _ in cells if code.startswith("%%writefile")]
     (tmp_path / "springs").mkdir()
     (tmp_path / "springs/__init__.py").touch()

@@ -119,3 +119,9 @@ def test_broken_links_and_forgotten_pages_fail_the_build(tmp_path: Path) -> None
     warnings = [line for line in built.stderr.splitlines() if line.startswith("WARNING")]
     assert built.returncode != 0 and len(warnings) == 3, built.stderr
     assert all(text in built.stderr for text in ("'gone.sh'", "'#lost'", "- docs/page.md"))
+
+
+def test_the_guide_is_short() -> None:
+    pages = [ROOT / "docs/tutorial.md", *(ROOT / "docs/guide").glob("*.md")]
+    assert len(pages) <= 8
+    assert sum(len(page.read_text(encoding="utf-8").split()) for page in pages) <= 7_000

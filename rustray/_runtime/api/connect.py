@@ -141,7 +141,7 @@ def init(
           RUSTRAY_TOKEN or RUSTRAY_TOKEN_FILE, and certificates from the folder RUSTRAY_TLS_DIR.
         - a session folder, or the socket of a node.
         - "ssh://[USER@]HOST[:PORT]": a server with an SSH login. This installs RustRay and this program's packages
-          there, and starts a cluster. Options follow as in "ssh://login?on=slurm&max=8". See docs/how-to/ssh.md.
+          there, and starts a cluster. Options follow as in "ssh://login?on=slurm&max=8". See docs/guide/ssh.md.
         - a `distributed.Client`, or a Dask cluster object such as a `SLURMCluster`. It stays open after `shutdown`.
         - "tcp://HOST:PORT" or "tls://HOST:PORT": a Dask scheduler. "dask" starts a Dask cluster on this machine.
         - "ray://HOST:PORT": a Ray cluster. "ray" uses the connection of an earlier `ray.init`, or else RAY_ADDRESS,

@@ -106,7 +106,7 @@ def map(  # noqa: A001
     ----------
     function
         A plain, async or remote function, or a `functools.partial` of one. Async elements overlap in one worker: see
-        docs/how-to/services.md.
+        docs/guide/services.md.
     iterables
         One for each argument. A dict or a groupby gives its values, and the results keep its keys. The points of
         `rustray.grid` are passed as keyword arguments. A generator is read only as fast as its elements finish.
