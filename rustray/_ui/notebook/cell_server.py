@@ -56,6 +56,7 @@ from rustray._runtime.worker.channel import Channel, running
 from rustray._runtime.workspaces.job import RanksJob, item_or_ref
 from rustray._storage.durable.runs import RunStore, StoredRun
 from rustray._ui.notebook.cell_records import CellState, EndedMap, Record, RestoredRecord
+from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS
 from rustray.actor import exit_actor
 from rustray.runtime_context import get_runtime_context
 
@@ -238,7 +239,8 @@ class CellServer:
         job = self._job(cell)
         record = self._cells[cell]
         record.is_background = True
-        record.is_seen = record.ended.is_set()
+        # The variables of a background cell stay until `delivered`, because they do not arrive by themselves.
+        record.is_seen = record.ended.is_set() and job.layout.outputs[1:] != BACKGROUND_OUTPUTS
         if isinstance(job, MapJob):
             job.abandon()
         return job.layout, job.labels

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from rustray.testing import Cluster
+from tests.conftest import folder_until_exit
 from tests.support import run_program, ticks
 from tests.support.notebook import Notebook, Shown
 from tests.support.patient_head import PatientCluster
@@ -42,11 +43,6 @@ def succeed(notebook: Notebook, source: str) -> Shown:
     shown = notebook.run(source)
     assert not shown.error
     return shown
-
-
-def test_the_first_cell(notebook: Notebook) -> None:
-    succeed(notebook, first_example()[1])
-    assert succeed(notebook, "round(_)").value == "500"
 
 
 def test_an_assigned_variable_comes_back(notebook: Notebook) -> None:
@@ -91,6 +87,47 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     Path(files[0]).write_text("y\n10\n")
     assert computed("--cache") == 1
     assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[10.0, 2.0, 3.0]"
+
+
+def test_a_day_with_the_examples(tmp_path: Path) -> None:
+    """This notebook has its own cluster, which stops in the evening."""
+    init, first_cell = first_example()
+    magic, body = example("%%remote --map").split("\n", 1)
+    fixed = f"{magic} --resume --cache\nprint('computing')\n" + body.replace("data.y", "data.iloc[:, 0]")
+    (tmp_path / "data").mkdir()
+    for number, header in enumerate("yYy"):
+        (tmp_path / f"data/run_{number}.csv").write_text(f"{header}\n{number}\n")
+    (tmp_path / "day.ipynb").write_text("{}")
+    environment = {
+        "JPY_SESSION_NAME": str(tmp_path / "day.ipynb"),
+        "RUSTRAY_RUNTIME_DIR": folder_until_exit("rr-"),
+        "RUSTRAY_DATA_DIR": folder_until_exit("rr-"),
+    }
+    beginning = f"%cd {tmp_path}\n{init}\nimport glob, pandas as pd\nfiles = sorted(glob.glob('data/*.csv'))"
+
+    with closing(Notebook(**environment)) as today:
+        succeed(today, beginning)
+        succeed(today, first_cell)
+        assert succeed(today, "round(_)").value == "500"
+        succeed(today, "class Line:\n    def fit(self, X, y):\n        self.slope = y / X")
+        succeed(today, "model, X, y = Line(), 2, 6")
+        succeed(today, example("%%remote -b"))
+        assert succeed(today, "%rustray get\nmodel.slope").value == "3.0"
+        assert "2 of 3 done, 1 failed" in today.run(f"{magic}\n{body}").card
+        today.restart()
+        succeed(today, beginning)
+        assert succeed(today, fixed).text["stdout"].count("computing") == 1
+        succeed(today, "%rustray shutdown")
+
+    with closing(Notebook(**environment)) as tomorrow:
+        listed = succeed(tomorrow, "%load_ext rustray\n%rustray runs").value
+        assert listed.count("fits") == 2 and "AttributeError" in listed
+        assert succeed(tomorrow, "rustray.is_initialized()").value == "False"
+        (tmp_path / "data/run_3.csv").write_text("y\n3\n")
+        succeed(tomorrow, beginning)
+        assert succeed(tomorrow, fixed).text["stdout"].count("computing") == 1
+        assert succeed(tomorrow, "fits.to_pandas()['mean'].tolist()").value == "[0.0, 1.0, 2.0, 3.0]"
+        succeed(tomorrow, "%rustray shutdown")
 
 
 def test_the_card_names_an_element_that_hangs(notebook: Notebook) -> None:
