@@ -121,6 +121,8 @@ class Fingerprint:
         All that the cache compares, and its hash.
     doubt
         The reason why the cache cannot be used, or "".
+    ignored_generators
+        The ids of the random generators that only ignored variables have. The cache does not compare their seeds.
     unhashed
         The names with which `ignore` removes the doubt, or ().
     """
@@ -140,6 +142,7 @@ class Fingerprint:
             whole.identities = for_cache.identities
             _add_subject(whole, subject, options)
         self.parts = for_cache.parts
+        self.ignored_generators = whole.visited_generators() - for_cache.visited_generators()
         self.doubt = listed(list(for_cache.doubts.values()))
         self.unhashed: tuple[str, ...] = ()
         if whole.ignorable.issuperset(map(name_of, for_cache.doubts)):

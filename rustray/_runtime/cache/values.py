@@ -107,6 +107,9 @@ class ValueHasher(ABC):
         self._pickler = _StatePickler(BytesIO(), 5)
         self._forget_values()
 
+    def visited_generators(self) -> set[int]:
+        return {key for key in self._streams if key in self._places}
+
     def _forget_values(self) -> None:
         self.strings: set[str] = set()
         self.doubts: dict[str, str] = {}

@@ -216,7 +216,7 @@ class Reuse:
         addresses = dict(zip(indices, addresses_of(inputs.streams, indices, names), strict=True))
         cached: dict[int, Record] = {}
         with noting(self._state.notes, "The cache is not used"):
-            cached = self._from_cache(addresses, keys)
+            cached = self._from_cache(self._without_ignored_seeds(addresses, names), keys)
         known = self._pieces(Origin.CACHE, cached, inputs)
         earlier: dict[int, Record] = {}
         if self._runs.has_earlier:
@@ -255,6 +255,13 @@ class Reuse:
         if self._watches_files:
             self._saver.chunks.append(inputs)
         return inputs
+
+    def _without_ignored_seeds(self, addresses: dict[int, bytes], names: list[Any]) -> dict[int, bytes]:
+        """A package may have an unseeded generator for its own use, as SymPy has."""
+        if not (ignored := self._fingerprint().ignored_generators):
+            return addresses
+        seeds = [seed for generator, seed in self._splitter.seeds.items() if generator not in ignored]
+        return dict(zip(addresses, addresses_of(ascii(seeds).encode(), addresses, names), strict=True))
 
     def _from_cache(self, addresses: dict[int, bytes], keys: list[Key]) -> dict[int, Record]:
         if self.cache is None or self._saver.cache_keys is None:

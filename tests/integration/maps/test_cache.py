@@ -199,3 +199,11 @@ for settings.GAIN in (5, 1, 5):
     assert rustray.map(lambda x: x * settings.GAIN, [2], cache=True) == [2 * settings.GAIN]
 """
     run_program(program, folder=tmp_path)
+
+
+def test_only_an_ignored_generator_may_have_another_state() -> None:
+    def draw(seed: int) -> Any:
+        source = f"import random\njitter = random.Random()\nrng = random.Random({seed})\n"
+        return call(run(source + DRAW + "jitter.random(), rng.random()")["f"], ignore=["jitter"])
+
+    assert draw(1) == draw(1) != draw(2)
