@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from rustray._base.errors import GetTimeoutError, OptionError, RustRayError
@@ -69,9 +69,11 @@ def _may_mean_earlier_kernel(names: Sequence[str], table: LeftBehind) -> bool:
 
 def _finish(cells: Sequence[BackgroundCell], maps: Sequence[MapState]) -> None:
     """Wait for all this work, also after a failure. Then raise the first error, so that a batch run fails."""
-    steps = [(cell.state, partial(_fetch_cell, cell)) for cell in cells]
+    steps: list[tuple[MapState, Callable[[], object]]] = []
+    steps += [(cell.state, partial(_fetch_cell, cell)) for cell in cells]
+    steps += [(state, partial(_wait_for_map, state)) for state in maps]
     errors = []
-    for state, step in [*steps, *((state, partial(_wait_for_map, state)) for state in maps)]:
+    for state, step in steps:
         try:
             step()
         except RustRayError as error:

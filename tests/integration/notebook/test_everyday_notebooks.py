@@ -49,7 +49,7 @@ def run_notebook(notebook: Notebook, name: str, *magics: str) -> tuple[list[obje
         pytest.param("training", [], marks=pytest.mark.slow),
         pytest.param("pipeline", [], marks=pytest.mark.slow),
         pytest.param("oscillator", [], marks=pytest.mark.slow),
-        pytest.param("figures", ["left"], marks=pytest.mark.slow),
+        pytest.param("figures", ["fig"], marks=pytest.mark.slow),
     ],
 )
 def test_the_output_is_the_same(notebook: Notebook, name: str, named: list[str]) -> None:

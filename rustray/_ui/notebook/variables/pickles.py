@@ -7,7 +7,7 @@ import io
 import os
 import pickle
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextvars import ContextVar
 from types import FunctionType, SimpleNamespace
 from typing import Any
@@ -79,10 +79,14 @@ class _Pickler(ByValuePickler):
 class _ReferringPickler(_Pickler):
     """Writes a number in place of some objects. It is slower, because it looks at each object."""
 
+    candidates: Collection[int]
     numbers: dict[int, int]
+    """The number of each of the `candidates` that the pickle refers to. Both have the ids of objects."""
 
     def persistent_id(self, value: object) -> int | None:
-        return self.numbers.get(id(value))
+        if id(value) not in self.candidates:
+            return None
+        return self.numbers.setdefault(id(value), len(self.numbers))
 
 
 class _ReferringUnpickler(pickle.Unpickler):
@@ -101,22 +105,24 @@ class Writer:
 
     def bundle(self, names: Sequence[str], originals: Sequence[Part] = (), *, allows_gpu: bool) -> Bundle:
         """Pickle variables together. The notebook has the `originals`. Raises OnGpu, or any error of pickle."""
-        originals = [part for part in originals if place_of(part)]
-        objects = [part.value for part in originals]
-        item, pickler = self._dump({name: self._space[name] for name in names}, objects, allows_gpu)
+        by_id = {id(part.value): part for part in originals if place_of(part)}
+        item, pickler = self._dump({name: self._space[name] for name in names}, by_id, allows_gpu)
         bundle = Bundle(tuple(names), item, frozenset(pickler.reads), is_on_gpu=pickler.is_on_gpu)
-        if not originals:
+        if not isinstance(pickler, _ReferringPickler):
             return bundle
-        copies, pickler = self._dump(objects, [], allows_gpu)
-        places = list(filter(None, map(place_of, originals)))
+        # The notebook need not find the parts inside these. It may lack some, such as the cached views of a graph.
+        used = [by_id[key] for key in pickler.numbers]
+        copies, pickler = self._dump([part.value for part in used], [], allows_gpu)
+        places = list(filter(None, map(place_of, used)))
         return bundle._replace(places=places, copies=copies, reads=bundle.reads | pickler.reads)
 
-    def _dump(self, value: object, referred: list[object], allows_gpu: bool) -> tuple[Item, _Pickler]:
+    def _dump(self, value: object, referred: Collection[int], allows_gpu: bool) -> tuple[Item, _Pickler]:
         file = io.BytesIO()
         pickler: _Pickler
         if referred:
             pickler = _ReferringPickler(file, self._space, allows_gpu=allows_gpu)
-            pickler.numbers = {id(part): number for number, part in enumerate(referred)}
+            pickler.candidates = referred
+            pickler.numbers = {}
         else:
             pickler = _Pickler(file, self._space, allows_gpu=allows_gpu)
         with collecting() as refs:
