@@ -26,7 +26,10 @@ SHARING = "the order of keys, or the sharing of an object between variables"
 """This part changes together with many others. So a message names it only if it is the only difference."""
 MAPPED = "\nmapped"
 """The end of the part for the mapped function."""
+SOURCES = "the module ", "the package "
+"""The beginnings of the parts for the source of local modules."""
 MAX_TITLES = 8
+_WAS_IGNORED = "\nwas ignored"
 _IN = "\nmember of "
 
 
@@ -74,12 +77,16 @@ class Ignore:
                 raise OptionError(
                     f'ignore needs names as strings, such as ["args.resume"], but it got {type_text(name)}.'
                 )
-        return cls(tuple(sorted(set(option))))
+        return cls(tuple(sorted(set(map(str, option)))))
 
     def covers(self, part: str) -> bool:
         if not (self.names and (name := name_of(part))):
             return False
         return any(parent in self.names for parent in with_parents(name))
+
+    def marks(self) -> dict[str, bytes]:
+        """Return further parts for a saved run. It may contain reused values, for which these names were different."""
+        return {f"`{name}`{_WAS_IGNORED}": b"" for name in self.names}
 
     def applied_to(self, parts: Parts) -> Parts:
         return {part: digest for part, digest in parts.items() if not self.covers(part)}
@@ -123,12 +130,14 @@ def differences(before: Parts, now: Parts) -> list[str]:
     if not reasons:
         reasons += [f"{title_of(part)} is new" for part in now if part not in before]
         reasons += [f"{title_of(part)} is no longer used" for part in before if part not in now]
+        reasons = [reason for reason in reasons if reason.startswith(SOURCES)] or reasons
     return list(dict.fromkeys(reasons))
 
 
 def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Verdict:
     """Compare the variables of an earlier run with the present ones, for `resume`."""
     parts = differing(ignore.applied_to(before), ignore.applied_to(now))
+    parts += [part for part in ignore.applied_to(before) if part.endswith(_WAS_IGNORED) and part not in now]
     if not parts:
         return SAME
     changes = []
@@ -136,7 +145,9 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
     for part in parts:
         old = before.get(part, b"")
         new = now.get(part, b"")
-        if NOT_HASHED in (old[OUTSIDE], new[OUTSIDE]):
+        if part.endswith(_WAS_IGNORED):
+            doubts.append(f"the earlier run has ignored {title_of(part)}")
+        elif NOT_HASHED in (old[OUTSIDE], new[OUTSIDE]):
             doubts.append(f"{title_of(part)} cannot be compared")
         elif old != new and old[OUTSIDE] == new[OUTSIDE]:
             doubts.append(f"{title_of(part)} differs inside an object of a library")
@@ -153,6 +164,12 @@ def names_for(parts: Iterable[str]) -> tuple[str, ...]:
     names = set(map(name_of, parts))
     if "" in names:
         return ()
+    return fewest_names(names)
+
+
+def fewest_names(wanted: Iterable[str]) -> tuple[str, ...]:
+    """Return a short list that covers these names. Many attributes or keys become the name of their variable."""
+    names = set(wanted)
     while len(names) > MAX_TITLES and (depth := max(name.count(".") for name in names)):
         names = {".".join(name.split(".")[:depth]) for name in names}
     return tuple(sorted(name for name in names if names.isdisjoint(with_parents(name)[1:])))

@@ -93,7 +93,7 @@ def observations() -> list[Observation]:
 
 @patches.once
 def _install() -> None:
-    """A hook cannot be removed, and it slows some libraries down. So only a map or `per_worker` installs it."""
+    """A hook cannot be removed, and it slows some libraries down. So it is installed at its first use."""
     patches.listen(_EVENTS, _on_event)
     report_file_events(_on_event)
 

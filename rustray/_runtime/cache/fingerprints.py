@@ -115,12 +115,14 @@ class Fingerprint:
 
     Attributes
     ----------
-    variables, strings, identities, ignorable
-        See `PartHasher`. They do not depend on `ignore`, because a later run may ignore other names.
+    variables, strings, identities, ignorable, cached_properties
+        See `PartHasher`. `ignore` removes nothing from them, because a later run may ignore other names.
     parts, digest
         All that the cache compares, and its hash.
     doubt
         The reason why the cache cannot be used, or "".
+    ignored_generators
+        The ids of the random generators that only ignored variables have. The cache does not compare their seeds.
     unhashed
         The names with which `ignore` removes the doubt, or ().
     """
@@ -140,12 +142,14 @@ class Fingerprint:
             whole.identities = for_cache.identities
             _add_subject(whole, subject, options)
         self.parts = for_cache.parts
+        self.ignored_generators = whole.visited_generators() - for_cache.visited_generators()
         self.doubt = listed(list(for_cache.doubts.values()))
         self.unhashed: tuple[str, ...] = ()
         if whole.ignorable.issuperset(map(name_of, for_cache.doubts)):
             self.unhashed = names_for(for_cache.doubts)
-        self.variables = whole.variables
+        self.variables = whole.variables | subject.ignore.marks()
         self.ignorable = whole.ignorable
+        self.cached_properties = whole.cached_properties
         self.identities = whole.identities
         self.strings: Collection[str] = whole.strings
         if self._declared is not None:

@@ -12,7 +12,7 @@ from rustray._base.system.files import is_virtual
 from rustray._runtime.cache.stamps import FOLDER, MISSING, Entry, Folder, Paths, Stamp, Use, is_data
 
 _FEW_STRINGS = 100
-_LIKE_PATH = re.compile(r"(?!/\*)\S*(/|\.[A-Za-z])\S*")
+_LIKE_PATH = re.compile(r"(?!/[*?\[])\S*(/|\.[A-Za-z])\S*")
 _FIELD = re.compile(r"[{%*?\[]")
 """The start of the part that varies in a template or a pattern."""
 _ENDING = re.compile(r"(?:[^/\s]*(?:\}|%\d*[ds]))?((?:[_-][\w-]*)?(?:\.[A-Za-z]\w*)+)")

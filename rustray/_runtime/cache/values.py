@@ -56,7 +56,7 @@ _DATA = "numpy.", "pandas.", "polars.", "pyarrow.", "scipy.sparse.", "torch.Tens
 """The inside of these classes is the user's data. After a change in it, resume computes without asking."""
 _WITHOUT_STATE = frozenset(
     {
-        *("_abc._abc_data", "_thread.lock", "_thread.RLock", "os._Environ"),
+        *("_abc._abc_data", "_thread._local", "_thread.lock", "_thread.RLock", "os._Environ"),
         *("xarray.backends.locks.CombinedLock", "xarray.backends.locks.SerializableLock"),
     }
 )
@@ -106,6 +106,9 @@ class ValueHasher(ABC):
         self._streams = streams
         self._pickler = _StatePickler(BytesIO(), 5)
         self._forget_values()
+
+    def visited_generators(self) -> set[int]:
+        return {key for key in self._streams if key in self._places}
 
     def _forget_values(self) -> None:
         self.strings: set[str] = set()
@@ -421,6 +424,8 @@ def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:
         return value.cls_var_name, value.func, value.shim, value.info
     if name == "pydantic.type_adapter.TypeAdapter":  # its schema has such addresses too
         return value._type, value._config
+    if name in ("weakref.WeakKeyDictionary", "weakref.WeakValueDictionary"):  # they cannot be pickled
+        return tuple(value.items())
     if name == PER_WORKER:
         return (value.recipe,)
     if name == "numba.core.registry.CPUDispatcher":  # it has a random identity

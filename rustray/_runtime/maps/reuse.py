@@ -19,7 +19,7 @@ from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.ipykernel import is_interactive
 from rustray._runtime.cache.baselines import Baselines, Continued
-from rustray._runtime.cache.comparison import differences, group_of, listed
+from rustray._runtime.cache.comparison import differences, fewest_names, group_of, listed
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject
 from rustray._runtime.cache.ignoring import changes_to_itself, check_names, option_text
@@ -130,12 +130,15 @@ class Reuse:
 
     def _open_cache(self) -> None:
         fingerprint = self._fingerprint()
-        if fingerprint.doubt:
-            advice = self._ignore_advice("If the values do not depend on this", fingerprint.unhashed)
-            self._state.notes[f"The cache is not used: {fingerprint.doubt}.{advice}"] = None
-            return
         recorder = self._saver.recorder
         before = ResultTable(recorder.store).other_parts(recorder.name, fingerprint.digest)
+        if fingerprint.doubt:
+            names = fingerprint.unhashed
+            if names and before:  # a first local call may have made other changes too
+                names = fewest_names([*names, *changes_to_itself(before, fingerprint)])
+            advice = self._ignore_advice("If the values do not depend on this", names)
+            self._state.notes[f"The cache is not used: {fingerprint.doubt}.{advice}"] = None
+            return
         if before and before != fingerprint.parts:
             self._state.notes[f"Not from the cache: {self._reason_for_miss(before)}"] = None
         self.cache = recorder
@@ -153,7 +156,7 @@ class Reuse:
     def _ignore_advice(self, condition: str, names: Sequence[str]) -> str:
         if not names:
             return ""
-        option = option_text([*self.subject.ignore.names, *names], is_cell=self._is_cell)
+        option = option_text(dict.fromkeys([*self.subject.ignore.names, *names]), is_cell=self._is_cell)
         return f" {condition}, use {option}."
 
     def _open_runs(self) -> Verdict:
@@ -213,7 +216,7 @@ class Reuse:
         addresses = dict(zip(indices, addresses_of(inputs.streams, indices, names), strict=True))
         cached: dict[int, Record] = {}
         with noting(self._state.notes, "The cache is not used"):
-            cached = self._from_cache(addresses, keys)
+            cached = self._from_cache(self._without_ignored_seeds(addresses, names), keys)
         known = self._pieces(Origin.CACHE, cached, inputs)
         earlier: dict[int, Record] = {}
         if self._runs.has_earlier:
@@ -227,8 +230,8 @@ class Reuse:
             earlier = self._from_given(indices, read.shown, set(cached))
             known += self._pieces(Origin.RESUMED, earlier, inputs)
         if known and (ignored := self.subject.ignore.names):
-            names = ", ".join(f"`{name}`" for name in ignored)
-            self._state.notes[f"Saved values are used without comparing {names}."] = None
+            quoted = ", ".join(f"`{name}`" for name in ignored)
+            self._state.notes[f"Saved values are used without comparing {quoted}."] = None
         rest = [index for index in indices if index not in cached and index not in earlier]
         items = [read.items[index - indices.start] for index in rest]
         chunk = Chunk(read.labels, known, rest, items, read.is_plain)
@@ -252,6 +255,13 @@ class Reuse:
         if self._watches_files:
             self._saver.chunks.append(inputs)
         return inputs
+
+    def _without_ignored_seeds(self, addresses: dict[int, bytes], names: list[Any]) -> dict[int, bytes]:
+        """A package may have an unseeded generator for its own use, as SymPy has."""
+        if not (ignored := self._fingerprint().ignored_generators):
+            return addresses
+        seeds = [seed for generator, seed in self._splitter.seeds.items() if generator not in ignored]
+        return dict(zip(addresses, addresses_of(ascii(seeds).encode(), addresses, names), strict=True))
 
     def _from_cache(self, addresses: dict[int, bytes], keys: list[Key]) -> dict[int, Record]:
         if self.cache is None or self._saver.cache_keys is None:

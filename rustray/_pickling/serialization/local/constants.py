@@ -61,9 +61,8 @@ def _text_of(value: Any, edited: Collection[Node] = ()) -> str | None:
         else:
             public = {name: inner for name, inner in node.state.attributes.items() if name[:1] != "_"}
             items = node.state.items
-            if isinstance(
-                items, dict
-            ):  # a table for look-ups is often made from a set, and its order is of no use
+            # A table for look-ups is often made from a set, and its order rarely matters.
+            if isinstance(items, dict):
                 items = {key: items[key] for key in sorted(items, key=describe_leaf)}
             parts += node.state._replace(attributes=public, items=items).parts()
     return ascii(texts)
@@ -121,7 +120,8 @@ def report_differences(described: bytes, value: Any, cell: CodeType | None) -> N
     function = value
     if type(value) is functools.partial:
         function = value.func
-    search = hash((described, cell or getattr(function, "__code__", id(type(function)))))
+    code = cell or getattr(function, "__code__", None)
+    search = hash((described, code, id(type(function))))
     if search in _searched:
         return
     _searched.add(search)
@@ -139,7 +139,7 @@ def report_differences(described: bytes, value: Any, cell: CodeType | None) -> N
         owner = modules.recorded[module].module
         imported = _imported_variables(module)[name]
         is_unchanged = modules.variables_of(owner).get(name) is imported and _text_of(imported, edited)
-        if is_unchanged and reach.may_read_variable(owner, name):
+        if is_unchanged and reach.seems_to_read(owner, name):
             names.append(f"{module}.{name}")
     if names:
         notes.send(ModuleNote(notes.other_constants_text(names), topics=names, is_advice=True))
