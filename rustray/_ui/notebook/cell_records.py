@@ -199,7 +199,7 @@ class RestoredRecord(Record):
         refs = []
         for result in loaded.results:
             if isinstance(result, Item):
-                buffers = list(map(memoryview, result.buffers))
+                buffers = [memoryview(buffer) for buffer in result.buffers]
                 refs.append(session.writer.put_pickled(Packed(result.pickle, buffers, [])))
             else:
                 refs.append(session.objects.add_error(result))
