@@ -14,8 +14,8 @@ CELLS = "rustray_cells"
 """The name of the notebook variable."""
 MAX_NAMED_CELLS = 100
 """The maximum number of cells. The oldest are removed first."""
-MAX_UNNAMED_BYTES = 256 << 20
-"""The limit for the values of earlier maps that have only a number as their name, such as "cell_7"."""
+MAX_UNNAMED_FAILURES = 3
+"""The user has no variable to delete for such a map, and its inputs and values may be large."""
 
 
 class NamedCells(MutableMapping[str, Any]):
@@ -28,6 +28,7 @@ class NamedCells(MutableMapping[str, Any]):
     def __init__(self) -> None:
         self._kept: dict[str, Any] = {}
         self._borrowed: WeakValueDictionary[str, Any] = WeakValueDictionary()
+        self._unnamed_failures: list[str] = []
 
     def __getitem__(self, name: str) -> Any:
         try:
@@ -40,7 +41,6 @@ class NamedCells(MutableMapping[str, Any]):
 
     def __setitem__(self, name: str, given: object) -> None:
         self.pop(name, None)
-        self._remove_large_maps()
         self._kept[name] = given
         while len(self._kept) > MAX_NAMED_CELLS:
             del self._kept[next(iter(self._kept))]
@@ -68,17 +68,11 @@ class NamedCells(MutableMapping[str, Any]):
             for variable in variables:
                 vars(variable)["_results_of_cell"] = results
 
-    def _remove_large_maps(self) -> None:
-        total = 0
-        for name, results in reversed(list(self._kept.items())):
-            if (
-                re.fullmatch(r"cell_\d+", name)
-                and isinstance(results, MapResults)
-                and results._state.has_ended
-            ):
-                total += results._state.result_bytes
-                if total > MAX_UNNAMED_BYTES:
-                    del self._kept[name]
+    def note_unnamed_failure(self, name: str) -> None:
+        """Let a failed or stopped map with a name such as "cell_7" replace the oldest such map."""
+        self._unnamed_failures.append(name)
+        if len(self._unnamed_failures) > MAX_UNNAMED_FAILURES:
+            self.pop(self._unnamed_failures.pop(0), None)
 
 
 def named_cells(space: dict[str, object]) -> NamedCells:

@@ -71,6 +71,8 @@ Usage = dict[tuple[str, str], int]
 """By the owner and the kind of a resource."""
 ALLOWANCES = {"MiB": 12, "descriptors": 6, "threads": 4, "processes": 2, "stored MiB": 4, "files": 0}
 """Allocators, pools and idle workers vary this much."""
+HISTORY_BYTES = 8 << 10
+"""For each cell, IPython and the list of runs keep some text. One leaked `Blob` in a round is ten times as much."""
 
 
 class Lab:
@@ -133,12 +135,14 @@ class Lab:
         usage["the store", "stored MiB"] = int(stored) // MIB
         return usage
 
-    def check_flat(self, before: Usage) -> None:
+    def check_flat(self, before: Usage, cells: int = 0) -> None:
+        allowances = ALLOWANCES | {"MiB": ALLOWANCES["MiB"] + cells * HISTORY_BYTES // MIB}
+
         def growth() -> dict[tuple[str, str], tuple[int, int]]:
             now = self.usage()
             common = before.keys() & now.keys()
             return {
-                key: (before[key], now[key]) for key in common if now[key] > before[key] + ALLOWANCES[key[1]]
+                key: (before[key], now[key]) for key in common if now[key] > before[key] + allowances[key[1]]
             }
 
         try:
@@ -178,13 +182,18 @@ def test_a_kernel_gives_back_what_the_user_has_dropped(lab: Lab, tmp_path: Path)
 
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
-def test_two_thousand_cells_fifty_programs_and_ten_restarts(lab: Lab, tmp_path: Path) -> None:
+def test_two_thousand_cells(lab: Lab) -> None:
     steps = ROUND + SLOW_STEPS
     lab.work(steps, rounds=30)
     before = lab.usage()
     lab.work(steps, rounds=140)
-    lab.check_flat(before)
+    lab.check_flat(before, cells=140 * len(steps))
 
+
+@pytest.mark.slow
+@pytest.mark.timeout(3600)
+def test_fifty_programs_and_ten_restarts(lab: Lab, tmp_path: Path) -> None:
+    lab.work(ROUND, rounds=2)
     before = lab.usage()
     for number in range(50):
         run_program(PROGRAM, lab.name, str(number), folder=tmp_path)

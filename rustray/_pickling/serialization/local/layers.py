@@ -6,6 +6,7 @@ then return to their baseline as a whole, because a package may break if only so
 """
 
 from __future__ import annotations
+from rustray._base.system.memory import without_garbage_collection
 
 import contextlib
 import gc
@@ -117,19 +118,15 @@ class ReferenceUnpickler(pickle.Unpickler):
     def read(self) -> Any:
         """Raises DeserializationError."""
         # With many small containers, the garbage collector would double the time. It can free none of them.
-        was_collecting = gc.isenabled()
-        gc.disable()
         try:
-            return self.load()
+            with without_garbage_collection():
+                return self.load()
         except (MemoryError, DeserializationError):
             raise
         except Exception as error:
             if self.unplaced:  # for example, it is the class of an object
                 self.unplaced[0].fail()
             raise serialization.deserialization_error(error) from error
-        finally:
-            if was_collecting:
-                gc.enable()
 
 
 @dataclass(eq=False)
