@@ -6,10 +6,8 @@ then return to their baseline as a whole, because a package may break if only so
 """
 
 from __future__ import annotations
-from rustray._base.system.memory import without_garbage_collection
 
 import contextlib
-import gc
 import os
 import pickle
 import sys
@@ -20,6 +18,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from rustray._base.errors import DeserializationError
+from rustray._base.system.memory import without_garbage_collection
 from rustray._pickling import serialization
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
