@@ -49,9 +49,10 @@ def test_variables_come_back_or_stay_behind(notebook: Notebook) -> None:
     notebook.run("rows = []\nclass Weights(list):\n    def __dlpack_device__(self): return 2, 0")
     for size in (1, 200_000):
         shown = notebook.run(f"%%remote\nsize = {size}\nrows.append(1)\nweights = Weights([bytes(size)])")
-        assert "%rustray get rows weights" in shown.text["stderr"], shown
+        assert "%rustray get weights" in shown.text["stderr"], shown
         assert notebook.run("%%remote\nlen(weights[0])").value == str(size)
         assert notebook.run("%rustray get weights\nlen(weights[0]) == size").value == "True"
+    assert notebook.run("rows").value == "[1, 1]"
 
 
 def test_a_loop_shows_its_progress(notebook: Notebook) -> None:
