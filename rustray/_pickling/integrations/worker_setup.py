@@ -37,7 +37,6 @@ def install(
     send_record: Callable[[str], bool],
     current_task: Callable[[], object],
     is_in_map: Callable[[], bool],
-    import_joblib_backend: Callable[[], ModuleType],
 ) -> None:
     """Call this in each worker and warm zygote. `host` describes the parameters."""
     host.is_worker = True
@@ -45,7 +44,6 @@ def install(
     host.current_task = current_task
     host.is_in_map = is_in_map
     host.send_record = send_record
-    host.import_joblib_backend = import_joblib_backend
     for name, value in _VARIABLES.items():
         if name not in os.environ:
             patches.set_item("os.environ", os.environ, name, value)

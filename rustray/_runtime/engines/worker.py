@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import contextlib
 import gc
+import importlib
 import itertools
 import math
 import os
@@ -25,6 +26,7 @@ from rustray._base.wire.messages.queries import ReadLine
 from rustray._base.wire.messages.specs import Position
 from rustray._base.wire.messages.tasks import Failure, InStore, TaskAnswer
 from rustray._pickling import serialization
+from rustray._pickling.integrations import host
 from rustray._pickling.integrations.logging import save_loggers
 from rustray._pickling.serialization import copies
 from rustray._pickling.serialization.local import importer, layers
@@ -115,6 +117,7 @@ class EngineWorker:
         set_current(session)
         session.start(0.0)
         self.output.install()
+        host.import_joblib_backend = lambda: importlib.import_module("rustray.util.joblib")
         session.process_context = ProcessContext()
         self._files = UnsyncedFiles(engine.name)
         session.objects.futures.on_created = self._note_future

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import codecs
 import contextlib
-import importlib
 import io
 import os
 import socket
@@ -226,7 +225,6 @@ class TaskOutput:
             send_record=self.log,
             current_task=running.get,
             is_in_map=self._is_in_map,
-            import_joblib_backend=lambda: importlib.import_module("rustray.util.joblib"),
         )
 
     def _is_in_map(self) -> bool:

@@ -10,6 +10,7 @@ import contextlib
 import faulthandler
 import functools
 import gc
+import importlib
 import os
 import pickle
 import socket
@@ -47,6 +48,7 @@ from rustray._base.wire.messages.tasks import (
     UseFunction,
 )
 from rustray._base.wire.page import LeasePage
+from rustray._pickling.integrations import host
 from rustray._pickling.integrations.multiprocessing import name_process
 from rustray._pickling.integrations.settings.task_settings import task_settings
 from rustray._pickling.serialization import copies
@@ -224,6 +226,7 @@ class Worker:
         kept_failures.worker = self._session.client
         os.register_at_fork(after_in_child=self._abandon)
         self._output.install()
+        host.import_joblib_backend = lambda: importlib.import_module("rustray.util.joblib")
         self._session.process_context = ProcessContext()
         info = self._session.info
         self._state = ProcessState(
