@@ -152,16 +152,17 @@ def _has_cells(notebook: str) -> bool:
 
 def _bind_variables(shell: InteractiveShell, label: str, cell: AttachedCell) -> None:
     """Assign the variables of a cell that the notebook does not have, as soon as the cell has ended."""
-    threads = []
+    refs = cast("Sequence[ObjectRef]", cell.results)
+    table = left_behind(shell.user_ns)
     if cell.state.wanted == BACKGROUND_OUTPUTS:
         if cell.results:
-            refs = cast("Sequence[ObjectRef]", cell.results)
-            table = left_behind(shell.user_ns)
             waiting = BackgroundCell(label, cell.card.state, refs, cell.release, assigned=set(table.groups()))
             table.add_background(waiting)
             if waiting.state.has_ended and not waiting.names():
                 cell.release()
-    elif cell.state.wanted == OUTPUTS:
+        return
+    threads = []
+    if cell.state.wanted == OUTPUTS:
         if cell.results:
             arguments = shell, cell.state.name, *cell.results[1:]
             threads.append(threading.Thread(target=_bind_returned, args=arguments, daemon=True))
@@ -175,6 +176,8 @@ def _bind_variables(shell: InteractiveShell, label: str, cell: AttachedCell) -> 
         thread.start()
         if cell.state.ended is not None:
             thread.join()  # so that the next notebook cell finds the value
+    if refs and cell.state.ended is None and not cell.state.mapped:
+        table.add_background(BackgroundCell(label, cell.card.state, refs[:1], arrivals=threads))
 
 
 def _bind_returned(shell: InteractiveShell, cell: str, returned: ObjectRef, stored: ObjectRef) -> None:

@@ -120,7 +120,7 @@ def _run(
     if loops and wanted:
         name = options.get("name", wanted[0])
     else:
-        name = options.get("name", f"cell_{number}")
+        name = options.get("name", _default_name(shell, number))
     repeat = functools.partial(_repeat, shell, options.copy(), body)
     options.pop("workspace", None)
     is_repeat = options.pop("is_repeat", False)
@@ -153,6 +153,17 @@ def _run(
     if "name" in options and not (loops or options.get("background")):
         named_cells(shell.user_ns)[name] = value
     return value
+
+
+def _default_name(shell: InteractiveShell, number: int) -> str:
+    """A run replaces the background cell of its name. But cell numbers repeat after a restart, and in a loop."""
+    taken = {cell.name for cell in left_behind(shell.user_ns).background()}
+    name = f"cell_{number}"
+    count = 1
+    while name in taken:
+        count += 1
+        name = f"cell_{number}_{count}"
+    return name
 
 
 def _prepare_workspace(options: CellOptions) -> Prepared:

@@ -7,9 +7,12 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from IPython.display import display
+
 from rustray._base.errors import GetTimeoutError, OptionError, RustRayError
 from rustray._base.model.option_checks import suggestion
 from rustray._runtime.api import core
+from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.console.tracebacks import running_shell
 from rustray._runtime.maps.records import Status
 from rustray._runtime.maps.results import MapResults
@@ -38,8 +41,8 @@ def get(names: Sequence[str] = (), workspace: str = "") -> None:
             raise OptionError("%rustray get -w needs the names of the variables to fetch.")
         _fetch_variables(names, workspace)
         return
-    if _may_mean_earlier_kernel(names, table):
-        attach()
+    if _may_mean_earlier_kernel(names, table) and (attached := attach()):
+        display(attached)
     cells = table.background()
     maps = sorted(background_maps, key=lambda state: state.started)
     if names:
@@ -102,8 +105,11 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
     shell = running_shell()
     table = left_behind(shell.user_ns)
     _wait(cell.state)
+    for thread in cell.arrivals:
+        thread.join()
     if not cell.state.done:
         table.remove_background(cell.name)
+        cell.release()  # otherwise the next kernel would raise this error again
         if cell.state.report.status is Status.TIMED_OUT:
             raise GetTimeoutError(f"%%remote --timeout: {cell.name} was stopped at its time limit.")
         core.get(cell.refs[0])  # raises the error of the cell
@@ -171,6 +177,8 @@ def _workspace_with(name: str, chosen: str, table: LeftBehind) -> str:
         problem = f"several workspaces have `{name}`: {', '.join(owners)}. Choose one with -w NAME."
     elif advice := table.advice(name):
         problem = advice
+    elif isinstance(running_shell().user_ns.get(name), ObjectRef | MapResults):
+        problem = f"`{name}` is already in the notebook. To wait for its value: rustray.get({name})"
     else:
         known = set(table.groups()).union(*variables.values(), *table.waiting().items())
         problem = f"no cell has left `{name}` behind, and no workspace has it.{suggestion(name, known)}"

@@ -261,7 +261,19 @@ RUSTRAY.add_command(
 )
 RUSTRAY.add_command("help", RUSTRAY.print_help, "List the commands.", python="help(rustray)")
 
-WITHOUT_CLUSTER = ("init", "attach", "adopt", "stop", "store", "cache", "runs", "logs", "shutdown", "help")
+WITHOUT_CLUSTER = (
+    "init",
+    "attach",
+    "get",
+    "adopt",
+    "stop",
+    "store",
+    "cache",
+    "runs",
+    "logs",
+    "shutdown",
+    "help",
+)
 """Commands that also work if the notebook is not connected."""
 
 

@@ -83,6 +83,23 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
     wait_for_end(server)
 
 
+def test_get_alone_waits_for_the_cells_of_the_previous_kernel(tmp_path: Path) -> None:
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.run(OPEN)
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run("%%remote -b\nbad = 1 / 0")
+        assert "ZeroDivisionError" in notebook.run("%rustray get").error
+        notebook.run("%%remote -b -o model\ngate.wait()\nmodel = [1]")
+        notebook.start("%%remote\ngate.wait()\nscore = 2")
+        gate.wait_for_waiters(2)
+        notebook.restart()
+        cell = notebook.start("%load_ext rustray\n%rustray get\nmodel, score")
+        notebook.read(lambda _message: bool(notebook.shown[cell].cards))
+        gate.open()
+        shown = notebook.finish(cell)
+        assert shown.value == "([1], 2)", shown.error
+
+
 def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
     notebook = Notebook()
     try:

@@ -325,6 +325,18 @@ def test_get_waits_for_all_work_and_raises_its_error(cells: Cells, options: str)
     cells.value("%rustray get")
 
 
+def test_get_forgets_a_failed_map_that_has_run_again(cells: Cells) -> None:
+    cells.value("%%remote -b --map 'i in [0]' -o fits\n1 / i")
+    assert cells.run("failed = fits\nfailed.wait()").kind == "MapError"
+    cells.value("%%remote --map 'i in [0]' -o fits\ni")
+    cells.value("%rustray get")
+
+
+def test_background_cells_with_the_same_number_keep_their_variables(cells: Cells) -> None:
+    cells.value("for name in 'ab': get_ipython().run_cell_magic('remote', '-b', f'{name} = 1')")
+    assert cells.value("%rustray get\na, b") == "(1, 1)"
+
+
 def test_large_values_stay_behind_until_they_are_assigned(cells: Cells) -> None:
     cells.value("import numpy as np\nfrom rustray.util import state\nb = None\ndef size(): return len(b)")
     note = cells.note("%%remote\na, b, c = (np.zeros(n * 10**6, 'u1') for n in (50, 51, 52))\nsmall = [1]")

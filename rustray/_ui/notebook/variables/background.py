@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from threading import Thread
 from types import ModuleType
 
 from rustray._runtime.client.objects import ObjectRef
@@ -27,7 +28,7 @@ def waiting_names(state: MapState, expected: Iterable[str]) -> list[str]:
 
 @dataclass(eq=False)
 class BackgroundCell:
-    """A cell with `-b` and without `--map`.
+    """A cell with `-b` and without `--map`. A running cell of an earlier kernel counts too.
 
     Attributes
     ----------
@@ -45,6 +46,8 @@ class BackgroundCell:
         The variables that the notebook has assigned or deleted since.
     inherited
         The variables of `before` whose values have since arrived from an older background cell.
+    arrivals
+        The threads with which `%rustray attach` assigns variables that do not wait for `%rustray get`.
     """
 
     name: str
@@ -56,6 +59,7 @@ class BackgroundCell:
     digests: dict[str, object] = field(default_factory=dict)
     assigned: set[str] = field(default_factory=set)
     inherited: set[str] = field(default_factory=set)
+    arrivals: Sequence[Thread] = ()
     session: Session | None = field(default_factory=current_or_none)
 
     @property

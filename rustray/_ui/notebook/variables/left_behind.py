@@ -120,7 +120,8 @@ class LeftBehind:
     def background(self) -> list[BackgroundCell]:
         """Return the cells for which `%rustray get` has something to do, the oldest first."""
         for cell in list(self._background.values()):
-            is_complete = cell.state.is_success and not cell.returns_variables
+            is_arriving = any(thread.is_alive() for thread in cell.arrivals)
+            is_complete = cell.state.is_success and not (cell.returns_variables or is_arriving)
             if is_complete or cell.session is not current_or_none():
                 self.remove_background(cell.name)
         return sorted(self._background.values(), key=lambda cell: cell.state.started)
