@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -108,6 +109,9 @@ class RunInfo:
         if self._on_disk is not None:
             loaded = self._on_disk.access(partial(_load, self._on_disk.stored))
             if loaded.results or (run.kind == "map" and (loaded.report.pieces or run.is_active)):
+                # A part of the values must not look like all of them.
+                if run.kind == "map" and loaded.missing_note:
+                    sys.stderr.write(f"{self.name}: {loaded.missing_note}\n")
                 return loaded
         if run.is_active:
             raise RustRayError(f"{self.name} has not saved any values yet. Call rustray.runs() again later.")

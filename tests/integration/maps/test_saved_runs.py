@@ -91,12 +91,22 @@ def test_the_disk_never_fails_a_map(monkeypatch: pytest.MonkeyPatch, is_full: bo
     )
 
 
-def test_a_long_success_keeps_some_values_but_is_not_resumed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_success_keeps_some_values_but_is_not_resumed(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr(saver, "LONG_S", 0.0)
     monkeypatch.setattr(saver, "FINISHED_BYTES", 2.5 * MB)
     sweep(f"bytes({MB})", range(5), max_rate=1000)
     assert rustray.runs("f")[0].results == [bytes(MB)] * 2
+    assert "f: Only 2 of its 5 ended elements are on the disk." in capsys.readouterr().err
     assert sweep("-1", range(5), resume=True) == [-1] * 5
+
+
+def test_a_quick_repair_of_a_long_run_keeps_its_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(saver, "LONG_S", 0.9)
+    sweep("__import__('time').sleep(0.5) or 6 // x")
+    sweep("-1", resume=True)
+    assert rustray.runs("f")[0].results == [6, 3, -1]
 
 
 def test_cache_with_resume_keeps_its_run_while_the_code_is_the_same() -> None:

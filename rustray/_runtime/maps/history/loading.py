@@ -17,7 +17,7 @@ from rustray._storage.durable.runs import RELEASED, VALUES, RunStore, StoredRun
 class LoadedRun(NamedTuple):
     """`labels` and `report` are as in a `MapJob`. An input without a saved element has the label None.
 
-    `results` is described at `segments.RESULTS`.
+    `results` is described at `segments.RESULTS`. `missing_note` is "" unless an ended run lacks some of its values.
     """
 
     layout: Layout
@@ -25,6 +25,7 @@ class LoadedRun(NamedTuple):
     report: Report
     results: Sequence[Item | bytes]
     output: list[Printed]
+    missing_note: str
 
 
 def waiting_runs(notebook: str, store: RunStore) -> list[StoredRun]:
@@ -71,14 +72,15 @@ def load_run(stored: StoredRun) -> LoadedRun:
     status = Status[stored.state.status]
     notes = list(stored.state.details.notes)
     saved = sum(len(piece.indices) for piece in pieces)
+    missing_note = ""
     if saved < run.done + run.failed and status is not Status.RUNNING:
-        notes.append(f"Only {saved:,} of its {run.done + run.failed:,} ended elements are on the disk.")
+        missing_note = f"Only {saved:,} of its {run.done + run.failed:,} ended elements are on the disk."
+        notes.append(missing_note)
         status = Status.STOPPED
     if status is Status.RUNNING:
         status = Status.STOPPED
-    return LoadedRun(
-        _layout(stored), _chunks(labels, rows), Report(status, pieces, notes=notes), results, output
-    )
+    report = Report(status, pieces, notes=notes)
+    return LoadedRun(_layout(stored), _chunks(labels, rows), report, results, output, missing_note)
 
 
 def _piece(segment: Segment, positions: list[int]) -> Piece:

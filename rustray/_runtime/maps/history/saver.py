@@ -225,7 +225,10 @@ class RunSaver:
         elements = self._elements
         # Resumed values never enter the cache, so this run has the only copy.
         is_cache = self._has_resumed and writer.signature is not None and writer.signature.cache_key
-        is_long = self._is_listed and self._tracker.seconds > LONG_S
+        seconds = self._tracker.seconds
+        if self._has_resumed:  # a quick repair replaces an attempt that may have taken all night
+            seconds = max(seconds, writer.work_s)
+        is_long = self._is_listed and seconds > LONG_S
         if not is_cache:
             elements.most_bytes = 0
             if is_long and sum(map(size_of, refs)) < FINISHED_BYTES:
