@@ -17,7 +17,7 @@ from itertools import islice
 from types import CodeType, FrameType
 from typing import NamedTuple
 
-from rustray._base.system.files import has_open_stream, io_counters
+from rustray._base.system.files import has_open_stream, io_counters, is_virtual
 from rustray._runtime.cache import events
 from rustray._runtime.cache.element_files import ElementFiles
 from rustray._runtime.cache.holders import Holder, Memo
@@ -254,13 +254,21 @@ class BatchFiles:
         for path, count in self.opened.copy().items():
             if read > 0 and os.path.isfile(path):
                 with contextlib.suppress(OSError):
-                    read -= count * os.path.getsize(path)
+                    read -= count * _readable_bytes(path)
         # Imports, fonts and TLS connections are read too.
         has_other_reads = len(sys.modules) != self._modules or events.connections != self._connections
         has_unseen_reads = read > 0 and not has_other_reads and not has_open_stream()
         if 0 < written <= _WRITE_SLACK:
             return has_unseen_reads, any(files.has_changed_file(most_bytes=written) for files in elements)
         return has_unseen_reads, abs(written) > _WRITE_SLACK
+
+
+def _readable_bytes(path: str) -> int:
+    """Files in /proc have no size. A worker reads some of them regularly, to measure its memory."""
+    if not is_virtual(path):
+        return os.path.getsize(path)
+    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as file:
+        return 2 * len(os.read(file.fileno(), 1 << 16))  # its numbers may have been longer
 
 
 class Observation:

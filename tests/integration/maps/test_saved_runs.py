@@ -109,6 +109,13 @@ def test_a_quick_repair_of_a_long_run_keeps_its_values(monkeypatch: pytest.Monke
     assert rustray.runs("f")[0].results == [6, 3, -1]
 
 
+@pytest.mark.slow
+def test_a_worker_that_watches_its_memory_has_no_unseen_reads() -> None:
+    sweep("1 / 0", range(8), batch_size=1)  # a worker checks its memory while it keeps a failure
+    results = sweep("__import__('time').sleep(1.2)", range(2), cache=True)
+    assert not results._state.sentences()
+
+
 def test_cache_with_resume_keeps_its_run_while_the_code_is_the_same() -> None:
     sweep("6 // x", cache=True)
     for _ in range(3):
