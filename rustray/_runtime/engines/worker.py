@@ -77,7 +77,7 @@ class EngineWorker:
         self._small_code = _LoadedCode(SMALL_FUNCTIONS_KEPT)
         self._large_code = _LoadedCode(LARGE_FUNCTIONS_KEPT)
         self._idle_since = math.inf
-        self._open_files = OpenFiles()
+        self._open_files = OpenFiles(is_shared=not engine.runs_one_task)
         self._task_turns: set[Turn] = set()
         self._files_lock = threading.Lock()
         self._channels: dict[int, EngineChannel] = {}

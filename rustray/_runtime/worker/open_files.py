@@ -11,8 +11,11 @@ import gc
 import time
 from collections.abc import Callable, Collection, Iterable
 from functools import cache
+from types import FunctionType
+from weakref import WeakSet
 
 from rustray._base.system.files import count_descriptors, is_writable, open_files
+from rustray._base.system.modules import imported
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization import copies
 from rustray._pickling.serialization.bindings import ABSENT
@@ -29,9 +32,13 @@ SLOW_SEARCH_S = 0.02
 
 
 class OpenFiles:
-    """Looks for the files that the tasks of this worker have left open."""
+    """Looks for the files that the tasks of this worker have left open.
 
-    def __init__(self) -> None:
+    If the process `is_shared`, other tasks and actors may be using the classes of a dropped copy.
+    """
+
+    def __init__(self, *, is_shared: bool = False) -> None:
+        self._is_shared = is_shared
         self._of_others = open_files()
         self._count = count_descriptors()
 
@@ -54,26 +61,72 @@ class OpenFiles:
         if any(is_writable(fd) for fd, _inode in present - self._of_others):
             flush_files()
         snapshots.kept_for_lease.clear()
-        has_dropped = _drop_copies(ended)
+        dropped = _drop_copies(ended)
+        has_dropped = bool(dropped)
+        methods = _methods_of(dropped)
+        del dropped
         # A function and its global variables are a cycle. They are usually young, which is much faster to collect.
         gc.collect(1)
-        if (has_dropped or is_alone) and not open_files() <= self._of_others:
+        if (has_dropped or is_alone) and self._has_new_files():
             gc.collect()
+        if methods and not self._is_shared and self._has_new_files():
+            _delete_resources(methods)
+            if self._has_new_files():
+                gc.collect()
         if is_alone:
             self._of_others = open_files()
 
+    def _has_new_files(self) -> bool:
+        return not open_files() <= self._of_others
 
-def _drop_copies(ended: list[Copy]) -> bool:
+
+def _drop_copies(ended: list[Copy]) -> set[Copy]:
     caches = copies.all_caches()
     candidates = set(ended).union(*(kept.copies() for kept in caches))
     dropped = set(filter(_may_hold_file, candidates))
     if not dropped:
-        return False
+        return dropped
     for kept in caches:
         kept.drop(dropped)
     ended.clear()
     snapshots.release()
-    return True
+    return dropped
+
+
+def _methods_of(dropped: Iterable[Copy]) -> WeakSet[FunctionType]:
+    """Return the program's functions in the classes of these copies, also inside properties and decorators."""
+    methods = WeakSet[FunctionType]()
+
+    def collect_or_skip(part: object) -> bool:
+        if type(part) is FunctionType and not is_of_process(part.__globals__):
+            methods.add(part)
+            return True
+        return is_of_process(part) or id(part) in homes.nodes
+
+    has_part([copy.updates for copy in dropped], is_match=lambda _part: False, is_skipped=collect_or_skip)
+    return methods
+
+
+def _delete_resources(methods: Iterable[FunctionType]) -> None:
+    """Delete the global variables of these methods that may have open files.
+
+    A class outlives its copy if another function, a failed task or a cache of `typing` refers to it. Its methods keep
+    all global variables of the copy. The next copy that uses the class replaces these methods.
+    """
+    spaces = {id(method.__globals__): method.__globals__ for method in methods}
+    for space in spaces.values():
+        names = [name for name, value in space.copy().items() if _has_resource([value], ignored=spaces)]
+        if names and not _is_used_by_loaded_value(space):
+            for name in names:
+                space.pop(name, None)
+
+
+def _is_used_by_loaded_value(space: object) -> bool:
+    """Return whether a `per_worker` value has a function with these global variables. No copy replaces it."""
+    loaded_values = imported("rustray._runtime.worker.loaded_values")
+    if loaded_values is None:
+        return False
+    return has_part(loaded_values.all_values(), is_match=lambda part: part is space, is_skipped=is_of_process)
 
 
 def _may_hold_file(copy: Copy) -> bool:

@@ -46,6 +46,40 @@ def test_workers_close_the_files_that_methods_read(tmp_path: Path) -> None:
     assert not has_open(rustray.map(Model().run, [0])[0], tmp_path / "sample")
 
 
+WITH_CLASS = """
+import os
+import rustray
+
+class Model:
+    @property
+    def value(self):
+        return data.read()
+
+def load_reader():
+    return lambda: Model().value and data.read()
+
+model = rustray.per_worker(Model)
+reader = rustray.per_worker(load_reader)
+
+def use_model(_):
+    return model().value and os.getpid()
+
+def use_reader(_):
+    return reader()()
+"""
+
+
+def test_a_class_that_stays_in_the_worker_keeps_no_file(tmp_path: Path) -> None:
+    data, _read = open_sample("own class", tmp_path / "sample", contextlib.ExitStack())
+    notebook: dict[str, Any] = {"__name__": "__main__", "data": data}
+    exec(WITH_CLASS, notebook)
+    for _ in range(2):
+        assert not has_open(rustray.map(notebook["use_model"], [0])[0], tmp_path / "sample")
+    # A function that stays still needs its variables.
+    for _ in range(2):
+        assert rustray.map(notebook["use_reader"], [0]) == [1.0]
+
+
 def test_what_a_worker_has_loaded_itself_stays(tmp_path: Path) -> None:
     log = rustray.per_worker(open, tmp_path / "log", "a")
     table: Any = None
