@@ -18,6 +18,7 @@ from typing import Any, TypeGuard
 from rustray._base.system.files import file_version
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
+from rustray._pickling.integrations.random_numbers import is_generator, state_of
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable, is_code
 from rustray._pickling.serialization.hashing import fast_hash
@@ -37,7 +38,7 @@ from rustray._pickling.serialization.local.nodes import (
 from rustray._pickling.serialization.local.reach import MAX_FUNCTIONS
 from rustray._pickling.serialization.local.scopes import Scope
 from rustray._pickling.serialization.pickler import DigestPickler
-from rustray._pickling.serialization.random_generators import GENERATORS
+from rustray._pickling.serialization.random_generators import GENERATORS, is_global
 
 _UNCHANGING = UNCHANGING | {
     "rustray._runtime.api.actors.ActorHandle",
@@ -134,6 +135,9 @@ class _Hasher(DigestPickler):
         if id(value) in self._ignored or self._is_imported(value):
             return int, (id(value),)
         if self._is_plain and not _is_plain(type(value)):
+            # If the change of a generator is lost, later calls draw the same numbers.
+            if is_generator(value) and not is_global(value):
+                return int, (state_of(value),)
             return int, (id(value),)
         reduced = super().reducer_override(value)
         if (
@@ -208,7 +212,8 @@ class Watch:
     ignored
         Objects whose changes do not count.
     is_plain
-        Ignore changes inside the objects of libraries. A tokenizer or a table changes itself when it is read.
+        Ignore changes inside the objects of libraries, except random generators.
+        A tokenizer or a table changes itself when it is read.
         Also compare only the length of a large container. So such a watch must decide only about a note.
     in_worker
         Ignore the variables that have no value. Code may load one, as after `if model is None:`. Also ignore the local

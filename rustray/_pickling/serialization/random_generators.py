@@ -29,7 +29,7 @@ on_generator: ContextVar[Callable[[object], object] | None] = ContextVar("on_gen
 
 def reduce_generator(value: object) -> object:
     """Reduce a global generator. The class of the value has a name in `GENERATORS`."""
-    if _is_global(value):
+    if is_global(value):
         return _generator, (type(value).__name__,)
     if (note := on_generator.get()) is not None:
         note(value)
@@ -42,7 +42,7 @@ def _generator(name: str) -> object:
     return find(importlib.import_module(module))
 
 
-def _is_global(generator: object) -> bool:
+def is_global(generator: object) -> bool:
     module, find = GENERATORS[type(generator).__name__]
     return (library := imported(module)) is not None and generator is find(library)
 
@@ -62,7 +62,7 @@ class GeneratorSearch:
         """Call this for each object of the pickle. Return whether it is such a generator."""
         if any(class_name(base) == "sklearn.base.BaseEstimator" for base in type(value).__mro__):
             self._parameters.update(map(id, vars(value).values()))
-        if not is_generator(value) or _is_global(value):
+        if not is_generator(value) or is_global(value):
             return False
         if id(value) in self._parameters and not self._is_variable(value):
             return False

@@ -27,7 +27,8 @@ from rustray._runtime.pools.sending import PackedChunk, Sender, name_of
 
 CHANGED = (
     "rustray: A call of {}() has changed {}, but only in its worker. Your program and other workers do not see the "
-    "change. Return what you need as the value of the call."
+    "change. Return what you need as the value of the call. If it is a random generator, calls repeat its numbers: "
+    "create one in each call."
 )
 _actor_numbers = itertools.count(1)
 

@@ -96,6 +96,21 @@ def test_one_line_reports_a_lost_write(name, capsys):
     assert capsys.readouterr().err.count("fill() has changed `output`, but only in its worker") == 1
 
 
+@pytest.mark.parametrize("name", ["Pool", "Executor"])
+def test_one_line_reports_a_generator_that_repeats_its_numbers(name, capsys):
+    generator = np.random.default_rng(0)
+    global_generator = np.random.get_state.__self__
+
+    def draw(scale, _number):
+        return scale * generator.random()
+
+    with opened(name, workers=2) as run:
+        run(partial(lambda _number: generator and global_generator.random()), range(4))
+        assert "has changed" not in capsys.readouterr().err
+        run(partial(draw, 2), range(4))
+    assert capsys.readouterr().err.count("draw() has changed `generator`") == 1
+
+
 def test_the_variables_of_an_initializer_may_change_without_a_note(capsys):
     names = {"__name__": "__main__"}
     exec("def start(): global seen; seen = []", names)
