@@ -144,7 +144,7 @@ def run_runs(options: argparse.Namespace) -> int:
 
     shown = runs(options.name, all=options.all, clear=options.clear, command="rustray runs")
     if shown is not None:
-        print(shown)
+        print(str(shown).encode(errors="backslashreplace").decode())  # a file name may not be valid UTF-8
     return 0
 
 

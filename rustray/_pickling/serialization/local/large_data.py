@@ -10,6 +10,7 @@ A worker does neither, because it must be able to return to its baseline.
 from __future__ import annotations
 
 import gc
+import sys
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
@@ -85,7 +86,13 @@ class ArrayNode(Node):
     def value(self, value: Any) -> None:
         key = id(value)
         on_freed = self._on_freed
-        self._value = _Weak(value, lambda _reference: on_freed(key))
+        is_finalizing = sys.is_finalizing
+
+        def report(_reference: object) -> None:
+            if not is_finalizing():  # at its exit, Python clears the variables of our modules
+                on_freed(key)
+
+        self._value = _Weak(value, report)
 
 
 class DataModuleNode(Node):
