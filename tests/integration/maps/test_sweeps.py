@@ -18,6 +18,7 @@ import pytest
 
 import rustray
 from rustray._base.system.files import devices_with_access_times
+from rustray._runtime.maps import overwrites
 from tests.support.data_files import read_number, write_number
 from tests.unit.runtime.cache.programs import run
 
@@ -309,7 +310,8 @@ def sweep(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mo
 def test_the_cache_runs_only_what_it_must(sweep: Sweep) -> None:
     project = Project(sweep)
     assert project.map(cache=True) == {0, 1, 2}
-    assert not project.notes
+    # This note is right if two workers have run the sweep that has a progress file.
+    assert set(project.notes) <= {overwrites.NOTE.format("progress.txt")}
     project.next_cell()
     assert project.map(cache=True) == set()
 

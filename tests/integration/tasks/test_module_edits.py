@@ -11,7 +11,6 @@ from types import SimpleNamespace
 import pytest
 
 import rustray
-from rustray.errors import RustRayError
 from rustray.util.multiprocessing import Pool
 from tests.support import local_modules, run_program
 from tests.support.local_modules import Load, everywhere
@@ -126,11 +125,15 @@ def test_data_that_each_import_creates_anew_is_copied_for_a_variable_of_the_note
     assert everywhere(function) == [os.getpid()] * 2
 
 
-def test_an_edit_of_an_object_that_the_worker_does_not_have_is_an_error(load: Load) -> None:
+def test_an_edit_of_an_object_that_the_worker_does_not_have_stays_behind(
+    load: Load, capsys: pytest.CaptureFixture[str]
+) -> None:
     module = load("import os\nBY_PROCESS = {os.getpid(): []}\ndef run(x): return BY_PROCESS")
     module.BY_PROCESS[os.getpid()].append(1)
-    with pytest.raises(RustRayError, match=r"BY_PROCESS\[\d+\]` .* but not in this one"):
-        rustray.map(module.run, [0])
+    (table,) = rustray.map(module.run, [0])
+    assert list(table.values()) == [[]]
+    line = f"Workers do not get the change of `{module.__name__}.BY_PROCESS[{os.getpid()}]`"
+    assert line in capsys.readouterr().err
 
 
 def test_a_module_keeps_what_it_loads_until_the_driver_edits_it(load: Load, tmp_path: Path) -> None:
