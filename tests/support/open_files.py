@@ -93,7 +93,7 @@ def check_that_workers_close(library: str, folder: Path) -> None:
         }
         for way, run in ways.items():
             assert set(run(1)) == {1.0}
-            assert not any(has_open(int(worker.name), path) for worker in workers.iterdir()), way
+            assert not any(has_open(int(worker.name), path) for worker in workers.iterdir()), (library, way)
             with pytest.raises(Exception, match="ZeroDivisionError"):
                 run(0)
             assert not any(has_open(int(worker.name), path) for worker in workers.iterdir()), f"{way}, failed"

@@ -72,8 +72,13 @@ def installation_state(search_path: Iterable[str]) -> dict[str, object]:
 def _packages_in(folder: str, _version: object) -> int:
     """The version of the folder alone would also change with a new `__pycache__`."""
     with contextlib.suppress(OSError):
-        records = sorted(entry for entry in os.listdir(folder) if entry.endswith(".dist-info"))
-        return hash(tuple((entry, file_version(os.path.join(folder, entry))) for entry in records))
+        entries = sorted(os.listdir(folder))
+        records = [entry for entry in entries if entry.endswith(".dist-info")]
+        # Some installers write no record.
+        modules = [
+            entry for entry in entries if entry.removesuffix(".py").isidentifier() and entry != "__pycache__"
+        ]
+        return hash((*modules, *records, *(file_version(os.path.join(folder, entry)) for entry in records)))
     return 0
 
 

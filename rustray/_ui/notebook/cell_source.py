@@ -15,13 +15,14 @@ import symtable
 import sys
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
+from itertools import takewhile
 from types import CodeType
 
 from IPython.core.inputtransformer2 import TransformerManager
 
 from rustray._pickling.serialization.global_names import names_in_expression, names_in_text
 from rustray._ui.notebook.assigned_names import deleted_names, edited_paths, imports, top_level
-from rustray._ui.notebook.variables.records import Targets
+from rustray._ui.notebook.variables.records import Import, Targets
 
 _LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
 """A call that finds variables by their names as texts."""
@@ -63,6 +64,7 @@ class CellCode:
     always_binds: frozenset[str]
     deletes: frozenset[str]
     targets: Targets
+    leading_imports: tuple[Import, ...]  # a later import may depend on the statements before it
     made: tuple[str, ...]
     classes: tuple[str, ...]
     only_defines: bool
@@ -103,6 +105,7 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
         always_binds=frozenset(always_binds),
         deletes=deleted_names(nodes),
         targets=Targets(binds, frozenset(path[0] for path in paths), paths, tuple(imports(nodes))),
+        leading_imports=tuple(imports(takewhile(_is_import, statements))),
         made=tuple(dict.fromkeys(node.name for node in made)),
         classes=tuple(dict.fromkeys(node.name for node in made if isinstance(node, ast.ClassDef))),
         only_defines=_only_defines(tree),
@@ -363,3 +366,7 @@ class _MagicNames(ast.NodeTransformer):
         return node
 
     visit_AsyncFunctionDef = visit_FunctionDef
+
+
+def _is_import(statement: ast.stmt) -> bool:
+    return isinstance(statement, ast.Import | ast.ImportFrom)

@@ -61,7 +61,7 @@ def run_cell(
     cell.variables[STATES_NAME] = read_states()
     modules = (
         name
-        for entry in cell.code.targets.imports
+        for entry in cell.code.leading_imports
         for name in (entry.module, f"{entry.module}.{entry.member}")
     )
     cell.variables[IMPORTED_NAME] = [name for name in modules if name in sys.modules]

@@ -196,7 +196,12 @@ def test_cells(notebook: Notebook) -> None:
     assert first and first.startswith("(True, ")
     notebook.run(define)
     assert notebook.run(use).value == first
-    assert notebook.run("rustray.map(lambda n: (True, model()[1]), [0])[0]").value == first
+    # A cell with all CPUs has more threads than an element of a map, and so it has another worker.
+    with_one_cpu = notebook.run(use.replace("%%remote", "%%remote --num-cpus 1")).value
+    assert (
+        with_one_cpu
+        and notebook.run("rustray.map(lambda n: (True, model()[1]), [0])[0]").value == with_one_cpu
+    )
     notebook.run("class Net: pass")
     second = notebook.run(use).value
     assert second and second.startswith("(True, ") and second != first

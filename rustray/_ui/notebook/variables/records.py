@@ -17,7 +17,7 @@ OUTPUTS = "<returned>", "<stored>"
 BACKGROUND_OUTPUTS = "<waiting>", "<stored>"
 """The same results of a background cell. A later kernel knows by these names that they wait for `%rustray get`."""
 IMPORTED_NAME = "__cell_imported__"
-"""The variable of a cell with the modules that it imports, and that the notebook has already imported."""
+"""The variable of a cell with the modules that its first lines import, if the notebook has already imported them."""
 FORWARDED_NAME = "__cell_forwarded__"
 """The variable of a cell with its list of `Forwarded`."""
 
