@@ -27,6 +27,7 @@ from rustray._runtime.client import snapshots
 from rustray._runtime.worker.kept_values import has_part, is_of_process, must_be_closed
 from rustray._runtime.worker.process_exit import flush_files
 
+PAUSES_S = 0.02, 0.2
 SLOW_SEARCH_S = 0.02
 """A copy is not searched again if a search of this length has found nothing."""
 
@@ -73,8 +74,18 @@ class OpenFiles:
             _delete_resources(methods)
             if self._has_new_files():
                 gc.collect()
+        if has_dropped and is_alone and self._is_shared:
+            self._wait_for_other_threads()
         if is_alone:
             self._of_others = open_files()
+
+    def _wait_for_other_threads(self) -> None:
+        """A Dask worker's own threads, such as its profiler, may refer to a task's frames for a moment."""
+        for pause_s in PAUSES_S:
+            if not self._has_new_files():
+                return
+            time.sleep(pause_s)
+            gc.collect()
 
     def _has_new_files(self) -> bool:
         return not open_files() <= self._of_others

@@ -63,7 +63,10 @@ def _text_of(value: Any, edited: Collection[Node] = ()) -> str | None:
             items = node.state.items
             # A table for look-ups is often made from a set, and its order rarely matters.
             if isinstance(items, dict):
-                items = {key: items[key] for key in sorted(items, key=describe_leaf)}
+                # No key is looked up, because its hash may have changed since the import, as in SymPy.
+                for pair in sorted(items.items(), key=lambda pair: describe_leaf(pair[0])):
+                    parts += pair
+                items = None
             parts += node.state._replace(attributes=public, items=items).parts()
     return ascii(texts)
 
