@@ -143,7 +143,10 @@ def conditions(results: Results, rows: list[Row]) -> str:
         return "Nothing is measured yet.\n"
     dates = sorted({entry["date"] for entry in measured})
     when = f"on {dates[0]}" if len(dates) == 1 else f"from {dates[0]} to {dates[-1]}"
-    machines = "; or ".join(sorted({entry["machine"] for entry in measured}))
+    described = {entry["machine"] for entry in measured}
+    # A run of some rows need not have all rivals installed.
+    shorter = {first for first in described for second in described if second.startswith(f"{first}, ")}
+    machines = "; or ".join(sorted(described - shorter))
     text = f"Measured {when}: {machines}.\n"
     if busy := sum(entry["busy_cores"] >= QUIET_CORES for entry in measured):
         text += f"**Other programs used the machine during {busy} of the rows.**\n"

@@ -71,6 +71,8 @@ def test_a_page_in_a_notebook(name: str, tmp_path: Path) -> None:
                 notebook.restart()
             notebook.run(f"%cd {tmp_path}")
             run_cells(notebook, part)
+        if RESTART in page:  # the cluster of the first kernel may still be waiting for the second one
+            notebook.run("%load_ext rustray\n%rustray init\n%rustray shutdown")
 
 
 @pytest.mark.parametrize("page", SCRIPTS, ids=lambda page: page.stem)

@@ -368,5 +368,5 @@ class _MagicNames(ast.NodeTransformer):
     visit_AsyncFunctionDef = visit_FunctionDef
 
 
-def _is_import(statement: ast.stmt) -> bool:
+def _is_import(statement: ast.AST) -> bool:
     return isinstance(statement, ast.Import | ast.ImportFrom)

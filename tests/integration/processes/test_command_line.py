@@ -65,7 +65,7 @@ class TestCommandLine:
         labels = status["nodes"][0]["labels"]
         assert (labels["zone"], labels["disk"]) == ("a", "ssd")
         table = rustray_command("status")
-        assert all(node["name"] in table for node in status["nodes"]) and "0 of 2" in table
+        assert all(node["title"] in table for node in status["nodes"]) and "0 of 2" in table
         assert f"{address} (leader" in table and str(path) in table
         assert "zone=a" in table
 
