@@ -178,7 +178,9 @@ class TestCommandLine:
     @pytest.mark.slow
     def test_status_shows_lost_nodes_and_heads(self, tmp_path: Path) -> None:
         with Cluster(heads=3, nodes=2, num_cpus=1) as cluster:
-            lost = cluster.nodes[1].name
+            nodes = json.loads(rustray_command("status", "--json", "--address", cluster.address))["nodes"]
+            (number,) = (node["number"] for node in nodes if node["name"] == cluster.nodes[1].name)
+            lost = f"ago: node no. {number} "
             cluster.kill_node(cluster.nodes[1])
             leader = cluster.leader
             followers = [head for head in cluster.heads if head is not leader]
