@@ -18,7 +18,7 @@ tests/unit/runtime/cache/test_rules.py has the tests of these rules.
   `listings`. `verdicts` later compares all of them with the present state.
 - On disk: `baselines`, and the command in `results`.
 
-`maps/reuse.py`, `maps/saving.py` and `maps/history/` put these together.
+`maps/driver/reuse.py`, `maps/driver/saving.py` and `maps/history/` put these together.
 """
 
 import time

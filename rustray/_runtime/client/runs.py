@@ -18,7 +18,7 @@ REPEAT_S = 10.0
 
 
 class OwnedRun(Protocol):
-    """See `maps.tracker.RunTracker`."""
+    """See `maps.job.tracker.RunTracker`."""
 
     id: str
 

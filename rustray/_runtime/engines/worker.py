@@ -223,7 +223,7 @@ class EngineWorker:
                 self._small_code = self._large_code = _LoadedCode(0)
                 if (loaded_values := imported("rustray._runtime.worker.loaded_values")) is not None:
                     loaded_values.free_values()
-                if (async_loop := imported("rustray._runtime.maps.async_loop")) is not None:
+                if (async_loop := imported("rustray._runtime.maps.worker.async_loop")) is not None:
                     async_loop.stop_lasting_loop()
                 layers.remove_all()
                 _free_variables()

@@ -1,6 +1,6 @@
 """Limits on the calls of a map: their rate, the delay of retries, and the halving of failed groups.
 
-These are parts of `core.MapCore`, without I/O or a clock.
+These are parts of `job.core.MapCore`, without I/O or a clock.
 """
 
 from __future__ import annotations

@@ -38,6 +38,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.saver import RunSaver
+from rustray._runtime.maps.job.tracker import Conclusion, RunTracker
 from rustray._runtime.maps.records import (
     Chunk,
     Elements,
@@ -51,7 +52,6 @@ from rustray._runtime.maps.records import (
     Status,
     decode,
 )
-from rustray._runtime.maps.tracker import Conclusion, RunTracker
 from rustray._runtime.workspaces.rank import UNASSIGNED
 
 TICK_S = 0.1
@@ -114,7 +114,7 @@ class Repeats:
 
 
 class RanksJob:
-    """Takes the place of a `maps.job.MapJob`, which describes the parameters, the attributes and the methods."""
+    """Takes the place of a `maps.job.shell.MapJob`, which describes the parameters, the attributes and the methods."""
 
     def __init__(
         self, session: Session, request: MapRequest, output: Sink, on_end: Callable[[], object], keeps: bool

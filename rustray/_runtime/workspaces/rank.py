@@ -140,7 +140,7 @@ class WorkspaceRank:
         borrowed.clear()
 
     def run(self, code: Packed, settings: str, *arguments: object) -> object:
-        """Call the `maps.batch.BatchRunner` in `code`. `settings` is described at `Changes`."""
+        """Call the `maps.worker.batch.BatchRunner` in `code`. `settings` is described at `Changes`."""
         if settings != self._settings:
             # The variables may need them, as a JAX array with 64 bits does. The workspace's own settings follow later.
             task_settings.enter(settings)
@@ -177,7 +177,7 @@ def run_user_code(function: Callable[..., object], *arguments: object) -> object
 
 
 class FunctionInWorkspace:
-    """The `maps.shared.Build` of `Workspace.run`. `results` is described at `notebook.worker_cell.PlainCell`."""
+    """The `maps.worker.shared.Build` of `Workspace.run`. `results` is described at `notebook.worker_cell.PlainCell`."""
 
     def __init__(self, function: Callable[[dict[str, Any]], object]) -> None:
         borrow({})

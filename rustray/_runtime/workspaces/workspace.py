@@ -46,11 +46,11 @@ from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, auto_init, current
 from rustray._runtime.console.output import output_of
-from rustray._runtime.maps.card import MapCard
-from rustray._runtime.maps.inputs import Inputs
+from rustray._runtime.maps.driver.card import MapCard
+from rustray._runtime.maps.driver.inputs import Inputs
+from rustray._runtime.maps.driver.run import MapRun, Work
 from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Layout, MapRequest, Ranks
-from rustray._runtime.maps.run import MapRun, Work
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import RanksJob, stop_patiently
 from rustray._runtime.workspaces.rank import (

@@ -38,7 +38,7 @@ class _ElementVariables(dict[str, object]):
 
 
 class AsyncMappedCell(MappedCell):
-    """The `maps.shared.Build` of such a cell."""
+    """The `maps.worker.shared.Build` of such a cell."""
 
     @cached_property
     def _private(self) -> frozenset[str]:

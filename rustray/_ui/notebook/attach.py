@@ -19,11 +19,11 @@ from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._runtime.api import core
 from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id
 from rustray._runtime.client.program_identity import PROCESS_ID
-from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.driver.card import MapCard
+from rustray._runtime.maps.driver.run import MapReader
 from rustray._runtime.maps.history.loading import waiting_runs
 from rustray._runtime.maps.records import Status, decode
 from rustray._runtime.maps.results import MapResults
-from rustray._runtime.maps.run import MapReader
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook import connect
 from rustray._ui.notebook.cell_card import CellCard

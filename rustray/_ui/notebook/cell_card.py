@@ -14,7 +14,7 @@ from rustray._runtime.api import core
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.console.bars import laid_out
-from rustray._runtime.maps.card import MapCard
+from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.records import Status
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook.variables.background import waiting_names

@@ -38,7 +38,7 @@ from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 if TYPE_CHECKING:
     from rustray._runtime.api.signatures import ActorKeywords
-    from rustray._runtime.maps.card import MapCard
+    from rustray._runtime.maps.driver.card import MapCard
     from rustray._runtime.maps.state import MapState
 
 T = TypeVar("T")

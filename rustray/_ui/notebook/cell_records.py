@@ -17,7 +17,7 @@ from rustray._runtime.client.records import OutputChannel, Task
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import RecentOutput, TaskLog
 from rustray._runtime.maps.history.loading import LoadedRun
-from rustray._runtime.maps.job import MapJob
+from rustray._runtime.maps.job.shell import MapJob
 from rustray._runtime.maps.records import Item, Layout, Report, Rows, Status
 from rustray._runtime.worker.channel import running
 from rustray._runtime.workspaces.job import RanksJob

@@ -39,7 +39,8 @@ from rustray._runtime.console.output import TaskLog, output_of
 from rustray._runtime.console.wait_warnings import WaitWarnings
 from rustray._runtime.maps.history.loading import load_run
 from rustray._runtime.maps.history.messages import Description, Saved
-from rustray._runtime.maps.job import MapJob
+from rustray._runtime.maps.job.shell import MapJob
+from rustray._runtime.maps.job.tracker import Conclusion
 from rustray._runtime.maps.records import (
     Chunk,
     Item,
@@ -51,7 +52,6 @@ from rustray._runtime.maps.records import (
     decode,
     refs_in,
 )
-from rustray._runtime.maps.tracker import Conclusion
 from rustray._runtime.worker.channel import Channel, running
 from rustray._runtime.workspaces.job import RanksJob, item_or_ref
 from rustray._storage.durable.runs import RunStore, StoredRun
@@ -188,7 +188,7 @@ class CellServer:
             if not cell.job.state.batches:
                 cell.show(Printed("stderr", line), "", None)
 
-    # -- maps: see `maps.job.MapJob` -------------------------------------------------------------------
+    # -- maps: see `maps.job.shell.MapJob` -------------------------------------------------------------------
 
     async def start_map(self, request: MapRequest, chunk: Chunk) -> None:
         if request.id not in self._refused:

@@ -14,9 +14,9 @@ from rustray._base.model.option_checks import suggestion
 from rustray._runtime.api import core
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.console.tracebacks import running_shell
+from rustray._runtime.maps.driver.run import background_maps
 from rustray._runtime.maps.records import Status
 from rustray._runtime.maps.results import MapResults
-from rustray._runtime.maps.run import background_maps
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.workspace import variables_by_workspace
 from rustray._ui.notebook.attach import attach

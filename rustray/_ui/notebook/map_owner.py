@@ -10,12 +10,12 @@ from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.cells import CellOutput
+from rustray._runtime.maps.driver.run import Owner
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
+from rustray._runtime.maps.job.tracker import Conclusion
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Status
-from rustray._runtime.maps.run import Owner
 from rustray._runtime.maps.state import MapState
-from rustray._runtime.maps.tracker import Conclusion
 from rustray._ui.notebook.cell_client import CellClient, cell_client, result_of
 
 OUTPUT_S = 2.0

@@ -23,10 +23,10 @@ from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.cells import CellOutput
-from rustray._runtime.maps.inputs import Inputs
+from rustray._runtime.maps.driver.inputs import Inputs
+from rustray._runtime.maps.driver.run import MapRun, Work
 from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Ranks, Report, Status, decode
-from rustray._runtime.maps.run import MapRun, Work
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import stop_patiently
 from rustray._ui.notebook import map_owner

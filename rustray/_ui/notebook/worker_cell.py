@@ -44,7 +44,7 @@ CARRIED = (
 
 
 class PlainCell:
-    """The `maps.shared.Build` of a cell without `--map`.
+    """The `maps.worker.shared.Build` of a cell without `--map`.
 
     If a notebook has `waited_for` the cell, its value does not contain parts of figures, see `show_figures`.
 
@@ -181,7 +181,7 @@ def _is_data(name: str, value: object) -> bool:
 
 
 class MappedCell:
-    """The `maps.shared.Build` of a cell with `--map`. The elements of a worker share the notebook's variables.
+    """The `maps.worker.shared.Build` of a cell with `--map`. The elements of a worker share the notebook's variables.
 
     Each element begins without the variables in `own`, so none can read the value of another (`carried_variables`).
     """

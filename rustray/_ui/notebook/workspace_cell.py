@@ -29,7 +29,7 @@ CHANGED = (
 
 
 class WorkspaceCell:
-    """The `maps.shared.Build` of a cell with `-w`. `worker_cell.PlainCell` describes the parameters and `results`."""
+    """The `maps.worker.shared.Build` of a cell with `-w`. See `worker_cell.PlainCell` for parameters and `results`."""
 
     def __init__(
         self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]

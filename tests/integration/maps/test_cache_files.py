@@ -13,9 +13,9 @@ import pytest
 import rustray
 from rustray._base.system.files import devices_with_access_times
 from rustray._runtime.cache.stamps import FINE_TICK_S
-from rustray._runtime.maps.card import MapCard
-from rustray._runtime.maps.inputs import READ_S
-from rustray._runtime.maps.reuse import UNSEEN
+from rustray._runtime.maps.driver.card import MapCard
+from rustray._runtime.maps.driver.inputs import READ_S
+from rustray._runtime.maps.driver.reuse import UNSEEN
 from tests.support import eventually, run_program
 from tests.support.data_files import write_number
 from tests.unit.runtime.cache.programs import run

@@ -88,7 +88,7 @@ def test_a_quick_success_does_not_touch_the_disk(store: Path, monkeypatch: pytes
 
 SCRIPT = """
 import os, sys, time, rustray
-from rustray._runtime.maps import run
+from rustray._runtime.maps.driver import run
 from rustray._runtime.maps.history import saver
 saver.SAVE_S = float(sys.argv[1])
 def fit(x):

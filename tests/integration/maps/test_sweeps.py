@@ -18,7 +18,7 @@ import pytest
 
 import rustray
 from rustray._base.system.files import devices_with_access_times
-from rustray._runtime.maps import overwrites
+from rustray._runtime.maps.job import overwrites
 from tests.support.data_files import read_number, write_number
 from tests.unit.runtime.cache.programs import run
 

@@ -13,10 +13,10 @@ from collections import deque
 from collections.abc import Callable, Mapping
 
 from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.maps.driver.saving import ChunkInputs
 from rustray._runtime.maps.history import saver
 from rustray._runtime.maps.history.messages import Description, InputKeys
 from rustray._runtime.maps.saved import Record
-from rustray._runtime.maps.saving import ChunkInputs
 from rustray._runtime.maps.stamping import SLOW_SHARE
 
 HASHING_S = 0.05

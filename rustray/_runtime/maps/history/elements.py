@@ -17,12 +17,12 @@ from rustray._runtime.cache.observer import FileReport
 from rustray._runtime.cache.verdicts import Baseline, Evidence
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session
+from rustray._runtime.maps.driver.inputs import KEPT_BYTES
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.messages import Description, Identity
 from rustray._runtime.maps.history.segments import Attachment, Segment
 from rustray._runtime.maps.history.writer import RunWriter
-from rustray._runtime.maps.inputs import KEPT_BYTES
 from rustray._runtime.maps.records import Item, Origin, Outcome, Piece, Rows, decode
 from rustray._runtime.maps.saved import Finished, live_part, needs_cluster
 from rustray._runtime.maps.stamping import Stamper

@@ -21,10 +21,10 @@ from rustray._runtime.maps.history.messages import Description, Identity, Saved
 from rustray._runtime.maps.history.resume import is_same_program
 from rustray._runtime.maps.history.segments import Attachment
 from rustray._runtime.maps.history.writer import SMALL_BYTES, RunWriter
+from rustray._runtime.maps.job.tracker import RunTracker
 from rustray._runtime.maps.records import Chunk, Item, MapRequest, Origin, Outcome, Piece, Rows
 from rustray._runtime.maps.saved import needs_cluster
 from rustray._runtime.maps.stamping import SLOW_SHARE
-from rustray._runtime.maps.tracker import RunTracker
 from rustray._storage.durable.runs import BASELINES, RECEIVED, RELEASED, VALUES, StoredRun, read_all
 
 SAVE_S = 0.5

@@ -7,7 +7,7 @@ from collections import UserDict
 import numpy as np
 import pytest
 
-from rustray._runtime.maps.groups import rows_of, wrong_result
+from rustray._runtime.maps.worker.groups import rows_of, wrong_result
 
 
 @pytest.mark.parametrize(

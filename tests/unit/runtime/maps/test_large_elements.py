@@ -6,8 +6,8 @@ import pytest
 
 from rustray._base.errors import InfeasibleError, OutOfMemoryError
 from rustray._base.errors.error_packing import pack_system_error
-from rustray._runtime.maps import events
-from rustray._runtime.maps.core import MapCore, Phase
+from rustray._runtime.maps.job import events
+from rustray._runtime.maps.job.core import MapCore, Phase
 from rustray._runtime.maps.plan import Batch, OutOfMemory, Plan
 from rustray._runtime.maps.records import Chunk
 

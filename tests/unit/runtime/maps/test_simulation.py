@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rustray._runtime.maps import events
-from rustray._runtime.maps.core import MapCore, Phase
+from rustray._runtime.maps.job import events
+from rustray._runtime.maps.job.core import MapCore, Phase
 from rustray._runtime.maps.plan import Plan
 from rustray._runtime.maps.records import Chunk, Status
 from tests.support.map_world import COUNT, CRASH, ERROR, World

@@ -13,7 +13,7 @@
 6. Async calls share a worker, so a crash loses many. They run again in smaller company, until one crashes alone.
 7. An element that runs out of memory is retried once, on a larger node if the cluster has or can start one.
 
-`plan.Plan` decides which elements form a batch. `job.MapJob` carries out the actions.
+`plan.Plan` decides which elements form a batch. `shell.MapJob` carries out the actions.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, assert_never
 
 from rustray._base.text.code import kind_of
-from rustray._runtime.maps import events
+from rustray._runtime.maps.job import events
+from rustray._runtime.maps.job.overwrites import Overwrites
 from rustray._runtime.maps.limits import (
     DEFAULT_RULES,
     FAILURES_IN_A_ROW,
@@ -35,7 +36,6 @@ from rustray._runtime.maps.limits import (
     RateLimit,
     WorkerShortage,
 )
-from rustray._runtime.maps.overwrites import Overwrites
 from rustray._runtime.maps.plan import FIRST_ELEMENTS, Batch, OutOfMemory, Plan
 from rustray._runtime.maps.records import Advice, Chunk, Outcome, Piece, Status
 

@@ -21,10 +21,10 @@ from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import error_of, when_ready
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.tasks import TaskTemplate
-from rustray._runtime.maps import events
+from rustray._runtime.maps.job import events
+from rustray._runtime.maps.job.tasks import Activity, BatchTasks
 from rustray._runtime.maps.plan import Batch
 from rustray._runtime.maps.records import Chunk
-from rustray._runtime.maps.tasks import Activity, BatchTasks
 
 IDLE_S = 5.0
 """A host without calls frees its resources after this time, for example during a long backoff."""
@@ -60,7 +60,7 @@ class AsyncTasks(BatchTasks):
         return self._session.tasks.submit(host.handle._channel, template, arguments, {})
 
     def _start_host(self) -> _Host:
-        from rustray._runtime.maps.async_host import AsyncHost  # here, because it imports asyncio
+        from rustray._runtime.maps.worker.async_host import AsyncHost  # here, because it imports asyncio
 
         request = self._request
         concurrency = request.options.max_concurrency

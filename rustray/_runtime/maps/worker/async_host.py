@@ -1,4 +1,4 @@
-"""Runs the async elements of a map in a worker: see `async_tasks`. The results are the same as in `batch`."""
+"""Runs the async elements of a map in a worker: see `job.async_tasks`. The results are the same as in `batch`."""
 
 from __future__ import annotations
 
@@ -23,11 +23,17 @@ from rustray._pickling.serialization import Packed, deserialize
 from rustray._runtime.cache.observer import BatchFiles
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Running
-from rustray._runtime.maps.async_loop import AsyncElement, CpuMeter, current_element, lasting_loop, run_in
-from rustray._runtime.maps.batch import BatchRunner, has_failed_to_load
-from rustray._runtime.maps.groups import rows_of, wrong_result
 from rustray._runtime.maps.limits import SEND_S, SEND_TURNS, WARM_UP_S
 from rustray._runtime.maps.records import Elements, Item, Outcome, decode, encode, items_text
+from rustray._runtime.maps.worker.async_loop import (
+    AsyncElement,
+    CpuMeter,
+    current_element,
+    lasting_loop,
+    run_in,
+)
+from rustray._runtime.maps.worker.batch import BatchRunner, has_failed_to_load
+from rustray._runtime.maps.worker.groups import rows_of, wrong_result
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.coroutines import time_limit
 from rustray._runtime.worker.executor import PartialFailure

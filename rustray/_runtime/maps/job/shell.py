@@ -16,17 +16,18 @@ from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import Session
-from rustray._runtime.maps import events, paces
-from rustray._runtime.maps.async_tasks import AsyncTasks
-from rustray._runtime.maps.batch import STALL_S
-from rustray._runtime.maps.core import MapCore, Phase, Supply
+from rustray._runtime.maps import paces
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.saver import RunSaver
+from rustray._runtime.maps.job import events
+from rustray._runtime.maps.job.async_tasks import AsyncTasks
+from rustray._runtime.maps.job.core import MapCore, Phase, Supply
+from rustray._runtime.maps.job.reports import CacheWriter, ElementCounter, Outbox
+from rustray._runtime.maps.job.tasks import Activity, BatchTasks, PendingEvent
+from rustray._runtime.maps.job.tracker import Conclusion, RunTracker
 from rustray._runtime.maps.plan import Plan
 from rustray._runtime.maps.records import Chunk, MapRequest, Piece, Report, Rows, Status, decode
-from rustray._runtime.maps.reports import CacheWriter, ElementCounter, Outbox
-from rustray._runtime.maps.tasks import Activity, BatchTasks, PendingEvent
-from rustray._runtime.maps.tracker import Conclusion, RunTracker
+from rustray._runtime.maps.worker.batch import STALL_S
 
 TICK_S = 0.1
 GROWING_S = 0.01

@@ -19,15 +19,15 @@ from rustray._runtime.cache.dependencies import Dependencies, DependsOn
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.functions import signature_of
 from rustray._runtime.client.session import auto_init
-from rustray._runtime.maps.batch import FunctionCaller
-from rustray._runtime.maps.groups import group_caller
+from rustray._runtime.maps.driver.inputs import arguments_of
+from rustray._runtime.maps.driver.run import MapRun, Work, own_job
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
-from rustray._runtime.maps.inputs import arguments_of
 from rustray._runtime.maps.limits import RETRY_DELAY_S, CallRules
 from rustray._runtime.maps.random_numbers import seeded_element
 from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.results import MapResults
-from rustray._runtime.maps.run import MapRun, Work, own_job
+from rustray._runtime.maps.worker.batch import FunctionCaller
+from rustray._runtime.maps.worker.groups import group_caller
 
 if TYPE_CHECKING:
     from typing import Unpack

@@ -33,7 +33,6 @@ from rustray._runtime.cache.observer import BatchFiles, Observer
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS, Running
 from rustray._runtime.client.session import current
-from rustray._runtime.maps.groups import HAS_DRAWN, rows_of, wrong_result
 from rustray._runtime.maps.kinds import MapKind
 from rustray._runtime.maps.limits import SEND_S, WARM_UP_S
 from rustray._runtime.maps.random_numbers import SeededElement, SeededSnapshot, seeded_element
@@ -47,7 +46,8 @@ from rustray._runtime.maps.records import (
     encode,
     items_text,
 )
-from rustray._runtime.maps.shared import Build, Loads, SharedCopy
+from rustray._runtime.maps.worker.groups import HAS_DRAWN, rows_of, wrong_result
+from rustray._runtime.maps.worker.shared import Build, Loads, SharedCopy
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.executor import PartialFailure
 from rustray._runtime.worker.failures import kept_failures

@@ -1,4 +1,4 @@
-"""Where the results of a `job.MapJob` go: to the driver, to the dashboard, and to the cache."""
+"""Where the results of a `shell.MapJob` go: to the driver, to the dashboard, and to the cache."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.model.rows import MapRow
 from rustray._runtime.api.progress import Count, seconds_left
 from rustray._runtime.cache.baselines import Baselines
-from rustray._runtime.maps.events import Deliver
 from rustray._runtime.maps.file_access import LocalAccess
+from rustray._runtime.maps.job.events import Deliver
 from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
 from rustray._runtime.maps.saved import Finished, Recorder
 from rustray._runtime.maps.stamping import Stamper

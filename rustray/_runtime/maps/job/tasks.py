@@ -41,7 +41,7 @@ from rustray._runtime.client.records import INLINE_LIMIT, Sink, Target, Task
 from rustray._runtime.client.scheduling_classes import key_of, scheduling_class
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate, includes_error
-from rustray._runtime.maps import events
+from rustray._runtime.maps.job import events
 from rustray._runtime.maps.plan import Batch, OutOfMemory
 from rustray._runtime.maps.records import (
     KEPT_RESULT_BYTES,

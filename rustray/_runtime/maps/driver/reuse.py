@@ -27,16 +27,16 @@ from rustray._runtime.cache.run_files import Look
 from rustray._runtime.cache.stamps import Paths, Stamps, Use
 from rustray._runtime.cache.verdicts import SAME, Evidence, State, Verdict
 from rustray._runtime.client.program_identity import this_program
+from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
+from rustray._runtime.maps.driver.saving import CacheSaver, ChunkInputs, noting
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.history.describer import Describer, Send
 from rustray._runtime.maps.history.messages import Description, Identity
 from rustray._runtime.maps.history.resume import EarlierRuns
 from rustray._runtime.maps.history.segments import addresses_of
-from rustray._runtime.maps.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.maps.records import Chunk, Item, Origin, Outcome, Piece, Status, encode
 from rustray._runtime.maps.saved import Record, Recorder, with_identities
-from rustray._runtime.maps.saving import CacheSaver, ChunkInputs, noting
 from rustray._runtime.maps.state import MISSING, MapState
 from rustray._storage.durable.results import ResultTable
 from rustray._storage.durable.runs import Signature

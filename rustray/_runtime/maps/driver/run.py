@@ -43,13 +43,14 @@ from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import output_of
-from rustray._runtime.maps.batch import BatchRunner
-from rustray._runtime.maps.card import MapBar, MapCard
+from rustray._runtime.maps.driver.card import MapBar, MapCard
+from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk, Inputs
+from rustray._runtime.maps.driver.reuse import UNKNOWN_NOTEBOOK, Resume, Reuse
 from rustray._runtime.maps.file_access import file_access, works_in_copy
 from rustray._runtime.maps.history.messages import Description, Destination, Saved
 from rustray._runtime.maps.history.resume import EarlierRuns, StoreAccess, in_local_store
-from rustray._runtime.maps.inputs import MAX_CHUNK, InputChunk, Inputs
-from rustray._runtime.maps.job import MapJob
+from rustray._runtime.maps.job.shell import MapJob
+from rustray._runtime.maps.job.tracker import Conclusion
 from rustray._runtime.maps.limits import ASYNC_CONCURRENCY, DEFAULT_RULES, CallRules
 from rustray._runtime.maps.random_numbers import SeededSnapshot, Splitter
 from rustray._runtime.maps.records import (
@@ -64,10 +65,9 @@ from rustray._runtime.maps.records import (
     refs_in,
 )
 from rustray._runtime.maps.results import MapResults
-from rustray._runtime.maps.reuse import UNKNOWN_NOTEBOOK, Resume, Reuse
-from rustray._runtime.maps.shared import Build
 from rustray._runtime.maps.state import MapState
-from rustray._runtime.maps.tracker import Conclusion
+from rustray._runtime.maps.worker.batch import BatchRunner
+from rustray._runtime.maps.worker.shared import Build
 from rustray._storage.durable.runs import RunStore, series_of
 
 LARGE_RESULT_BYTES = 16 << 20
