@@ -14,7 +14,7 @@ from rustray._pickling.integrations.settings import call_settings
 from rustray._runtime.client.session import is_connected
 from rustray._runtime.pools.batches import BatchedMap
 from rustray._runtime.pools.call_queue import CallQueue
-from rustray._runtime.pools.sending import Call
+from rustray._runtime.pools.running import Call
 from rustray._runtime.pools.sizes import capacity, wait_for_first_node
 from rustray._runtime.pools.workers import ActorWorkers, TaskWorkers, Workers
 

@@ -40,8 +40,8 @@ from rustray._runtime.client.capacity import max_cpus
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.plan import longest_s
 from rustray._runtime.pools.call_queue import CallQueue
-from rustray._runtime.pools.running import Answer
-from rustray._runtime.pools.sending import Call, PackedChunk, SentFunction, identity_of
+from rustray._runtime.pools.running import Answer, Call
+from rustray._runtime.pools.sending import PackedChunk, SentFunction, identity_of
 from rustray._runtime.pools.sizes import wait_for_first_node
 from rustray._runtime.pools.workers import ActorWorkers, TaskWorkers, Workers
 

@@ -22,7 +22,8 @@ from rustray._base.errors import ActorDiedError
 from rustray._base.model.options import ActorOptions
 from rustray._runtime.api.connect import init, is_initialized
 from rustray._runtime.api.core import get, wait
-from rustray._runtime.pools.sending import Call, SentFunction
+from rustray._runtime.pools.running import Call
+from rustray._runtime.pools.sending import SentFunction
 from rustray._runtime.pools.sizes import capacity, wait_for_first_node
 from rustray._runtime.pools.workers import ActorWorkers
 

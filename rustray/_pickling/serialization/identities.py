@@ -36,16 +36,15 @@ class Identities:
             if issubclass(cls, OrderedDict):
                 self._views.append(OrderedDict.keys(value))
         self._lengths = list(map(len, self._sized))
-        self._entries = self._read_entries()
-
-    def _read_entries(self) -> list[object]:
-        entries = gc.get_referents(*self._holders)
-        entries += chain.from_iterable(self._views)
-        return entries
+        self._referents = gc.get_referents(*self._holders)
+        self._entries = list(chain.from_iterable(self._views))
 
     def may_have_changed(self) -> bool:
         """The result is also True for some changes that the program cannot see, such as evaluated annotations."""
-        entries = self._read_entries()
-        if len(entries) != len(self._entries) or list(map(len, self._sized)) != self._lengths:
+        referents = gc.get_referents(*self._holders)
+        if len(referents) != len(self._referents) or list(map(len, self._sized)) != self._lengths:
             return True
-        return any(map(operator.is_not, entries, self._entries))
+        if any(map(operator.is_not, referents, self._referents)):
+            return True
+        # A list of the entries would touch the memory of each entry three times.
+        return any(map(operator.is_not, chain.from_iterable(self._views), self._entries))

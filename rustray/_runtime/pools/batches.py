@@ -21,8 +21,8 @@ from rustray._runtime.maps import paces
 from rustray._runtime.maps.plan import Batch, Plan
 from rustray._runtime.maps.records import Outcome, decode
 from rustray._runtime.pools.call_queue import CallQueue
-from rustray._runtime.pools.running import Function
-from rustray._runtime.pools.sending import Call, PackedChunk, name_of
+from rustray._runtime.pools.running import Call, Function
+from rustray._runtime.pools.sending import PackedChunk, name_of
 from rustray._runtime.pools.workers import TaskWorkers, Workers
 
 GROUP_S = 0.005

@@ -7,7 +7,7 @@ import functools
 import multiprocessing
 import pickle
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from time import perf_counter, thread_time
@@ -30,6 +30,7 @@ from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.executor import arguments_text
 
 Function = Callable[..., Any]
+Call = tuple[Function, Sequence[object], Mapping[str, object]]
 Frozen = Item | ObjectRef[Item]
 """A pickled value. A large one waits in the object store, which can move it to disk."""
 HASH_SPEEDUP = 50
@@ -63,7 +64,15 @@ class Chunk(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """The result of a chunk. `changed` is the name of a variable that its calls have changed, or ""."""
+    """The result of a chunk.
+
+    Attributes
+    ----------
+    seconds
+        The time that grows with the number of calls. Loading the function does not count.
+    changed
+        The name of a variable that the calls have changed, or "".
+    """
 
     values: list[Any]
     seconds: float
@@ -121,16 +130,15 @@ class PoolProcess:
 def _run_chunk(
     chunk: Chunk, common: Function | None, receiver: Receiver | None = None, *, is_initializer: bool = False
 ) -> Answer:
-    began = perf_counter()
     task = running.get()
     assert task is not None
     task.arguments = ""
     if receiver is None:
-        calls = _load(chunk, common, owned=())
+        calls, began = _load(chunk, common, owned=())
         owned: Sequence[object] = snapshots.running_generators()
     else:
         owned = list(receiver.owned().values())
-        calls = receiver.load(partial(_load, chunk, common, owned), is_initializer)
+        calls, began = receiver.load(partial(_load, chunk, common, owned), is_initializer)
     scope = contextlib.nullcontext
     if chunk.scope is not None:
         scope = pickle.loads(chunk.scope)
@@ -154,7 +162,8 @@ def _run_chunk(
     return Answer(values, perf_counter() - began, changed or "")
 
 
-def _load(chunk: Chunk, common: Function | None, owned: Sequence[object]) -> list[tuple[Any, Any, Any]]:
+def _load(chunk: Chunk, common: Function | None, owned: Sequence[object]) -> tuple[list[Call], float]:
+    """Return the calls, and the `perf_counter` at which their common function was ready."""
     if chunk.context is not None:
         snapshots.use_context(chunk.context.pickle)
     if chunk.authkey is not None:
@@ -164,6 +173,7 @@ def _load(chunk: Chunk, common: Function | None, owned: Sequence[object]) -> lis
             common = _load_large_function(chunk.function, owned)
         elif chunk.function is not None:
             common = decode(chunk.function)
+        began = perf_counter()
         item = chunk.calls
         if isinstance(item, ObjectRef):
             item = get(item)
@@ -175,8 +185,8 @@ def _load(chunk: Chunk, common: Function | None, owned: Sequence[object]) -> lis
             )
         raise
     if common is not None:
-        return [(common, args, dict(keywords)) for _none, args, keywords in calls]
-    return [(function, args, dict(keywords)) for function, args, keywords in calls]
+        return [(common, args, dict(keywords)) for _none, args, keywords in calls], began
+    return [(function, args, dict(keywords)) for function, args, keywords in calls], began
 
 
 class _Kept(NamedTuple):

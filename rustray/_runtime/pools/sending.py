@@ -27,9 +27,8 @@ from rustray._runtime.api.functions import RemoteFunction
 from rustray._runtime.client.records import INLINE_LIMIT
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.records import Item
-from rustray._runtime.pools.running import Chunk, Frozen, Function, run_task, use_authkey
+from rustray._runtime.pools.running import Call, Chunk, Frozen, Function, run_task, use_authkey
 
-Call = tuple[Function, Sequence[object], Mapping[str, object]]
 MAX_CHANGES = 2
 _WITHOUT_IDENTITY = (str, bytes, tuple, type, Enum, FunctionType, BuiltinFunctionType, ModuleType)
 """Two pickles may both contain such an object. Its mutable parts count separately."""
