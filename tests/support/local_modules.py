@@ -41,4 +41,5 @@ def load(folder: Path) -> Load:
 
 def everywhere(function: Callable[[int], object]) -> list[object]:
     """Return `function(0)` from a map and from a task."""
-    return [*rustray.map(function, [0]), rustray.get(rustray.remote(function).remote(0))]
+    # On a busy machine, the map would add its progress to the lines that tests read.
+    return [*rustray.map(function, [0], progress=False), rustray.get(rustray.remote(function).remote(0))]
