@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -89,3 +91,43 @@ def test_a_server_that_ray_cannot_start_is_tried_again(
     monkeypatch.setattr(ray, "init", init)
     ray_connect._init("ray://127.0.0.1:1", {})
     assert not answers
+
+
+def test_a_failed_start_ends_only_the_processes_of_ray(monkeypatch: pytest.MonkeyPatch) -> None:
+    ray = pytest.importorskip("ray")
+    from rustray._runtime.engines import ray_connect
+
+    children: list[subprocess.Popen[bytes]] = []
+
+    def init(_address: str) -> None:
+        if children:
+            return
+        for file in (ray.__file__, "analysis.py"):
+            command = [sys.executable, "-c", "import sys; sys.stdin.read()", file]
+            children.append(subprocess.Popen(command, stdin=subprocess.PIPE))
+        eventually(lambda: ray.__file__ in psutil.Process(children[0].pid).cmdline())
+        raise RuntimeError("The node is too slow.")
+
+    monkeypatch.setattr(ray, "init", init)
+    monkeypatch.setenv("RAY_worker_register_timeout_seconds", "600")  # otherwise `_start` leaves it set
+    ray_connect._start({})
+    for child in children:
+        child.communicate()
+    assert [child.returncode for child in children] == [-signal.SIGKILL, 0]
+
+
+@pytest.mark.parametrize("stays_connected", [True, False])
+def test_lost_events_are_reported_unless_ray_has_disconnected(
+    stays_connected: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    pytest.importorskip("ray")
+    from rustray._runtime.engines import ray_engine
+
+    monkeypatch.setattr(ray_engine, "DISCONNECT_S", 0.0)
+    engine = ray_engine.RayEngine()
+    engine.is_connected = Mock(side_effect=[True, stays_connected])
+    engine.event_queue = Mock()
+    engine.event_queue.take.remote.side_effect = RuntimeError("the actor has died")
+    engine.listen(print)
+    engine._event_reader.join()
+    assert ("RuntimeError: the actor has died" in caplog.text) == stays_connected

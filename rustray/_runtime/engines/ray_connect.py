@@ -12,7 +12,7 @@ from typing import Any
 import psutil
 import ray
 
-from rustray._base import errors
+from rustray._base import errors, logs
 from rustray._base.system.programs import send_signal
 from rustray._runtime.engines import ray_package, unsupported
 from rustray._runtime.engines.ray_engine import RayEngine
@@ -90,11 +90,20 @@ def _start(given: Mapping[str, object]) -> None:
         try:
             ray.init("local", **given)
             return
-        except Exception:  # Ray has no class for a slow start. The last attempt raises its error
+        except Exception as error:  # after a slow start, Ray raises a plain Exception
             for process in set(this.children()) - set(present):  # otherwise they run until this program ends
-                send_signal([*process.children(recursive=True), process], signal.SIGKILL)
+                _kill_if_from_ray(process)
             if attempt == START_ATTEMPTS:
                 raise
+            logs.debug("Attempt %d to start Ray failed: %r", attempt, error)
+
+
+def _kill_if_from_ray(process: psutil.Process) -> None:
+    """Another thread of the program may have started its own process meanwhile."""
+    ray_folder = os.path.dirname(os.path.abspath(ray.__file__)) + os.sep
+    with contextlib.suppress(psutil.Error):  # it has ended
+        if any(word.startswith(ray_folder) for word in process.cmdline()):
+            send_signal([*process.children(recursive=True), process], signal.SIGKILL)
 
 
 def _join(address: str, given: Mapping[str, object]) -> None:

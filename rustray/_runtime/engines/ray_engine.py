@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import logging
 import signal
 import threading
 import types
@@ -34,10 +35,14 @@ from rustray._runtime.engines.records import (
 from rustray._runtime.engines.worker import run_task, with_separate_values
 from rustray._runtime.worker.executor import Exit
 
+log = logging.getLogger(__name__)
+
 NAMESPACE = "rustray"
 """The namespace of the actors that forward events."""
 CLOSE_S = 5.0
 """Maximum time that `close` waits for the thread that receives events."""
+DISCONNECT_S = 5.0
+"""Calls fail as soon as `ray.shutdown` begins. Ray may count as connected for this many further seconds."""
 TAKE_S = 10.0
 """Seconds for which a request for events waits."""
 CALLS_AT_ONCE = 10_000
@@ -95,7 +100,7 @@ class RayEngine:
         self._id = uuid.uuid4().hex
         self.event_address: str | None = None
         self._event_queues: dict[str, Native] = {}
-        self._closed = False
+        self._closed = threading.Event()
         self._event_reader: threading.Thread | None = None
         self._awaited: Sequence[Native] = ()
 
@@ -258,14 +263,21 @@ class RayEngine:
 
         def follow() -> None:
             # This loop has its own thread, because a Ray Client cannot make calls in a callback of `when_done`.
-            while not self._closed and self.is_connected():
+            while not self._closed.is_set() and self.is_connected():
                 try:
                     # In `ray.get`, this thread would end the process when the user calls `ray.shutdown`.
                     messages = event_queue.take.remote().future().result()
-                except Exception:  # the connection has ended; Ray has no common class for this
+                except Exception as error:  # Ray has no common class for the end of a connection
+                    if not self._closed.wait(DISCONNECT_S) and self.is_connected():
+                        log.error(
+                            "RustRay no longer receives the output and the yielded values of running tasks from Ray. "
+                            "Call rustray.shutdown(), and connect again. The cause is %s: %s",
+                            type(error).__name__,
+                            error,
+                        )
                     return
                 for message in messages:
-                    if not self._closed:
+                    if not self._closed.is_set():
                         take(message)
 
         self._event_reader = threading.Thread(target=follow, name="rustray-events", daemon=True)
@@ -292,7 +304,7 @@ class RayEngine:
         return bool(ray.util.client.ray.is_connected() if self._is_client else ray.is_initialized())
 
     def close(self) -> None:
-        self._closed = True
+        self._closed.set()
         if self.is_borrowed and not self.is_connected():
             return  # a call of Ray would start a new cluster
         if self._event_reader is not None and self._event_reader is not threading.current_thread():
