@@ -164,7 +164,8 @@ def with_magic_code(statements: Iterable[ast.stmt]) -> Iterator[ast.stmt]:
                 if ast.unparse(call.func).endswith("_magic"):
                     arguments = arguments[1:]  # the first one is the name of the magic
                 for text in arguments:
-                    yield from with_magic_code(_magic_code(str(ast.literal_eval(text))))
+                    if isinstance(text, ast.Constant):  # in the user's own call, it may be any expression
+                        yield from with_magic_code(_magic_code(str(text.value)))
         yield statement
 
 

@@ -42,5 +42,5 @@ def _local_code(shell: InteractiveShell, table: LeftBehind, source: str) -> Cell
         return None
     try:
         return read_cell(source, "<cell>")
-    except (SyntaxError, ValueError):  # the argument of a magic only looks like Python
+    except (SyntaxError, ValueError):  # the cell, or the argument of a magic, is not valid Python
         return None

@@ -82,6 +82,8 @@ def test_cells_of_definitions_are_recognised(source: str, defines: tuple[str, ..
         ("get_ipython().run_line_magic('time', 'x = f(y)')\nx", {"f", "y"}, {"x"}),
         ("get_ipython().run_line_magic('timeit', '-n 10 -r 2 f(y)')", {"f", "y"}, set()),
         ("get_ipython().run_cell_magic('time', '', 'x = 1\\n!ls {y}\\n')", {"y"}, {"x"}),
+        ("get_ipython().system(f'ls {folder}')", {"folder"}, set()),
+        ("get_ipython().run_line_magic('cd', folder)", {"folder"}, set()),
         ("names = get_ipython().getoutput('ls {folder / name} $end')", {"folder", "name", "end"}, {"names"}),
     ],
 )
