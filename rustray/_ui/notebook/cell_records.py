@@ -58,8 +58,8 @@ class EndedMap:
     layout: Layout
     labels: list[Sequence[object] | Rows]
     state: Report
-    refs: list[ObjectRef] = dataclasses.field(default_factory=list)
-    result_bytes: int = 0
+    refs: list[ObjectRef]
+    result_bytes: int
     is_busy = False
 
     def report(self, received: int, _timeout: float) -> Report:

@@ -17,7 +17,6 @@ from rustray._base.model.option_checks import suggestion
 from rustray._base.text.command_line import Parser, parse_line
 from rustray._base.text.documentation import docs_folder
 from rustray._runtime.api import core
-from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.api.connect import is_initialized
 from rustray._runtime.api.status import TIMELINE_FILE, status
 from rustray._runtime.cache import results
@@ -324,9 +323,9 @@ def evaluator(shell: InteractiveShell) -> commands.Evaluate:
         try:
             return shell.ev(text)
         except NameError as error:
-            handle = _named_actor(text)
-            if handle is not None:
-                return handle
+            if is_initialized():  # otherwise `get_actor` would start a cluster
+                with contextlib.suppress(RustRayError):
+                    return core.get_actor(text)
             name = str(error.name or text)
             variables = [variable for variable in shell.user_ns if not variable.startswith("_")]
             raise OptionError(
@@ -334,15 +333,6 @@ def evaluator(shell: InteractiveShell) -> commands.Evaluate:
             ) from None
 
     return evaluate
-
-
-def _named_actor(name: str) -> ActorHandle | None:
-    if not is_initialized():  # `get_actor` would start a cluster
-        return None
-    try:
-        return core.get_actor(name)
-    except RustRayError:
-        return None
 
 
 @contextlib.contextmanager

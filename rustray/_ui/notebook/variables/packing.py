@@ -45,7 +45,7 @@ class Packer:
         After `pack`, the bundles that stay behind.
     """
 
-    def __init__(self, space: dict[str, Any], targets: Targets, forwarded: Collection[str] = ()) -> None:
+    def __init__(self, space: dict[str, Any], targets: Targets, forwarded: Collection[str]) -> None:
         self._space = space
         self._targets = targets
         self._forwarded = set(forwarded)
