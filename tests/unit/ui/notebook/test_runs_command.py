@@ -31,3 +31,11 @@ def test_an_ambiguous_name_stops_nothing():
     with pytest.raises(OptionError, match=r"aaaaaa \(cell of a.ipynb\), bbbbbb"):
         _run_to_stop([RUN, other], "fit")
     assert _run_to_stop([RUN, other], "bbbbbb") is other
+
+
+@pytest.mark.parametrize(
+    ("name", "message"), [("", "needs the name"), ("train", "No run has"), ("fit", "has already ended")]
+)
+def test_only_an_active_run_can_be_stopped(name: str, message: str):
+    with pytest.raises(OptionError, match=message):
+        _run_to_stop([RUN._replace(state="done")], name)

@@ -1,0 +1,24 @@
+"""Cells that `%%remote` refuses before it needs a cluster."""
+
+from __future__ import annotations
+
+import pytest
+from IPython.core.error import UsageError
+from IPython.core.interactiveshell import InteractiveShell
+
+from rustray._ui.notebook.cell_magics import CellMagics
+
+
+@pytest.mark.parametrize(
+    ("line", "body", "message"),
+    [
+        ("--resume", "fit()", "--resume needs --map"),
+        ("--profile -b", "fit()", "Remove -b"),
+        ("-o result", "fit();", "assigns no variables and has no value"),
+        ("--setup -b", "connect()", "only be combined with --name"),
+        ("--setup", "await connect()", "cannot use `await`"),
+    ],
+)
+def test_options_that_do_not_fit(line: str, body: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        CellMagics(InteractiveShell()).remote(line, body)
