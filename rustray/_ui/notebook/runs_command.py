@@ -183,4 +183,4 @@ def _line(mark: str, cells: list[str], widths: list[int]) -> str:
     )
     for cell, width in zip(cells[:-1], widths, strict=False):
         html += f'<span style="{look};width:{width + 1}ch">{escape(cell)}</span>'
-    return f'<span style="white-space:nowrap;font-size:90%">{html}{escape(cells[-1])}</span>'
+    return f'<span style="display:inline-block;white-space:nowrap;font-size:90%">{html}{escape(cells[-1])}</span>'
