@@ -23,13 +23,11 @@ class Dependencies:
     functions: list[Callable[[Any], object]]
 
     @classmethod
-    def of(cls, option: object, caller: Callable[[Any], Callable[[Any], object]]) -> Dependencies | None:
-        """Read the option. `caller` makes a user's function take an input as one argument. Raises OptionError."""
-        if option is None:
-            return None
+    def of(cls, option: object) -> Dependencies:
+        """Read the option. Raises OptionError."""
         sources = _as_list(option)
         paths = sorted(_path(source) for source in sources if not callable(source))
-        return cls(paths, [caller(source) for source in sources if callable(source)])
+        return cls(paths, [source for source in sources if callable(source)])
 
     def paths_of(self, given: object) -> list[str]:
         return sorted(_path(path) for function in self.functions for path in _as_list(function(given)))

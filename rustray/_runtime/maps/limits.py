@@ -42,7 +42,10 @@ C = TypeVar("C")
 
 @dataclass(frozen=True)
 class CallRules:
-    """How a map makes its calls. `is_async`: they are coroutines. The others are options of `rustray.map`."""
+    """How a map makes its calls. `is_async`: they are coroutines. The others come from `MapOptions`.
+
+    The job cannot get all `MapOptions`, because they may contain the user's functions and values.
+    """
 
     is_async: bool = False
     max_rate: float | None = None

@@ -48,6 +48,7 @@ from rustray._runtime.client.session import Session, auto_init, current
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.driver.inputs import Inputs
+from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.run import MapRun, Work
 from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Layout, MapRequest, Ranks
@@ -177,9 +178,7 @@ class Workspace:
                 Inputs([None]),
                 layout,
                 TaskOptions(),
-                resume=False,
-                seed=None,
-                block=True,
+                map_options=MapOptions(),
                 keep=None,
                 card=_NoCard(MapState(layout, time.time()), uuid.uuid4().hex),
             ).run()

@@ -196,7 +196,7 @@ def _sending_to(prepared: Prepared | None) -> Iterator[None]:
 
 def _repeat(shell: InteractiveShell, options: CellOptions, body: str, *only: object) -> None:
     """Run a cell, or one element of its map, again for a debugger. The notebook's variables stay as they are."""
-    dropped = "name", "background", "cache", "resume", "depends_on", "ignore", "keeps_errors"
+    dropped = "name", "background", "cache", "resume", "depends_on", "ignore", "errors"
     rest = cast(CellOptions, {option: value for option, value in options.items() if option not in dropped})
     rest["is_repeat"] = True
     if only:

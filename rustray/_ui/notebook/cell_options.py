@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import dataclasses
 from argparse import ArgumentTypeError
 
 from rustray._base.errors import (
@@ -11,12 +12,9 @@ from rustray._base.errors import (
 )
 from rustray._base.model.option_checks import suggestion, time_span, unknown_name
 from rustray._base.text.command_line import Parser
+from rustray._runtime.maps.driver.options import MapOptions
 from rustray._ui.notebook.cell_source import CellCode
-from rustray._ui.notebook.map_cell import (
-    MAP_OPTIONS,
-    CellOptions,
-    add_map_options,
-)
+from rustray._ui.notebook.map_cell import CellOptions, map_clause
 
 
 def add_task_options(parser: argparse._ActionsContainer) -> None:
@@ -30,6 +28,32 @@ def add_task_options(parser: argparse._ActionsContainer) -> None:
     parser.add_argument(
         "--priority", type=int, metavar="N", help="from -10 to 10; higher priorities run first"
     )
+
+
+def add_map_options(parser: argparse._ActionsContainer) -> list[argparse.Action]:
+    """Add the options that need `--map`, and return them. Besides `MapOptions`, these are three options of tasks."""
+    cache = parser.add_argument(
+        "--cache", action="store_true", help="compute only the elements that are not saved on disk"
+    )
+    declared = [
+        parser.add_argument(option.metadata["flag"], dest=option.name, **option.metadata["parsing"])
+        for option in dataclasses.fields(MapOptions)
+        if option.metadata["flag"]
+    ]
+    concurrency = parser.add_argument(
+        "--concurrency",
+        dest="max_concurrency",
+        type=int,
+        metavar="N",
+        help="how many elements run at the same time",
+    )
+    retry_on = parser.add_argument(
+        "--retry-on",
+        action="append",
+        metavar="ERROR",
+        help="retry an element that raises this exception, after a growing delay",
+    )
+    return [cache, *declared, concurrency, retry_on]
 
 
 def variable(text: str) -> str:
@@ -166,7 +190,16 @@ _results.add_argument(
     help="the name of the cell in messages; its value is also in rustray_cells['NAME']",
 )
 
-add_map_options(REMOTE.add_argument_group("loops"))
+_loops = REMOTE.add_argument_group("loops")
+_loops.add_argument(
+    "--map",
+    dest="loops",
+    type=map_clause,
+    action="append",
+    metavar="'x in xs'",
+    help="run the cell for each x in parallel; a second --map runs it for all combinations",
+)
+ONLY_WITH_MAP = {action.dest: action.option_strings[0] for action in add_map_options(_loops)}
 
 _state = REMOTE.add_argument_group("state for later cells")
 _state.add_argument(
@@ -229,7 +262,7 @@ def check_combination(options: CellOptions, code: CellCode) -> None:
     for option, flag in NOT_IN_WORKSPACE.items():
         if option in options and workspace is not None:
             raise OptionError(f"%%remote: {flag} cannot be combined with -w. Remove one of them.")
-    for option, flag in MAP_OPTIONS.items():
+    for option, flag in ONLY_WITH_MAP.items():
         if option in options and "loops" not in options:
             raise OptionError(f"%%remote: {flag} needs --map.")
     if code.only_defines and workspace is None:

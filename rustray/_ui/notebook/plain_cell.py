@@ -24,6 +24,7 @@ from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.cells import CellOutput
 from rustray._runtime.maps.driver.inputs import Inputs
+from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.run import MapRun, Work
 from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Ranks, Report, Status, decode
@@ -107,9 +108,7 @@ def _run(
             Inputs([None]),
             state.layout,
             task_options,
-            resume=False,
-            seed=None,
-            block=block,
+            map_options=MapOptions(block=block),
             keep=map_owner.uploader(session),
             card=card,
         )

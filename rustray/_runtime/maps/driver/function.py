@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import inspect
 import math
@@ -14,15 +15,15 @@ from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.ipykernel import kernel_shell
 from rustray._pickling.integrations.settings.cell_settings import read_settings
 from rustray._runtime.api.functions import RemoteFunction, code_hash
-from rustray._runtime.cache.comparison import Ignore
-from rustray._runtime.cache.dependencies import Dependencies, DependsOn
+from rustray._runtime.cache.dependencies import DependsOn
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.functions import signature_of
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.driver.inputs import arguments_of
+from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.run import MapRun, Work, own_job
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
-from rustray._runtime.maps.limits import RETRY_DELAY_S, CallRules
+from rustray._runtime.maps.limits import RETRY_DELAY_S
 from rustray._runtime.maps.random_numbers import seeded_element
 from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.results import MapResults
@@ -158,6 +159,7 @@ def map(  # noqa: A001
     >>> fits = rustray.map(fit, files, timeout=600, cache=True)
     >>> table = fits.to_pandas()
     """
+    map_options = MapOptions.take_from(dict(locals()))  # the parameters with the names of its fields
     task_options = TaskOptions()
     if isinstance(function, RemoteFunction):
         task_options = function._options
@@ -186,24 +188,12 @@ def map(  # noqa: A001
         raise
     name = task_options.name or _name_of(function)
     _check(function, name, iterables, task_options)
-    check.one_of("raise", "keep")("errors", errors)
-    is_results = isinstance(resume, MapResults) and not resume._state.layout.outputs
-    if not (is_results or isinstance(resume, bool) or (isinstance(resume, str) and resume == "force")):
-        raise OptionError(
-            f'resume must be True, False, "force" or the results of rustray.map, not {check.type_text(resume)}.'
-        )
-    rules = CallRules(
-        is_async=_is_async(function),
-        max_rate=check.rate("max_rate", max_rate),
-        retry_delay=check.amount("retry_delay", retry_delay),
-    )
-    if seed is not None:
-        seed = check.count(least=0)("seed", seed)
-    elif (outer := seeded_element.get()) is not None and not rules.is_async:
-        seed = outer.next_seed()
-    values: dict[str, object] = {"the number of iterables": len(iterables), "the seed": seed}
+    is_async = _is_async(function)
+    if seed is None and not is_async and (outer := seeded_element.get()) is not None:
+        map_options = dataclasses.replace(map_options, seed=outer.next_seed())
+    values: dict[str, object] = {"the number of iterables": len(iterables), "the seed": map_options.seed}
+    batch_size = map_options.batch_size
     if batch_size is not None:
-        batch_size = check.count(least=1)("batch_size", batch_size)
         # The number itself does not count, because a value must not depend on its group.
         values["the option batch_size"] = True
         if task_options.max_retries == 0:
@@ -237,8 +227,8 @@ def map(  # noqa: A001
         values=values,
         settings=read_settings(),
         is_named=bool(task_options.name),
-        depends_on=Dependencies.of(depends_on, functools.partial(FunctionCaller, spreads)),
-        ignore=Ignore.of(ignore),
+        depends_on=map_options.dependencies(spreads=spreads),
+        ignore=map_options.ignore,
     )
     build = functools.partial(group_caller if batch_size else FunctionCaller, spreads)
     work = Work(subject, function, build, code_hash(function))
@@ -246,7 +236,7 @@ def map(  # noqa: A001
         name,
         inputs.total,
         names,
-        keeps_errors=errors == "keep",
+        keeps_errors=map_options.errors == "keep",
         expected=inputs.expected,
         batch_size=batch_size,
     )
@@ -257,12 +247,10 @@ def map(  # noqa: A001
         inputs,
         layout,
         task_options,
-        resume=resume._state if isinstance(resume, MapResults) else resume,
-        seed=seed,
-        block=block,
+        map_options=map_options,
         keep=keep,
-        quiet_s=_quiet_s(progress, block),
-        rules=rules,
+        quiet_s=_quiet_s(map_options),
+        is_async=is_async,
         saved_runs=saved_runs,
     )
     if not inputs.has_keys:
@@ -273,11 +261,11 @@ def map(  # noqa: A001
     return results._as_list().wait() if block else results
 
 
-def _quiet_s(progress: bool, block: bool) -> float:
+def _quiet_s(options: MapOptions) -> float:
     """Return the seconds after which the card or the bar appears."""
-    if not progress:
+    if not options.progress:
         return math.inf
-    if block:
+    if options.block:
         return QUIET_S
     return 0.0
 

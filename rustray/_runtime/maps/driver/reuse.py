@@ -13,7 +13,7 @@ from array import array
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from hashlib import sha256
-from typing import Any, Literal
+from typing import Any
 
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
@@ -28,6 +28,7 @@ from rustray._runtime.cache.stamps import Paths, Stamps, Use
 from rustray._runtime.cache.verdicts import SAME, Evidence, State, Verdict
 from rustray._runtime.client.program_identity import this_program
 from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
+from rustray._runtime.maps.driver.options import Resume
 from rustray._runtime.maps.driver.saving import CacheSaver, ChunkInputs, noting
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.history.describer import Describer, Send
@@ -51,9 +52,6 @@ UNKNOWN_NOTEBOOK = (
 UNSEEN = (
     "Compiled code or a program has read files that RustRay cannot see. If they may change, name them in {}."
 )
-
-Resume = bool | Literal["force"] | MapState
-"""The option `resume`, or the state of the results that the user has passed."""
 
 
 class Reuse:

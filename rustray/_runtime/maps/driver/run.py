@@ -45,13 +45,14 @@ from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.driver.card import MapBar, MapCard
 from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk, Inputs
-from rustray._runtime.maps.driver.reuse import UNKNOWN_NOTEBOOK, Resume, Reuse
+from rustray._runtime.maps.driver.options import MapOptions
+from rustray._runtime.maps.driver.reuse import UNKNOWN_NOTEBOOK, Reuse
 from rustray._runtime.maps.file_access import file_access, works_in_copy
 from rustray._runtime.maps.history.messages import Description, Destination, Saved
 from rustray._runtime.maps.history.resume import EarlierRuns, StoreAccess, in_local_store
 from rustray._runtime.maps.job.shell import MapJob
 from rustray._runtime.maps.job.tracker import Conclusion
-from rustray._runtime.maps.limits import ASYNC_CONCURRENCY, DEFAULT_RULES, CallRules
+from rustray._runtime.maps.limits import ASYNC_CONCURRENCY, CallRules
 from rustray._runtime.maps.random_numbers import SeededSnapshot, Splitter
 from rustray._runtime.maps.records import (
     Advice,
@@ -298,18 +299,18 @@ class MapRun(MapReader):
         layout: Layout,
         options: TaskOptions,
         *,
-        resume: Resume,
-        seed: int | None,
-        block: bool,
+        map_options: MapOptions,
         keep: Keep | None,
         card: MapCard | None = None,
         quiet_s: float = 0.0,
-        rules: CallRules = DEFAULT_RULES,
+        is_async: bool = False,
         saved_runs: StoreAccess = in_local_store,
     ) -> None:
-        if rules.is_async:
-            options = _async_options(layout.name, options, seed)
-        self._rules = rules
+        if is_async:
+            options = _async_options(layout.name, options, map_options.seed)
+        block = map_options.block
+        rules = CallRules(is_async, map_options.max_rate, map_options.retry_delay)
+        self._is_async = is_async
         self._quiet_s: float | None = quiet_s
         self._session = session
         self._block = block
@@ -346,7 +347,7 @@ class MapRun(MapReader):
                 options,
                 state,
                 self._splitter,
-                resume=resume,
+                resume=map_options.resume,
                 access=file_access(session, options, environment, process_context, is_copy=is_copy),
                 runs=EarlierRuns(saved_runs, destination.series),
                 is_copy=is_copy,
@@ -357,7 +358,7 @@ class MapRun(MapReader):
             inputs.describe = self._reuse.describe
         in_code: SeededSnapshot | None = shared
         in_batches = None
-        if _is_small(taken) and layout.kind.has_several_tasks and not rules.is_async:
+        if _is_small(taken) and layout.kind.has_several_tasks and not is_async:
             in_code, in_batches = None, shared
         runner = BatchRunner(
             id=id if _running else (work.content or b"").hex(),
@@ -366,7 +367,7 @@ class MapRun(MapReader):
             build=work.build,
             cell=work.cell,
             settings=dict(work.subject.settings),
-            seed=seed,
+            seed=map_options.seed,
             with_torch="torch" in sys.modules,
             kind=layout.kind,
             is_cached=options.cache,
@@ -529,7 +530,7 @@ class MapRun(MapReader):
         return not chunk.is_last
 
     def _split(self, taken: PackedSnapshot) -> SeededSnapshot:
-        if taken.generators and self._rules.is_async:
+        if taken.generators and self._is_async:
             kind = class_name(type(taken.generators[0]))
             raise OptionError(
                 f"{self.state.layout.name} uses a random generator ({kind}). {OVERLAPPING_NUMBERS}"

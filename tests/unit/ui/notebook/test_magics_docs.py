@@ -6,6 +6,7 @@ import ast
 import inspect
 import re
 from collections import defaultdict
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ import rustray._ui.notebook.attach
 import rustray.clusters
 import rustray.dashboard
 from rustray._base.text.command_line import Parser, parse_line
+from rustray._runtime.maps.driver.options import MapOptions
 from rustray._ui.notebook.cell_options import ACTOR, REMOTE
 from rustray._ui.notebook.line_magic import RUSTRAY
 from rustray.util import state
@@ -69,6 +71,13 @@ def test_options_of_commands() -> None:
 def test_options_of_cell_magics(section: str, parser: Parser) -> None:
     rows = tables(section)[0]
     assert {flag for row in rows for flag in flags(row[0])} == set(parser.options)
+
+
+def test_each_flag_of_a_map_is_shown_with_its_keyword() -> None:
+    equivalents = {flag: row[1] for row in tables("`%%remote`")[0] for flag in flags(row[0])}
+    for option in fields(MapOptions):
+        if flag := option.metadata["flag"]:
+            assert equivalents[flag].startswith(f"`rustray.map(f, xs, {option.name}=")
 
 
 @pytest.mark.parametrize("code", [code for code in EQUIVALENTS.values() if code])
