@@ -63,7 +63,7 @@ _SIZES: tuple[tuple[str, str, Callable[[Any], int]], ...] = (
 )
 
 
-class _Batch(NamedTuple):
+class _Submission(NamedTuple):
     calls: list[Call]
     future: Future[object]
 
@@ -86,7 +86,7 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         self._batch_size = 1
         self._asked_size = 0  # the last result of `compute_batch_size`
         self._read_size = 0  # the size with which joblib has last read inputs
-        self._collected: dict[int, list[_Batch]] = {}  # by thread: see `submit`
+        self._collected: dict[int, list[_Submission]] = {}  # by thread: see `submit`
         self._shared: dict[int, tuple[object, OnArrival]] = {}
         """Stored arguments by `id`. A weak reference removes the entry with its argument."""
 
@@ -159,7 +159,7 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         self, func: BatchedCalls, callback: Callable[[object], object] | None = None
     ) -> Future[object]:
         """Run a batch of calls as a task."""
-        batch = _Batch(func.items, Future())
+        batch = _Submission(func.items, Future())
         if callback is not None:
             batch.future.add_done_callback(callback)
         thread = threading.get_ident()
@@ -181,7 +181,7 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
             self._submit_together(batches[first::count])
         return batch.future
 
-    def _submit_together(self, batches: list[_Batch]) -> None:
+    def _submit_together(self, batches: list[_Submission]) -> None:
         try:
             calls: list[Call] = [
                 (

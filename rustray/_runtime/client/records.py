@@ -339,7 +339,18 @@ class TaskMetrics:
         """Return a row with the counters since the last call, or no row if nothing has happened."""
         if not (self.waits.count or self.failed or self.cancelled or self.retried):
             return []
-        taken = OwnerMetrics(name, 0, {}, {}, *self.waits.take(), self.failed, self.cancelled, self.retried)
+        waits, waited = self.waits.take()
+        taken = OwnerMetrics(
+            name,
+            waiting=0,
+            running={},
+            suspended={},
+            waits=waits,
+            waited=waited,
+            failed=self.failed,
+            cancelled=self.cancelled,
+            retried=self.retried,
+        )
         self.failed = self.cancelled = self.retried = 0
         return [taken]
 

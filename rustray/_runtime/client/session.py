@@ -121,7 +121,13 @@ class Session:
             new_target=backend.actor,
         )
         self.describer = TaskDescriber(
-            link, requests, objects, tasks, self.targets, backend.without_worker, self.output
+            _link=link,
+            _requests=requests,
+            _objects=objects,
+            _tasks=tasks,
+            _targets=self.targets,
+            _without_worker=backend.without_worker,
+            _output=self.output,
         )
         self.on_leave.append(self.describer.report_failures)
         self.runs = RunReporter(link, requests, objects.lock)

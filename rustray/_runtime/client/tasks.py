@@ -215,7 +215,13 @@ class Tasks:
         else:
             assert isinstance(returns, Streamed)
             stream = Stream(
-                task, returns, self._link, objects, self._sharing, self._waits, self._abandoned_streams
+                task,
+                returns,
+                link=self._link,
+                objects=objects,
+                sharing=self._sharing,
+                waits=self._waits,
+                abandoned=self._abandoned_streams,
             )
             task.stream = stream
             result = stream.whole() if returns.gathered else ObjectRefGenerator(stream)

@@ -249,7 +249,7 @@ class Transcript:
             return
         is_new = whole and not continues and not replaces and not bar
         if not (is_new and source is not None and self._is_repeated(now, stream, text, source)):
-            self._add_line(now, stream, text, source, shown, replaces, whole)
+            self._add_line(now, stream, text, source, shown=shown, replaces=replaces, whole=whole)
 
     def _add_line(
         self,

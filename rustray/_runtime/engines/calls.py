@@ -175,7 +175,13 @@ class Calls:
             name = target.name_of(submission.task)
             ending = task_events.FAILED if isinstance(outcome.answer.outcome, Failure) else task_events.OK
             event = task_events.Event(
-                outcome.began, outcome.seconds, outcome.host, outcome.pid, name, ending, ""
+                start=outcome.began,
+                seconds=outcome.seconds,
+                node=outcome.host,
+                pid=outcome.pid,
+                function=name,
+                outcome=ending,
+                task="",
             )
             self._activity.add(event, target.is_counted)
         target.on_run(outcome.seconds)

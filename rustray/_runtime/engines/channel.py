@@ -116,5 +116,14 @@ class EngineChannel:
             events, self._events = self._events, []
             sent = 0 if self.origin.is_nested else self._sent
         self.status.set_result(
-            Status(answer, self._sources, events, sent, self._began, spent, _HOST_NAME, os.getpid())
+            Status(
+                answer=answer,
+                sources=self._sources,
+                events=events,
+                sent=sent,
+                began=self._began,
+                seconds=spent,
+                host=_HOST_NAME,
+                pid=os.getpid(),
+            )
         )

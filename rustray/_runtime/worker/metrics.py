@@ -218,7 +218,18 @@ class RunMetrics:
         events = []
         for _ in range(len(self._events)):
             start, spent, name, outcome, client, number, text = self._events.popleft()
-            events.append(Event(start, spent, "", 0, name, outcome, _task_id(client, number), text))
+            events.append(
+                Event(
+                    start=start,
+                    seconds=spent,
+                    node="",
+                    pid=0,
+                    function=name,
+                    outcome=outcome,
+                    task=_task_id(client, number),
+                    input=text,
+                )
+            )
         self._space = EVENTS
         self.quick = {}
         rows = []

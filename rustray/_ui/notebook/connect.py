@@ -56,7 +56,15 @@ def init(
             print(f"The cluster {preferred!r} from {config.ADDRESS.origin()} is not running.")
         preferred = ""
     has_previous = bool(notebook) and discovery.find_remaining_server(notebook) is not None
-    chosen = running_cluster(address, name, new, num_cpus, running, preferred, has_previous)
+    chosen = running_cluster(
+        address,
+        name,
+        new=new,
+        num_cpus=num_cpus,
+        running=running,
+        preferred=preferred,
+        has_previous=has_previous,
+    )
     started = time.perf_counter()
     is_previous = False
     if not chosen and name:
