@@ -48,6 +48,15 @@ def test_results_are_kept_on_the_word_of_the_user() -> None:
         sweep("x", resume=[1, 2])
 
 
+def test_large_inputs_with_equal_descriptions_do_not_get_each_others_values() -> None:
+    rows = [[0] * 5000 + [last] for last in (1, 0, 2)] + [[3]]
+    earlier = sweep("6 // x[-1]", iter(rows))
+    assert earlier.failed[0].input == rows[1]
+    results = sweep("-x[-1]", iter(rows), resume=earlier)
+    assert results == [-1, 0, -2, 2]
+    assert "large inputs of an iterator" in results._state.sentences()[0]
+
+
 def test_a_value_stays_with_its_random_stream() -> None:
     first = sweep("random.random() / x", seed=1)
     assert sweep("-1", seed=2, resume=True) == [-1] * 3

@@ -138,6 +138,8 @@ class InputChunk(NamedTuple):
         The results of `describe`, or None if the values can be described later. size: the bytes of the items.
     source
         See `Chunk`.
+    unkept
+        The indices of the inputs for which `shown` has only a description: see `KEPT_BYTES`.
     """
 
     values: Sequence[object]
@@ -148,6 +150,7 @@ class InputChunk(NamedTuple):
     is_plain: bool
     size: int
     source: object = None
+    unkept: Sequence[int] = ()
 
 
 class Inputs:
@@ -261,6 +264,7 @@ class Inputs:
         items: list[object] = []
         labels: list[object] = []
         keys: list[Key] = []
+        unkept: list[int] = []
         size = 0
         is_plain = True
         deadline = time.monotonic() + READ_S
@@ -277,6 +281,9 @@ class Inputs:
                 size += item.size
                 if self._iterator is not None and not self.has_keys:
                     shown = label(value) if item.size > KEPT_BYTES else _kept(value, item)
+                    is_copied_string = type(value) is str and shown == value
+                    if type(shown) is str and not is_copied_string:
+                        unkept.append(index)
                 if item.size >= INLINE_LIMIT and session.info.get("on_gateway"):
                     item.buffers = [
                         bytes(buffer) for buffer in item.buffers
@@ -301,6 +308,7 @@ class Inputs:
             keys=keys if self.describe else None,
             is_plain=is_plain,
             size=size,
+            unkept=unkept,
         )
 
 

@@ -49,6 +49,10 @@ UNKNOWN_NOTEBOOK = (
     "The file of this notebook is unknown, so another kernel can resume a run only in the same working directory, and "
     "with identical code or the same --name (for rustray.map: name=)."
 )
+UNKEPT_INPUTS = (
+    "Not from the earlier results: they do not keep the large inputs of an iterator, so their values cannot be "
+    "matched. Use resume=True, or give both maps a list."
+)
 UNSEEN = (
     "Compiled code or a program has read files that RustRay cannot see. If they may change, name them in {}."
 )
@@ -225,7 +229,9 @@ class Reuse:
                 earlier |= records
         self._describer.add(inputs, cached | earlier)
         if self._given:
-            earlier = self._from_given(indices, read.shown, set(cached))
+            if read.unkept:  # different inputs may have the same description
+                self._state.notes[UNKEPT_INPUTS] = None
+            earlier = self._from_given(indices, read.shown, skipped={*cached, *read.unkept})
             known += self._pieces(Origin.RESUMED, earlier, inputs)
         if known and (ignored := self.subject.ignore.names):
             quoted = ", ".join(f"`{name}`" for name in ignored)
@@ -306,12 +312,12 @@ class Reuse:
                 )
         return records
 
-    def _from_given(self, indices: range, shown: Sequence[object], known: set[int]) -> dict[int, Record]:
+    def _from_given(self, indices: range, shown: Sequence[object], skipped: set[int]) -> dict[int, Record]:
         records = {}
         # Nobody knows whether these elements have drawn, so all generators move on.
         drawn = range(len(self._splitter.seeds))
         for index, given in zip(indices, shown, strict=True):
-            if index not in known and (rows := self._given.get(self._given_name(given))):
+            if index not in skipped and (rows := self._given.get(self._given_name(given))):
                 value, seconds = rows.pop()
                 value = encode(value, f"the earlier value of element {index}")
                 records[index] = Record(value, seconds, Evidence({}), drawn)

@@ -502,13 +502,7 @@ class MapRun(MapReader):
         if inputs.total is None:
             state.add_inputs(read.shown)
             self._input_bytes = read.size / max(1, len(read.values))
-            if not inputs.has_keys:
-                rows = enumerate(zip(read.values, read.shown, read.items, strict=True), first)
-                self._large |= {
-                    index: item
-                    for index, (value, shown, item) in rows
-                    if type(shown) is str and shown is not value
-                }
+            self._large |= {index: read.items[index - first] for index in read.unkept}
         # This may add random generators, on which the look-up depends.
         added = self._addition(definitions, read)
         indices = range(first, inputs.count)
