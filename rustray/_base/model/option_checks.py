@@ -91,8 +91,6 @@ def amount(name: str, value: object) -> float:
 def rate(name: str, value: object) -> float | None:
     """Check a rate limit. Infinity means None."""
     value = plain(value)
-    if value is None:
-        return None
     if not is_number(value) or not value > 0:
         raise refused(name, value, "a number of calls per second > 0, or None for no limit")
     return float(value) if value < MAX_AMOUNT else None

@@ -65,7 +65,7 @@ class Splitter:
         Whether the only element continues the generators themselves, as local code would. See `continue_from`.
     """
 
-    def __init__(self, block: bool, continues: bool = False) -> None:
+    def __init__(self, block: bool, continues: bool) -> None:
         self._continues = continues
         self._block = block
         self._splits: dict[int, _Split] = {}

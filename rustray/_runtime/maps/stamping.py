@@ -42,10 +42,6 @@ class Stamper:
         self._paused: tuple[Steps[None], Any] | None = None
         self._due = 0.0
 
-    @property
-    def is_busy(self) -> bool:
-        return bool(self._waiting)
-
     def add(self, finished: Finished) -> None:
         self._waiting.append(finished)
         self._has_elements = True

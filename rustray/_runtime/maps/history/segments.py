@@ -103,7 +103,7 @@ def pack(content: Segment | Attachment) -> FileRecord:
 
 
 def read_values(folder: RunFolder) -> Iterator[Segment | Attachment]:
-    """Yield the records of a run. If two segments have the same element, the later one counts."""
+    """Yield the records of a run. Two segments may have the same element."""
     for head, blobs in folder.records(VALUES):
         kind = head.pop("kind")
         if kind != _ELEMENTS:

@@ -46,7 +46,7 @@ def _slots(session: Session, request: MapRequest) -> int:
     """Return how many elements fit on this node. Further nodes are found as their workers take batches."""
     offered = session.info.get("node_resources", {})
     needed = request.options.resource_request()
-    fitting = [offered.get(name, 0) / amount for name, amount in needed.items() if amount]
+    fitting = [offered.get(name, 0) / amount for name, amount in needed.items()]
     return int(min([offered.get("CPU", 0), *fitting]))
 
 
