@@ -73,3 +73,12 @@ def test_an_error_names_the_option_as_the_user_has_written_it() -> None:
 
 def test_a_large_seed_keeps_all_its_bits() -> None:
     assert MapOptions.take_from({"seed": 2**127 + 1}).seed == 2**127 + 1
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [({"timeout": -1}, "^timeout=-1"), ({"num_returns": 2}, "needs one value from each call")],
+)
+def test_a_wrong_option_of_tasks_is_refused(options: dict[str, Any], message: str) -> None:
+    with pytest.raises(OptionError, match=message):
+        rustray.map(abs, [1], **options)
