@@ -73,7 +73,7 @@ def test_lines_name_their_inputs(capsys: pytest.CaptureFixture[str]) -> None:
     assert sorted(lines) == sorted(f"(fit i={i}) did not converge" for i in range(7, 2000, 500))
 
 
-def test_async_elements_overlap_on_a_lasting_loop() -> None:
+def test_async_elements_overlap_on_a_persistent_loop() -> None:
     barrier = rustray.per_worker(asyncio.Barrier, 20)
 
     async def meet(n: int) -> float:

@@ -130,7 +130,7 @@ def keep_big_buffers() -> None:
 
 @contextlib.contextmanager
 def without_garbage_collection() -> Iterator[None]:
-    """Speed up a block that creates many lasting objects. The collector would visit them again and again."""
+    """Speed up a block that creates many long-lived objects. The collector would visit them again and again."""
     if not gc.isenabled():  # perhaps by another thread, which enables it again
         yield
         return

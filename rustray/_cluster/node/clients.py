@@ -104,7 +104,7 @@ class WorkerProcess:
     size: int = 0
     inherited: int = 0  # the memory that it shares with its warm zygote, which is no part of `size`
     family_size: int = 0  # with its children, if it has any
-    baseline: int = 0  # the part of `size` that other classes have left behind
+    leftover: int = 0  # the part of `size` that other classes have left behind
     grew_at: float = 0.0
     grew_to: int = 0
 

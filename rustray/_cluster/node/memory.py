@@ -166,7 +166,7 @@ class MemoryGuard:
                 worker.grew_to = size
             worker.size = size
             worker.grew_to = min(size, worker.grew_to)
-            worker.baseline = min(size, worker.baseline)
+            worker.leftover = min(size, worker.leftover)
         if families and not (self._thread is not None and self._thread.is_alive()):
             self._thread = threading.Thread(
                 target=_measure_families, args=(families,), name="rustray-memory", daemon=True
@@ -189,7 +189,7 @@ class MemoryGuard:
 
     def _report(self, now: float, killed: dict[LeaseNumber, WorkerSize] | None = None) -> None:
         sizes = {
-            number: WorkerSize(key, worker.size - worker.baseline, now - worker.grew_at < GROWING_S)
+            number: WorkerSize(key, worker.size - worker.leftover, now - worker.grew_at < GROWING_S)
             for number, (worker, client, key) in self._leases.here.items()
             if client
         }
@@ -279,7 +279,7 @@ class MemoryGuard:
                 if class_key in self._classes.by_key
             }
             self._kills[key] = now, factor
-            size = WorkerSize(key, int(factor * more * (worker.size - worker.baseline)), growing=False)
+            size = WorkerSize(key, int(factor * more * (worker.size - worker.leftover)), growing=False)
             self._report(now, dict.fromkeys(worker.leases, size))
         return "requeue" if victim.retriable and rivals else "oom", text
 

@@ -190,7 +190,7 @@ class WorkerPool:
         """The worker has a new lease of this class."""
         worker.task_since = worker.grew_at = time.monotonic()
         if worker.key != key and worker.used and worker.pid:
-            worker.size = worker.baseline = worker.measure()
+            worker.size = worker.leftover = worker.measure()
         worker.key = key
         worker.used = True
 

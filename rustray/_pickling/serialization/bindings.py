@@ -28,7 +28,7 @@ from rustray._pickling.serialization.global_names import (
     global_names,
     imported_modules,
 )
-from rustray._pickling.serialization.local import dependencies, homes
+from rustray._pickling.serialization.local import dependencies, origins
 from rustray._pickling.serialization.local.nodes import ATOMS, FUNCTION_SLOTS, is_internal, wrapped_by
 from rustray._pickling.serialization.modules import LocalModule
 
@@ -106,10 +106,10 @@ def is_code(value: object) -> bool:
     """Return whether `Bindings.add` covers a value, so that a pickler need not look into it."""
     kind = type(value)
     if kind is FunctionType:
-        return value.__code__ is not modules.DISPATCHER or id(value) in homes.nodes  # type: ignore[attr-defined]
+        return value.__code__ is not modules.DISPATCHER or id(value) in origins.nodes  # type: ignore[attr-defined]
     if kind in (classmethod, staticmethod, property) or class_name(kind) in _WRAPPERS:
         return True
-    return issubclass(kind, type | ModuleType) or homes.home_of(value) is not None
+    return issubclass(kind, type | ModuleType) or origins.origin_of(value) is not None
 
 
 class Bindings:
@@ -169,10 +169,10 @@ class Bindings:
 
     def _add_subclasses(self) -> None:
         for code in self.code.values():
-            if isinstance(code, type) and homes.home_of(code):
+            if isinstance(code, type) and origins.origin_of(code):
                 subclasses: list[type] = type.__subclasses__(code)
                 self._waiting += [
-                    cls for cls in subclasses if id(cls) not in self.code and homes.home_of(cls)
+                    cls for cls in subclasses if id(cls) not in self.code and origins.origin_of(cls)
                 ]
 
     def add_values(self, values: list[object]) -> None:
@@ -202,18 +202,18 @@ class Bindings:
         return self._enters_modules and not self._skips(local.package)
 
     def _visit(self, value: Any) -> None:
-        home = homes.home_of(value)
+        origin = origins.origin_of(value)
         is_module = issubclass(type(value), ModuleType)
-        if home is not None and not self._enters(home):
+        if origin is not None and not self._enters(origin):
             if is_module:
                 self._waiting += _children(value)
         elif is_module:
-            if home is not None or not is_pickled_by_name(value):
+            if origin is not None or not is_pickled_by_name(value):
                 self._visit_namespace(value)
             elif _is_folder(value):
                 self._waiting += _children(value)
         elif issubclass(type(value), type):
-            if home is not None or is_pickled_by_value(value):
+            if origin is not None or is_pickled_by_value(value):
                 self._waiting += type(value), *value.__bases__
                 self._follow(value, "__bases__")
                 if (local := modules.find(value.__module__)) is not None:
@@ -223,10 +223,10 @@ class Bindings:
             self._waiting += [part for _name, part in wrapped_by(value)]
         elif value.__code__ is modules.DISPATCHER:
             self._waiting += self._variable(value, "registry").value.values()
-        elif home is not None and modules.with_variables(value.__globals__) is None:
+        elif origin is not None and modules.with_variables(value.__globals__) is None:
             # A library has made this function, so its closure has the library's state.
             self._waiting += [*map(_content, value.__closure__ or ()), *vars(value).values()]
-        elif home is not None or modules.find(value.__module__) or not is_pickled_by_name(value):
+        elif origin is not None or modules.find(value.__module__) or not is_pickled_by_name(value):
             # A function of a local module is serialized by value unless the import has defined it, under any name.
             self._visit_function(value)
 
@@ -242,7 +242,7 @@ class Bindings:
             self._follow(function, key)
         names = global_names(function)
         used = *names.used, *names.mentioned
-        self._visit_code(function.__code__, function.__globals__, used, homes.shared_by(function))
+        self._visit_code(function.__code__, function.__globals__, used, origins.shared_by(function))
 
     def _visit_code(
         self, code: CodeType, variables: dict[str, Any], used: Iterable[str], shared: LocalModule | None
@@ -321,11 +321,11 @@ class Bindings:
 
     def _visit_module(self, module: Any, code: CodeType, name: str) -> None:
         """Add what the code uses of the module in its global variable `name`."""
-        if homes.home_of(module) is None and "__path__" in vars(module):
+        if origins.origin_of(module) is None and "__path__" in vars(module):
             self._find_submodules(module.__name__, code_names(code))
         if not is_pickled_by_name(module):
             self._waiting.append(module)
-        elif homes.home_of(module) is not None or _is_folder(module):
+        elif origins.origin_of(module) is not None or _is_folder(module):
             for chain in attribute_chains(code).get(name, [()]):
                 self._waiting.append(self._follow_chain(module, chain))
 
@@ -334,8 +334,8 @@ class Bindings:
         for name in chain:
             if not issubclass(type(value), ModuleType) or name == "__dict__":
                 break
-            home = homes.home_of(value)
-            is_variable = home is not None and self._enters(home) and not is_internal(name)
+            origin = origins.origin_of(value)
+            is_variable = origin is not None and self._enters(origin) and not is_internal(name)
             if is_variable and self._variable(value, name).value is ABSENT:
                 self._follow(value, "__getattr__")
             value = vars(value).get(name)

@@ -24,7 +24,7 @@ from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable,
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting, is_bare_array, writable_map
 from rustray._pickling.serialization.identities import Identities
-from rustray._pickling.serialization.local import baseline, homes, memory_maps
+from rustray._pickling.serialization.local import baseline, memory_maps, origins
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.nodes import (
     ATOMS,
@@ -115,7 +115,7 @@ class _Hasher(DigestPickler):
             return NotImplemented
         kind = type(value)
         # The first cases only save time, because a model has hundreds of arrays and instances.
-        if id(kind) in self._ordinary and id(value) not in homes.nodes and id(value) not in self._ignored:
+        if id(kind) in self._ordinary and id(value) not in origins.nodes and id(value) not in self._ignored:
             return self._ordinary[id(kind)](value)
         if self._bindings is None and issubclass(kind, type):
             return int, (id(value),)
@@ -156,7 +156,7 @@ class _Hasher(DigestPickler):
 
     def _is_imported(self, value: object) -> bool:
         """Return whether the scope of a local module covers this value."""
-        local = homes.owner_of(value)
+        local = origins.owner_of(value)
         if local is None:
             return False
         if self._bindings is not None:
@@ -172,7 +172,7 @@ class _DeepHasher(_Hasher):
         return id(code) if self._bindings is not None and not self._bindings.has_variables_of(code) else 0
 
     def _is_imported(self, value: object) -> bool:
-        return id(value) in homes.nodes and homes.nodes[id(value)].kind is Kind.HANDLE
+        return id(value) in origins.nodes and origins.nodes[id(value)].kind is Kind.HANDLE
 
 
 def _writes_file(array: Any) -> bool:
@@ -217,7 +217,7 @@ class Watch:
         Also compare only the length of a large container. So such a watch must decide only about a note.
     in_worker
         Ignore the variables that have no value. Code may load one, as after `if model is None:`. Also ignore the local
-        modules, which have a `local.guard.Guard`.
+        modules, which have a `local.settings_watch.SettingsWatch`.
     on_hashed
         Is called with the name of a variable, and the seconds that its comparison has taken.
 
@@ -381,7 +381,7 @@ class _NarrowHasher(_Hasher):
     """Also looks into the objects of local modules. It fails for one that has settings but cannot be pickled."""
 
     def _is_imported(self, value: object) -> bool:
-        node = homes.nodes.get(id(value))
+        node = origins.nodes.get(id(value))
         if node is not None and node.kind is Kind.OBJECT and layout_of(type(value)).has_own_pickle:
             raise PicklingError  # its pickle may leave out a part of its state
         return node is not None and node.kind is Kind.HANDLE and not node.state.attributes

@@ -53,7 +53,7 @@ from rustray._pickling.serialization.class_states import (
     take_snapshot,
 )
 from rustray._pickling.serialization.hooks import collecting
-from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local import origins
 from rustray.stable import stable_name
 
 Versions = dict[str, int]
@@ -186,8 +186,8 @@ def received_classes() -> list[type]:
 
 
 def is_pickled_by_value(cls: type) -> bool:
-    if (home := homes.home_of(cls)) is not None:
-        return home.is_copied
+    if (origin := origins.origin_of(cls)) is not None:
+        return origin.is_copied
     if modules.find(cls.__module__):
         # The worker's import of this local module gives another class, even if the name is the same.
         return True

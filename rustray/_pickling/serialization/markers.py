@@ -19,7 +19,7 @@ from rustray.stable import stable_name
 
 _MIN_LIMIT = 1000
 
-Home = tuple[str, str]
+Origin = tuple[str, str]
 """The name of a module, and the name of a marker in it."""
 
 
@@ -31,33 +31,33 @@ class _Markers:
         self._identities: dict[int, bytes] = {}
         self._limit = _MIN_LIMIT
         self._lock = threading.RLock()
-        self._homes: tuple[int, dict[int, Home]] = 0, {}
-        """The number of modules at the last search, and the home of each marker by its id."""
+        self._origins: tuple[int, dict[int, Origin]] = 0, {}
+        """The number of modules at the last search, and the origin of each marker by its id."""
 
     def identity_of(self, marker: object) -> bytes:
         with self._lock:
             return self._identities.get(id(marker)) or self._add(os.urandom(16), marker)
 
-    def home_of(self, marker: object) -> Home | None:
+    def origin_of(self, marker: object) -> Origin | None:
         """Return the importable module that has defined a marker. It is before its users in `sys.modules`."""
-        if self._homes[0] != len(sys.modules):
+        if self._origins[0] != len(sys.modules):
             modules = sys.modules.copy()
-            homes = {
+            origins = {
                 id(value): (path, name)
                 for path, module in reversed(modules.items())
                 if type(module) is ModuleType and module.__name__ == path != "__main__"
                 for name, value in vars(module).copy().items()
                 if type(value) is object and is_pickled_by_name(module)
             }
-            self._homes = len(modules), homes
-        home = self._homes[1].get(id(marker))
-        return home if home and getattr(sys.modules.get(home[0]), home[1], None) is marker else None
+            self._origins = len(modules), origins
+        origin = self._origins[1].get(id(marker))
+        return origin if origin and getattr(sys.modules.get(origin[0]), origin[1], None) is marker else None
 
-    def find(self, identity: bytes, home: Home | None) -> object:
+    def find(self, identity: bytes, origin: Origin | None) -> object:
         own = None
-        if home is not None and identity not in self._by_identity:
+        if origin is not None and identity not in self._by_identity:
             with contextlib.suppress(ImportError):  # then no code of that module compares the marker here
-                own = getattr(importlib.import_module(home[0]), home[1], None)
+                own = getattr(importlib.import_module(origin[0]), origin[1], None)
         with self._lock:
             if identity not in self._by_identity:
                 self._add(identity, own if type(own) is object else object())
@@ -79,10 +79,10 @@ class _Markers:
 _markers = _Markers()
 
 
-def reduce_marker(marker: object) -> tuple[Callable[..., object], tuple[bytes, Home | None]]:
-    return _marker, (_markers.identity_of(marker), _markers.home_of(marker))
+def reduce_marker(marker: object) -> tuple[Callable[..., object], tuple[bytes, Origin | None]]:
+    return _marker, (_markers.identity_of(marker), _markers.origin_of(marker))
 
 
 @stable_name("marker")
-def _marker(identity: bytes, home: Home | None = None) -> object:
-    return _markers.find(identity, home)
+def _marker(identity: bytes, origin: Origin | None = None) -> object:
+    return _markers.find(identity, origin)

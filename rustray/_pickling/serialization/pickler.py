@@ -53,7 +53,7 @@ from rustray._pickling.serialization.hooks import (
     reduce_common,
     reducers,
 )
-from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.markers import reduce_marker
 from rustray._pickling.serialization.modules import DISPATCHER
 from rustray._pickling.serialization.random_generators import GENERATORS, reduce_generator
@@ -259,16 +259,16 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return reducer(value)
         if is_bare_array(value, kind):
             return reduce_common(value) if is_common(value) else integration("numpy").reduce_array(value)
-        if id(value) in homes.nodes and (imported := self._reduce_imported(value)) is not None:
+        if id(value) in origins.nodes and (imported := self._reduce_imported(value)) is not None:
             return imported
         return reduce_generator(value) if kind.__name__ in GENERATORS else NotImplemented
 
     def _reduce_imported(self, value: object) -> Reduced | None:
         """Keep the identity of a marker or a class that the import of a local module has created."""
-        node = homes.nodes.get(id(value))
-        if node is None or homes.reduce_imported is None:
+        node = origins.nodes.get(id(value))
+        if node is None or origins.reduce_imported is None:
             return None
-        return homes.reduce_imported(node)
+        return origins.reduce_imported(node)
 
     def _is_importable(self, function: FunctionType) -> bool:
         return is_importable(function)
@@ -303,7 +303,7 @@ _CODE = FunctionType, type, ModuleType, MEMOISED
 
 def _note_local(code: Any, found: set[object]) -> None:
     """Add what the receiver finds in its own modules: the code itself, or the modules that it imports."""
-    if (home := homes.home_of(code)) is not None and not home.is_copied:
+    if (origin := origins.origin_of(code)) is not None and not origin.is_copied:
         found.add(code)
     elif type(code) is FunctionType and not is_importable(code):
         imports = imported_modules(code.__code__, code.__globals__.get("__package__") or "")

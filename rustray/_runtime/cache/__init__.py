@@ -16,7 +16,7 @@ tests/unit/runtime/cache/test_rules.py has the tests of these rules.
   `imported` has the local modules of the worker.
 - Files, in the driver: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
   `listings`. `verdicts` later compares all of them with the present state.
-- On disk: `baselines`, and the command in `results`.
+- On disk: `manifests`, and the command in `results`.
 
 `maps/driver/reuse.py`, `maps/driver/saving.py` and `maps/history/` put these together.
 """

@@ -39,7 +39,7 @@ from rustray._runtime.client.session import current_or_none
 KEY_BYTES = 20
 MAX_NAME = 1000
 """A longer string is hashed."""
-RECORD_FORMAT = 3
+RECORD_FORMAT = 4
 """Increase it between releases if cached pickles no longer load, for example after a class has moved."""
 _WITHOUT_EFFECT = frozenset({"logging", "warnings"})
 """Imports change these settings, and values do not depend on them."""

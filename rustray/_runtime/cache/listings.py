@@ -22,7 +22,7 @@ def listings_of(
     has_unseen_writes: bool,
     is_last: bool,
 ) -> dict[Folder, Listing | None]:
-    """Return `Baseline.listings`, without the folders in which nothing counts.
+    """Return `Manifest.listings`, without the folders in which nothing counts.
 
     Code may read the folders in `whole` as one dataset. With `is_last`, the surveys are from the end of the run.
     """

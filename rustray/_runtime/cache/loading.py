@@ -39,18 +39,18 @@ class LoadedValue(Generic[T]):
         element = Element(owner=0, stamps=stamps | report.loaded, strings=())
         (self._evidence,) = look_now(files.add_elements([element]), Paths())
         look_now(files.update(is_last=True), Paths())
-        self._baseline = files.baseline
-        self._baseline.contents = {}  # `Observer.watch` needs equal stamps
-        self.entries = {*report.own.get(0, {}), *report.loaded, *files.baseline.named}
+        self._manifest = files.manifest
+        self._manifest.contents = {}  # `Observer.watch` needs equal stamps
+        self.entries = {*report.own.get(0, {}), *report.loaded, *files.manifest.named}
         # A folder with too many files must not cause a loading at each call.
-        for folder, listing in self._baseline.listings.items():
-            self._baseline.listings[folder] = listing or Listing({})
+        for folder, listing in self._manifest.listings.items():
+            self._manifest.listings[folder] = listing or Listing({})
         self._holder = Holder(self.value)
 
     def is_valid(self) -> bool:
-        entries = self._baseline.entries() | self._evidence.stamps.keys()
-        present = present_state(Paths(), entries, self._baseline.growing_folders())
-        if Judge(self._baseline, present).verdict(self._evidence, present.stamps) is not SAME:
+        entries = self._manifest.entries() | self._evidence.stamps.keys()
+        present = present_state(Paths(), entries, self._manifest.growing_folders())
+        if Judge(self._manifest, present).verdict(self._evidence, present.stamps) is not SAME:
             return False
         # Only a map observes what the value reads later, and only its observer has comparable stamps.
         later = self._holder.files

@@ -43,7 +43,7 @@ class KeptFiles(NamedTuple):
 
 
 class ImportedFiles(NamedTuple):
-    """`sources` is described at `Baseline`. `data` has the files that the imports of local modules have read."""
+    """`sources` is described at `Manifest`. `data` has the files that the imports of local modules have read."""
 
     sources: Stamps
     data: Stamps

@@ -85,7 +85,7 @@ class Ownership:
         return any(fnmatchcase(path, tree) or fnmatchcase(path, pattern) for path in self.writers)
 
     def outdated(self) -> Stamps:
-        """Return the entries whose stamps the run itself has made outdated. See `Baseline.final`."""
+        """Return the entries whose stamps the run itself has made outdated. See `Manifest.final`."""
         final: Stamps = {}
         for path in self._shared & self.writers.keys():
             # Nobody relies on the content of a lock, or of a progress file that each element overwrites.

@@ -15,7 +15,7 @@ from types import FunctionType
 from typing import NamedTuple
 
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline, dependencies, homes
+from rustray._pickling.serialization.local import baseline, dependencies, origins
 from rustray._pickling.serialization.local.edits import Edit
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.inputs import READ_VARIABLE
@@ -110,7 +110,7 @@ class LargePackage:
 
     def path_of(self, value: object) -> str | None:
         """Return the path of an object that the description covers, or None."""
-        node = homes.nodes.get(id(value))
+        node = origins.nodes.get(id(value))
         if node is None or node not in self._scope.parents or id(value) in self._replaced:
             return None
         return repr(self._scope.path_of(node)) if callable(value) else None
@@ -149,17 +149,17 @@ def _describe_import(package: str, version: int) -> Imported:
 def _hash_data(package: str, _version: int) -> bytes:
     digest = sha256()
     members = {local.name: local for local in modules.all_local() if local.package == package}
-    waiting = [homes.nodes[id(members[name].module)] for name in sorted(members)]
+    waiting = [origins.nodes[id(members[name].module)] for name in sorted(members)]
     seen = set(waiting)
     for owner in waiting:  # the list grows during the loop
         for name, value in sorted(owner.state.attributes.items()):
-            node = homes.nodes.get(id(value))
+            node = origins.nodes.get(id(value))
             if type(value) in ATOMS or (node is None and type(value) in (tuple, frozenset)):
                 digest.update(f"{name}={describe_leaf(value)}".encode())
             elif node is not None and node not in seen:
                 seen.add(node)
                 if node.kind is Kind.CLASS:
                     waiting.append(node)
-                elif node.kind in (Kind.OBJECT, Kind.OPAQUE) and not homes.belongs_to_library(node):
+                elif node.kind in (Kind.OBJECT, Kind.OPAQUE) and not origins.belongs_to_library(node):
                     digest.update(signature_of(node) or b"")
     return digest.digest()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from rustray._base.text import byte_size, clock, counted, short_duration
 from rustray._base.text.command_line import Parser
 from rustray._base.text.table import Column, Table
-from rustray._runtime.cache import baselines
+from rustray._runtime.cache import manifests
 from rustray._storage.durable import store_folder
 from rustray._storage.durable.results import ResultTable
 from rustray._storage.durable.runs import VALUES, RunStore, read_all
@@ -25,12 +25,12 @@ def command(action: str, names: Sequence[str]) -> Table:
     rows = [
         row._asdict()
         for row in table.summary()
-        if row.function != baselines.NAME and (not names or row.function in names)
+        if row.function != manifests.NAME and (not names or row.function in names)
     ]
     if action == "clear":
         functions = [row["function"] for row in rows]
-        if not names:  # nothing records which function a baseline belongs to
-            functions.append(baselines.NAME)
+        if not names:  # nothing records which function a manifest belongs to
+            functions.append(manifests.NAME)
         table.clear(functions)
         # A finished run with both `cache` and `resume` is a part of the cache.
         for stored in read_all(RunStore.here().folders()):

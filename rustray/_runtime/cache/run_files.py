@@ -1,4 +1,4 @@
-"""Builds the evidence of each element and the baseline of a run, from the workers' reports and from names.
+"""Builds the evidence of each element and the manifest of a run, from the workers' reports and from names.
 
 1. A file that an element has used, or that its input names, belongs to this element.
 2. Compiled code opens more than it is given. So the other data files count too: in each named folder, and beside each
@@ -36,7 +36,7 @@ from rustray._runtime.cache.stamps import (
     Use,
     is_data,
 )
-from rustray._runtime.cache.verdicts import Baseline, Evidence, Present
+from rustray._runtime.cache.verdicts import Evidence, Manifest, Present
 
 MAX_CONTENTS = 20
 T = TypeVar("T")
@@ -75,7 +75,7 @@ class RunFiles:
 
     def __init__(self, strings: Collection[str], *, is_declared: bool, folder: str = "") -> None:
         self.key = os.urandom(20)
-        self.baseline = Baseline()
+        self.manifest = Manifest()
         self.ownership = Ownership()
         self._strings = strings
         self._is_declared = is_declared
@@ -180,7 +180,7 @@ class RunFiles:
         return UNKNOWN
 
     def update(self, *, is_last: bool) -> Steps[None]:
-        """Make `baseline` cover all elements so far. Names and folders get stamps once, and again at the end."""
+        """Make `manifest` cover all elements so far. Names and folders get stamps once, and again at the end."""
         if self._strings and (self._names is None or is_last):
             find = declared_names if self._is_declared else code_names
             (found,) = yield partial(find, groups=[self._strings])
@@ -188,14 +188,14 @@ class RunFiles:
                 found.files |= self._removed(self._names.files, found.files)
             self._names = found
         names = self._names or Names()
-        baseline = self._shared_files(names)
-        common = self._common_folders(names, baseline)
+        manifest = self._shared_files(names)
+        common = self._common_folders(names, manifest)
         self._add_folders(common)
         if due := [folder for folder in self._folders if is_last or folder not in self._surveys]:
             surveys = yield partial(Paths.survey, folders=due, skipped=set(self.ownership.owners))
             for folder, survey in surveys.items():
                 self._surveys[folder] = self._renewed(self._surveys.get(folder), survey)
-        baseline.listings = listings_of(
+        manifest.listings = listings_of(
             self._surveys,
             whole={folder for folder, is_whole in self._folders.items() if is_whole},
             common=common,
@@ -204,19 +204,19 @@ class RunFiles:
             has_unseen_writes=self._has_unseen_writes,
             is_last=is_last,
         )
-        baseline.common = [folder for folder in common if folder in baseline.listings]
-        baseline.contents = yield from self._contents(baseline)
-        baseline.final = self._outdated(baseline)
-        if is_last and (unknown := [entry for entry, stamp in baseline.final.items() if stamp == UNKNOWN]):
-            baseline.final |= yield partial(Paths.stamps, entries=unknown)
-        baseline.may_miss_files = self._may_miss_files(baseline)
-        if baseline != self.baseline:
-            self.baseline = dataclasses.replace(baseline, version=baseline.version + 1)
+        manifest.common = [folder for folder in common if folder in manifest.listings]
+        manifest.contents = yield from self._contents(manifest)
+        manifest.final = self._outdated(manifest)
+        if is_last and (unknown := [entry for entry, stamp in manifest.final.items() if stamp == UNKNOWN]):
+            manifest.final |= yield partial(Paths.stamps, entries=unknown)
+        manifest.may_miss_files = self._may_miss_files(manifest)
+        if manifest != self.manifest:
+            self.manifest = dataclasses.replace(manifest, version=manifest.version + 1)
 
-    def _contents(self, baseline: Baseline) -> Steps[dict[str, tuple[bytes, bytes]]]:
+    def _contents(self, manifest: Manifest) -> Steps[dict[str, tuple[bytes, bytes]]]:
         ownership = self.ownership
-        contents = self.baseline.contents.copy()
-        shared = baseline.named | baseline.certain | self._imported.data
+        contents = self.manifest.contents.copy()
+        shared = manifest.named | manifest.certain | self._imported.data
         named = {path for _use, path in shared if ownership.is_input(path)}
         paths = ((named | ownership.shared_inputs()) & ownership.watched) - ownership.writers.keys()
         if new := sorted(paths - contents.keys())[: MAX_CONTENTS - len(contents)]:
@@ -242,23 +242,23 @@ class RunFiles:
             if 0 < stamp.changed <= self._since and (name not in now or now[name].value == MISSING)
         }
 
-    def _shared_files(self, names: Names) -> Baseline:
+    def _shared_files(self, names: Names) -> Manifest:
         self.ownership.add(ALL, self._loaded | self._imported.data, has_run=False)
         logs = self.ownership.paths[Use.APPENDED]
-        baseline = Baseline(self.baseline.version, sources=self._imported.sources.copy())
-        baseline.kept = {entry: stamp for entry, stamp in self._imported.data.items() if entry[1] not in logs}
-        baseline.certain = {entry: stamp for entry, stamp in self._loaded.items() if entry[1] not in logs}
+        manifest = Manifest(self.manifest.version, sources=self._imported.sources.copy())
+        manifest.kept = {entry: stamp for entry, stamp in self._imported.data.items() if entry[1] not in logs}
+        manifest.certain = {entry: stamp for entry, stamp in self._loaded.items() if entry[1] not in logs}
         for kept in self._kept.values():
-            _merge(baseline.kept, kept.undecided | kept.newest)
+            _merge(manifest.kept, kept.undecided | kept.newest)
             if len(kept.newest) < kept.total:
-                baseline.kept[Use.READ, "a file of a retried task"] = UNKNOWN
+                manifest.kept[Use.READ, "a file of a retried task"] = UNKNOWN
         if self._is_declared:
-            baseline.certain |= {
+            manifest.certain |= {
                 entry: self._settled(entry[1], stamp) for entry, stamp in names.files.items()
             }
         else:
-            baseline.named = self._named_by_code(names)
-        return baseline
+            manifest.named = self._named_by_code(names)
+        return manifest
 
     def _named_by_code(self, names: Names) -> Stamps:
         ownership = self.ownership
@@ -281,16 +281,16 @@ class RunFiles:
                 stamps[use, path] = self._settled(path, stamp)
         return stamps
 
-    def _common_folders(self, names: Names, baseline: Baseline) -> dict[Folder, bool]:
+    def _common_folders(self, names: Names, manifest: Manifest) -> dict[Folder, bool]:
         ownership = self.ownership
         unopened = {
             (use, path): stamp
-            for (use, path), stamp in baseline.named.items()
+            for (use, path), stamp in manifest.named.items()
             if path not in ownership.paths[Use.READ] and path not in ownership.writers
         }
-        folders = self._folders_of(unopened | baseline.certain | baseline.kept)
+        folders = self._folders_of(unopened | manifest.certain | manifest.kept)
         # With f"data/{name}/*.csv", a pattern is matched in the folder of a template.
-        has_pattern = any(use is Use.TREE for use, _path in baseline.named)
+        has_pattern = any(use is Use.TREE for use, _path in manifest.named)
         for folder, is_whole in names.folders.items():
             if not folder.ending:
                 folders[folder] = folders.get(folder) or is_whole or has_pattern
@@ -298,9 +298,9 @@ class RunFiles:
                 folders[folder] = False
         return folders
 
-    def _outdated(self, baseline: Baseline) -> Stamps:
+    def _outdated(self, manifest: Manifest) -> Stamps:
         final = self.ownership.outdated()
-        for (use, path), stamp in (baseline.certain | baseline.kept).items():
+        for (use, path), stamp in (manifest.certain | manifest.kept).items():
             is_written = (
                 self.ownership.has_written(path) if use is Use.TREE else path in self.ownership.writers
             )
@@ -310,9 +310,9 @@ class RunFiles:
                 final[use, path] = UNKNOWN
         return final
 
-    def carried_over(self, earlier: Baseline, folders: Collection[Folder]) -> Baseline:
-        """Return the baseline of an earlier run with the writes of this run. It was valid for these `folders`."""
-        final = self.baseline.final | {
+    def carried_over(self, earlier: Manifest, folders: Collection[Folder]) -> Manifest:
+        """Return the manifest of an earlier run with the writes of this run. It was valid for these `folders`."""
+        final = self.manifest.final | {
             entry: IGNORED for entry, stamp in earlier.final.items() if stamp == IGNORED
         }
         named = earlier.named.copy()
@@ -331,15 +331,15 @@ class RunFiles:
                 listings[folder] = listing._replace(files=files)
         return dataclasses.replace(earlier, named=named, listings=listings, final=earlier.final | final)
 
-    def _may_miss_files(self, baseline: Baseline) -> bool:
+    def _may_miss_files(self, manifest: Manifest) -> bool:
         if self._is_declared or not self._has_unseen_reads:
             return False
         if None in self._surveys.values():
             return True
         ownership = self.ownership
         given = ownership.paths[Use.PASSED] | ownership.paths[Use.UPDATED] | ownership.paths[Use.TREE]
-        named = {path for (_use, path), stamp in baseline.named.items() if stamp != MISSING}
-        return not (given & ownership.watched or named - ownership.owners.keys() or baseline.listings)
+        named = {path for (_use, path), stamp in manifest.named.items() if stamp != MISSING}
+        return not (given & ownership.watched or named - ownership.owners.keys() or manifest.listings)
 
 
 def _files_in(stamps: Stamps) -> set[str]:

@@ -1,6 +1,6 @@
 """Decides whether the files of a saved value are the same, have changed, or are in doubt. Nothing here does I/O.
 
-A value has `Evidence`: the files of its own element. All values of a run share a `Baseline`: the files that count for
+A value has `Evidence`: the files of its own element. All values of a run share a `Manifest`: the files that count for
 all of them, and the state in which the run has left the files that several elements use.
 """
 
@@ -52,12 +52,12 @@ SAME = Verdict(State.SAME)
 class Evidence(NamedTuple):
     """The files of one element, and the folders in which it may have read more.
 
-    `baseline` is the key of the run's `Baseline`, which must have at least this `version`. Version 0 is empty.
+    `manifest` is the key of the run's `Manifest`, which must have at least this `version`. Version 0 is empty.
     """
 
     stamps: Stamps
     folders: tuple[Folder, ...] = ()
-    baseline: bytes = b""
+    manifest: bytes = b""
     version: int = 0
 
 
@@ -72,7 +72,7 @@ class Listing(NamedTuple):
 
 
 @dataclass
-class Baseline:
+class Manifest:
     """The files that the values of a run share.
 
     Attributes
@@ -144,27 +144,27 @@ class Judge:
     It keeps the `present` state of the shared files, because the new map may write them before its last look-up.
     """
 
-    def __init__(self, baseline: Baseline, present: Present, inputs: Collection[str] = ()) -> None:
-        self.baseline = baseline
+    def __init__(self, manifest: Manifest, present: Present, inputs: Collection[str] = ()) -> None:
+        self.manifest = manifest
         self._present = present
         self._folders = {
-            folder: self._of_folder(folder, listing, inputs) for folder, listing in baseline.listings.items()
+            folder: self._of_folder(folder, listing, inputs) for folder, listing in manifest.listings.items()
         }
         self._shared = worst(
             [
-                self._compare(baseline.certain, present.stamps),
-                _possibly(self._compare(baseline.kept, present.stamps), is_inferred=False),
-                _possibly(self._compare(baseline.named, present.stamps), is_inferred=True),
-                *(self._folders[folder] for folder in baseline.common),
+                self._compare(manifest.certain, present.stamps),
+                _possibly(self._compare(manifest.kept, present.stamps), is_inferred=False),
+                _possibly(self._compare(manifest.named, present.stamps), is_inferred=True),
+                *(self._folders[folder] for folder in manifest.common),
             ]
         )
-        self._code = self._compare(baseline.sources, present.stamps)
+        self._code = self._compare(manifest.sources, present.stamps)
 
     def verdict(self, evidence: Evidence, present: Stamps, *, with_code: bool = False) -> Verdict:
         """The cache judges `with_code`. For `resume`, code may have changed."""
         if with_code and self._code is not SAME:
             return self._code
-        if evidence.version > self.baseline.version:
+        if evidence.version > self.manifest.version:
             return Verdict(State.IN_DOUBT, "the record of the run's files is missing")
         own = self._compare(evidence.stamps, present)
         if own is SAME and not evidence.folders:
@@ -176,18 +176,18 @@ class Judge:
         verdict = SAME
         for entry, stamp in stamps.items():
             now = present[entry]
-            if entry in self.baseline.final:
+            if entry in self.manifest.final:
                 now = self._present.stamps[entry]
-                stamp = self.baseline.final[entry]
+                stamp = self.manifest.final[entry]
             if stamp == UNKNOWN or (stamp != now and not self._has_same_content(entry[1], stamp)):
                 verdict = worst([verdict, _of_file(entry[1], stamp, now)])
         return verdict
 
     def _has_same_content(self, path: str, stamp: bytes) -> bool:
-        if path not in self.baseline.contents:
+        if path not in self.manifest.contents:
             return False
         now = self._present.stamps[Use.CONTENT, path]
-        return now != UNKNOWN and self.baseline.contents[path] == (stamp, now)
+        return now != UNKNOWN and self.manifest.contents[path] == (stamp, now)
 
     def _of_folder(self, folder: Folder, listing: Listing | None, inputs: Collection[str]) -> Verdict:
         files = self._present.files.get(folder, ())

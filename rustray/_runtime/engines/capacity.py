@@ -96,9 +96,9 @@ class Capacity:
     def _announce(self, backlog_s: float) -> None:
         """Let an adaptive cluster grow for a backlog that lasts. It is an estimate, so the cluster only doubles."""
         most_s = 2 * self.slots({}) * WORK_OF_SLOT_S
-        lasting_s = min(backlog_s, self._backlog_s)
+        sustained_s = min(backlog_s, self._backlog_s)
         self._backlog_s = backlog_s
-        self._engine.announce(min(lasting_s, most_s))
+        self._engine.announce(min(sustained_s, most_s))
 
     def _note(self, now: float, demand: Demand) -> str:
         engine = self._engine

@@ -224,7 +224,7 @@ class EngineWorker:
                 if (loaded_values := imported("rustray._runtime.worker.loaded_values")) is not None:
                     loaded_values.free_values()
                 if (async_loop := imported("rustray._runtime.maps.worker.async_loop")) is not None:
-                    async_loop.stop_lasting_loop()
+                    async_loop.stop_persistent_loop()
                 layers.remove_all()
                 _free_variables()
             finally:

@@ -210,7 +210,7 @@ def plain_evidence(evidence: Evidence) -> tuple[object, ...]:
     folders = [
         (str(path), *others) for path, *others in evidence.folders
     ]  # an input may be a subclass of str
-    return stamps, folders, evidence.baseline, evidence.version
+    return stamps, folders, evidence.manifest, evidence.version
 
 
 def evidence_from(stamps: list[tuple[str, str, bytes]], folders: Sequence[Any], *others: Any) -> Evidence:

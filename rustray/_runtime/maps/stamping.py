@@ -6,7 +6,7 @@ import time
 from typing import Any
 
 from rustray._base.errors import DurableStoreError, RustRayError
-from rustray._runtime.cache.baselines import Baselines
+from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.run_files import RunFiles, Steps
 from rustray._runtime.cache.verdicts import Evidence
 from rustray._runtime.maps.file_access import FileAccess
@@ -16,7 +16,7 @@ LAST_LOOK_S = 60.0
 """At its end, a map waits this long for a task that looks at files. Then it saves the remaining values as doubtful."""
 SLOW_SHARE = 20
 MAX_PAUSE_S = 5.0
-"""Updating the baseline takes one part in `SLOW_SHARE` of the time, unless values would wait longer than this."""
+"""Updating the manifest takes one part in `SLOW_SHARE` of the time, unless values would wait longer than this."""
 
 
 class Stamper:
@@ -25,15 +25,15 @@ class Stamper:
     Attributes
     ----------
     ready
-        The results, whose baseline is saved. The caller removes them.
+        The results, whose manifest is saved. The caller removes them.
     """
 
     def __init__(
-        self, files: RunFiles, baselines: Baselines, access: FileAccess, *, may_pause: bool = True
+        self, files: RunFiles, manifests: Manifests, access: FileAccess, *, may_pause: bool = True
     ) -> None:
         self._max_pause_s = MAX_PAUSE_S if may_pause else 0.0
         self.files = files
-        self.baselines = baselines
+        self.manifests = manifests
         self.ready: list[Stamped] = []
         self._access = access
         self._waiting: list[Finished] = []
@@ -98,9 +98,9 @@ class Stamper:
         )
         began = time.thread_time()
         yield from files.update(is_last=is_last)
-        self.baselines.save(files)
+        self.manifests.save(files)
         self._due = time.monotonic() + min(SLOW_SHARE * (time.thread_time() - began), self._max_pause_s)
-        shared = files.key, files.baseline.version
+        shared = files.key, files.manifest.version
         without_files = Evidence({}, (), *shared)
         for finished, group in zip(waiting, groups, strict=True):
             evidence = [without_files] * len(finished.piece.indices)
@@ -111,7 +111,7 @@ class Stamper:
         del self._waiting[: len(waiting)]
 
     def _release_in_doubt(self) -> None:
-        """The cluster cannot look at files. These values get a baseline that is always missing."""
+        """The cluster cannot look at files. These values get a manifest that is always missing."""
         for finished in self._waiting:
             evidence = [Evidence({}, version=1)] * len(finished.piece.indices)
             for at, element in finished.elements().items():

@@ -21,7 +21,7 @@ from rustray._pickling.serialization import copies
 from rustray._pickling.serialization.bindings import ABSENT
 from rustray._pickling.serialization.changes import is_constant
 from rustray._pickling.serialization.copies import Copy
-from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.pickler import PER_WORKER
 from rustray._runtime.client import snapshots
 from rustray._runtime.worker.kept_values import has_part, is_of_process, must_be_closed
@@ -112,7 +112,7 @@ def _methods_of(dropped: Iterable[Copy]) -> WeakSet[FunctionType]:
         if type(part) is FunctionType and not is_of_process(part.__globals__):
             methods.add(part)
             return True
-        return is_of_process(part) or id(part) in homes.nodes
+        return is_of_process(part) or id(part) in origins.nodes
 
     has_part([copy.updates for copy in dropped], is_match=lambda _part: False, is_skipped=collect_or_skip)
     return methods
@@ -162,7 +162,7 @@ def _has_resource(values: Iterable[object], ignored: Collection[int]) -> bool:
     is_resource: Callable[[type], bool] = cache(must_be_closed)
 
     def is_skipped(part: object) -> bool:
-        if id(part) in ignored or id(part) in homes.nodes:
+        if id(part) in ignored or id(part) in origins.nodes:
             return True
         return is_of_process(part) or is_constant(part) or class_name(type(part)) == PER_WORKER
 

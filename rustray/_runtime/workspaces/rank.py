@@ -1,4 +1,4 @@
-"""One process of a workspace. Its variables are in `copies.lasting`, the global variables of all its cells.
+"""One process of a workspace. Its variables are in `copies.workspace_globals`, the global variables of all its cells.
 
 The workspace *owns* the names that its cells have assigned. The notebook's variables are *borrowed*: they are in the
 same dict, but only until the next cell is prepared.
@@ -23,7 +23,7 @@ from rustray._pickling.integrations.settings.cell_settings import keeping_change
 from rustray._pickling.integrations.settings.task_settings import task_settings
 from rustray._pickling.integrations.torch_store import listen_on_loopback
 from rustray._pickling.serialization import Packed, modules
-from rustray._pickling.serialization.copies import keep_changes, lasting
+from rustray._pickling.serialization.copies import keep_changes, workspace_globals
 from rustray._pickling.serialization.global_names import global_names
 from rustray._runtime.worker.channel import running
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
@@ -61,8 +61,8 @@ _before: dict[str, object] = {}
 def borrow(variables: dict[str, object]) -> None:
     """Add the variables of a cell. Unpickling has already added the variables that the notebook's functions use."""
     # The kernel leaves out the names that it knows to be hidden, but another program may have assigned more.
-    lasting.update(variables | _before)
-    borrowed.update({name: value for name, value in lasting.items() if name not in _before})
+    workspace_globals.update(variables | _before)
+    borrowed.update({name: value for name, value in workspace_globals.items() if name not in _before})
     _before.clear()
     variables.clear()
 
@@ -71,19 +71,19 @@ class Assignments(UserDict[str, object]):
     """The local variables of a cell. They show an assignment that keeps the object, as in `model = model.cuda()`."""
 
     def __init__(self) -> None:
-        self.data = lasting
+        self.data = workspace_globals
 
     def __setitem__(self, name: str, value: object) -> None:
         borrowed.pop(name, None)
-        lasting[name] = value
+        workspace_globals[name] = value
 
 
 def own_names() -> set[str]:
     """Return the names of the workspace's variables that have a value."""
     return {
         name
-        for name, value in lasting.copy().items()
-        if borrowed.get(name, lasting) is not value and not name.startswith("__")
+        for name, value in workspace_globals.copy().items()
+        if borrowed.get(name, workspace_globals) is not value and not name.startswith("__")
     }
 
 
@@ -117,7 +117,7 @@ class WorkspaceRank:
         self._give_back()
         read: set[str] = set()
         # A function may be anywhere: in a class of which only an instance is left, in a list, or in a library.
-        for referrer in gc.get_referrers(lasting):
+        for referrer in gc.get_referrers(workspace_globals):
             if type(referrer) is FunctionType:
                 read.update(*global_names(referrer))
         with socket.socket() as probe:
@@ -130,13 +130,13 @@ class WorkspaceRank:
         """Return the attributes of a dotted name such as "model.layer", for the Tab key."""
         name, *parts = path.split(".")
         try:
-            return dir(functools.reduce(getattr, parts, lasting[name]))
+            return dir(functools.reduce(getattr, parts, workspace_globals[name]))
         except Exception:  # a misspelt name, or a property of the user's class
             return []
 
     def _give_back(self) -> None:
         for name in borrowed.keys() - own_names():
-            lasting.pop(name, None)
+            workspace_globals.pop(name, None)
         borrowed.clear()
 
     def run(self, code: Packed, settings: str, *arguments: object) -> object:
@@ -147,7 +147,7 @@ class WorkspaceRank:
             self._settings = settings
         self._give_back()
         keep_changes()
-        _before.update(lasting)
+        _before.update(workspace_globals)
         try:
             return serialization.deserialize(code.pickle)(*arguments)
         finally:
@@ -185,5 +185,5 @@ class FunctionInWorkspace:
         self.results: dict[int, object] = {}
 
     def __call__(self, _element: object) -> tuple[int, ...]:
-        self.results[1] = run_user_code(self._function, lasting)
+        self.results[1] = run_user_code(self._function, workspace_globals)
         return (0,)

@@ -13,7 +13,7 @@ import pytest
 
 import rustray
 from rustray._pickling.serialization import snapshot
-from rustray._pickling.serialization.local import baseline, homes, large_data
+from rustray._pickling.serialization.local import baseline, large_data, origins
 from tests.support import local_modules
 from tests.support.local_modules import Load, everywhere
 
@@ -43,7 +43,7 @@ def small_budget(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_an_import_neither_records_nor_keeps_a_large_variable(load: Load) -> None:
     module = load(WITH_NODES)
-    assert id(module.RECORDS[0]) not in homes.nodes
+    assert id(module.RECORDS[0]) not in origins.nodes
     record = weakref.ref(module.RECORDS[0])
     module.RECORDS = None
     assert record() is None

@@ -21,7 +21,6 @@ from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.identities import Identities
 from rustray._pickling.serialization.local.contents import is_plain_data, read_contents
 from rustray._pickling.serialization.local.edits import is_identical, merged
-from rustray._pickling.serialization.local.homes import belongs_to_library, nodes
 from rustray._pickling.serialization.local.large_data import (
     ArrayNode,
     DataModuleNode,
@@ -40,16 +39,17 @@ from rustray._pickling.serialization.local.nodes import (
     layout_of,
     read_state,
 )
+from rustray._pickling.serialization.local.origins import belongs_to_library, nodes
 from rustray._pickling.serialization.modules import LocalModule
 
-BATCH_NODES = 500
+GROUP_NODES = 500
 MANY_ITEMS = 10_000
 """Nested data with this many items gets one hash instead of a node for each item."""
 _MUTABLE_KINDS = frozenset({Kind.MODULE, Kind.CLASS, Kind.FUNCTION, Kind.CELL, Kind.OBJECT, Kind.HANDLE})
 
 
 lock = threading.RLock()
-batches: list[Batch] = []
+groups: list[NodeGroup] = []
 version = 0
 """Increases with each change of the baseline."""
 clearings = 0
@@ -59,7 +59,7 @@ clearings = 0
 os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock._at_fork_reinit)  # type: ignore[attr-defined]
 
 
-class Batch:
+class NodeGroup:
     """Some nodes that are checked together. Only after a change are they compared one by one."""
 
     def __init__(self, members: Sequence[Node]) -> None:
@@ -99,7 +99,7 @@ class Batch:
         self._identities = Identities(objects)
 
 
-class _DataModuleBatch(Batch):
+class _DataModuleGroup(NodeGroup):
     def __init__(self, node: DataModuleNode) -> None:
         super().__init__([node])
         self._node = node
@@ -117,15 +117,15 @@ class _DataModuleBatch(Batch):
 
 
 def changed_states() -> dict[Node, State]:
-    return {node: state for batch in batches for node, state in batch.changed().items()}
+    return {node: state for group in groups for node, state in group.changed().items()}
 
 
 def release_old_edits() -> None:
     """Stop referring to the values of edits that were undone or replaced since the last comparison."""
     with lock:
-        for batch in batches:
-            if batch.has_edits:
-                batch.changed()
+        for group in groups:
+            if group.has_edits:
+                group.changed()
 
 
 # -- recording -----------------------------------------------------------------------------------------------
@@ -155,8 +155,8 @@ def add_modules(added: Sequence[LocalModule], leftovers: Mapping[str, Iterable[s
                 node = _without_large_data(node)
             nodes[id(local.module)] = node
             new += node, *_add_parts(node, local)
-        for batch in _add_batches(new):
-            batch.record()
+        for group in _add_groups(new):
+            group.record()
         if any(local.source.reloads for local in added):
             prune()
 
@@ -186,7 +186,7 @@ def record_deferred(local: LocalModule) -> list[str]:
         variables = node.state.attributes | {name: present.get(name, UNKNOWN) for name in names}
         # In another order, the module would count as changed.
         node.state = State({name: variables[name] for name in present if name in variables} | variables)
-        _add_batches(_add_parts(node, local))
+        _add_groups(_add_parts(node, local))
         return names
 
 
@@ -232,10 +232,10 @@ def absorb(before: Mapping[Node, State], author: str | None, *, is_in_doubt: boo
                     local.is_in_doubt |= is_in_doubt
                     if author is not None:
                         local.changed_by.add(author)
-            for batch in batches:
-                if not touched.keys().isdisjoint(batch.nodes):
-                    batch.expire()
-            _add_batches(new)
+            for group in groups:
+                if not touched.keys().isdisjoint(group.nodes):
+                    group.expire()
+            _add_groups(new)
             if has_lost_parts:
                 prune()
 
@@ -305,11 +305,11 @@ def _is_mutable(node: Node) -> bool:
     return node.kind in _MUTABLE_KINDS and type(node.value) not in (tuple, frozenset)
 
 
-def _add_batches(new: Sequence[Node]) -> list[Batch]:
+def _add_groups(new: Sequence[Node]) -> list[NodeGroup]:
     mutable = [node for node in new if _is_mutable(node) and not isinstance(node, DataModuleNode)]
-    added = [Batch(mutable[start : start + BATCH_NODES]) for start in range(0, len(mutable), BATCH_NODES)]
-    added += [_DataModuleBatch(node) for node in new if isinstance(node, DataModuleNode)]
-    batches.extend(added)
+    added = [NodeGroup(mutable[start : start + GROUP_NODES]) for start in range(0, len(mutable), GROUP_NODES)]
+    added += [_DataModuleGroup(node) for node in new if isinstance(node, DataModuleNode)]
+    groups.extend(added)
     return added
 
 
@@ -317,8 +317,8 @@ def prune() -> None:
     """Remove the objects that no import leads to any longer, such as the old functions of a reloaded module."""
     with _changing():
         reached: dict[int, Node] = {}
-        batches.clear()
-        groups: dict[str, list[Node]] = {}
+        groups.clear()
+        packages: dict[str, list[Node]] = {}
         for local in modules.all_local():
             if (root := nodes.get(id(local.module))) is None:
                 continue
@@ -330,8 +330,8 @@ def prune() -> None:
                     if node.kind is not Kind.MODULE and id(node.value) not in reached:
                         reached[id(node.value)] = node
                         found.append(node)
-            groups.setdefault(local.spec.parent or local.name, []).extend(found)
+            packages.setdefault(local.spec.parent or local.name, []).extend(found)
         for key in nodes.keys() - reached.keys():
             nodes.pop(key, None)  # an array is freed with its container
-        for group in groups.values():
-            _add_batches(group)
+        for members in packages.values():
+            _add_groups(members)

@@ -19,7 +19,7 @@ from rustray._base.wire.messages.tasks import ModuleNote
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import Bindings
-from rustray._pickling.serialization.local import baseline, homes, notes
+from rustray._pickling.serialization.local import baseline, notes, origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.labels import describe_leaf
 from rustray._pickling.serialization.local.nodes import ATOMS, Kind, Node
@@ -39,7 +39,7 @@ def _text_of(value: Any, edited: Collection[Node] = ()) -> str | None:
     parts = [value]
     for part in parts:  # the list grows during the loop
         cls = type(part)
-        node = homes.nodes.get(id(part))
+        node = origins.nodes.get(id(part))
         if cls in (str, bytes):
             texts.append(repr(part[:_MAX_CHARACTERS]))
         elif cls in ATOMS:
@@ -73,7 +73,7 @@ def _text_of(value: Any, edited: Collection[Node] = ()) -> str | None:
 
 def _imported_variables(module: str) -> dict[str, object]:
     local = modules.find(module)
-    if local is None or (node := homes.nodes.get(id(local.module))) is None:
+    if local is None or (node := origins.nodes.get(id(local.module))) is None:
         return {}
     return node.state.attributes
 

@@ -29,7 +29,7 @@ from rustray._base.errors import SerializationError
 from rustray._base.system.memory import without_garbage_collection
 from rustray._pickling.integrations import class_name, host
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline, dependencies, homes, importer, inputs
+from rustray._pickling.serialization.local import baseline, dependencies, importer, inputs, origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.labels import Step, describe_leaf, label_of, members, named_parts
 from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, Node, State
@@ -83,7 +83,7 @@ def _with_tokens(state: State, token: Callable[[object], Token]) -> State:
 
 
 def _is_leaf(value: object) -> bool:
-    return id(value) not in homes.nodes or homes.nodes[id(value)].kind is Kind.MODULE
+    return id(value) not in origins.nodes or origins.nodes[id(value)].kind is Kind.MODULE
 
 
 def _digest(node: Node) -> bytes | None:
@@ -116,7 +116,7 @@ def describe_import(names: Sequence[str], sources: bytes) -> None:
                 errors[name] = str(error)
         gc.disable()  # it would visit the many new objects again and again
         baseline.adopt_unseen()
-        nodes = homes.nodes.copy()
+        nodes = origins.nodes.copy()
         descriptions = {
             key: _Description(
                 label=label_of(node),
@@ -141,7 +141,7 @@ def correct(doubted: Sequence[LocalModule], names: Sequence[str], sources: bytes
     opened: set[str] = set()
     for local in filter(baseline.has_deferred, doubted):
         baseline.record_deferred(local)
-    if any(homes.nodes[id(local.module)].state.attributes for local in doubted):
+    if any(origins.nodes[id(local.module)].state.attributes for local in doubted):
         notice = SLOW_IMPORT.format(doubted[0].package)
         roots, descriptions, errors, opened, _changed_by = _ask_new_process(
             doubted[0], names, sources, notice
@@ -172,7 +172,7 @@ def complete(incomplete: Sequence[LocalModule], names: Sequence[str], sources: b
         pairs = _pair(answer.roots, answer.descriptions)
         edited = []
         for local, variables in recorded.items():
-            if _correct_variables(homes.nodes[id(local.module)], variables, answer, pairs):
+            if _correct_variables(origins.nodes[id(local.module)], variables, answer, pairs):
                 edited.append(local)
             local.changed_by |= answer.changed_by.get(local.name, set()).intersection(names)
             local.is_in_doubt = False
@@ -196,7 +196,7 @@ def _correct_variables(module: Node, names: Sequence[str], answer: _Answer, pair
     parts = [variables[name] for name in names]
     seen = set()
     while parts:
-        node = homes.nodes.get(id(parts.pop()))
+        node = origins.nodes.get(id(parts.pop()))
         if node is None or node in seen or node not in pairs or node.kind in (Kind.MODULE, Kind.CLASS):
             continue
         seen.add(node)
@@ -210,7 +210,7 @@ def _correct_variables(module: Node, names: Sequence[str], answer: _Answer, pair
 def _token(value: object, pairs: dict[Node, int]) -> Token:
     if _is_leaf(value):
         return describe_leaf(value)
-    return pairs.get(homes.nodes[id(value)])
+    return pairs.get(origins.nodes[id(value)])
 
 
 def _ask_new_process(subject: LocalModule, names: Sequence[str], sources: bytes, notice: str) -> _Answer:
@@ -243,7 +243,7 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[
     pairs = {}
     for name, key in roots.items():
         if (local := modules.find(name)) is not None:
-            pairs[homes.nodes[id(local.module)]] = key
+            pairs[origins.nodes[id(local.module)]] = key
     taken = set(pairs.values())
     waiting = deque(pairs)
     containers: deque[Node] = deque()
@@ -251,10 +251,10 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[
         if waiting:
             parent = waiting.popleft()
             containers.append(parent)
-            ours, theirs = named_parts(parent, homes.nodes), descriptions[pairs[parent]].named
+            ours, theirs = named_parts(parent, origins.nodes), descriptions[pairs[parent]].named
         else:
             parent = containers.popleft()
-            ours, theirs = members(parent, homes.nodes), descriptions[pairs[parent]].members
+            ours, theirs = members(parent, origins.nodes), descriptions[pairs[parent]].members
         for step, key in theirs.items():
             node = ours.get(step)
             if node is None or node in pairs or key in taken:

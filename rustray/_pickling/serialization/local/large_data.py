@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.edits import is_identical
 from rustray._pickling.serialization.local.nodes import ATOMS, UNKNOWN, Kind, Node, State, kind_of, read_state
 
@@ -32,7 +32,7 @@ def exceeds_budget(value: object, counted: set[int]) -> bool:
         if type(part) in ATOMS:
             continue
         key = id(part)
-        if key in found or key in counted or key in homes.nodes or kind_of(part) is not Kind.OBJECT:
+        if key in found or key in counted or key in origins.nodes or kind_of(part) is not Kind.OBJECT:
             continue
         found.add(key)
         if type(part) in (list, dict, set, tuple) and len(part) > MAX_ENTRIES:
@@ -115,7 +115,7 @@ class DataModuleNode(Node):
         return State({name: part for name, part in state.attributes.items() if name not in self.deferred})
 
     def changed(self) -> Mapping[Node, State]:
-        """Do the same as `baseline.Batch.changed`, which would keep the values of all variables alive."""
+        """Do the same as `baseline.NodeGroup.changed`, which would keep the values of all variables alive."""
         present = self._without_deferred(read_state(self.value, Kind.MODULE))
         if is_identical(self.state, present):
             if self.last_changed:

@@ -24,14 +24,14 @@ from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
 from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import classes, modules
-from rustray._pickling.serialization.local import baseline, dependencies, homes, importer
+from rustray._pickling.serialization.local import baseline, dependencies, importer, origins
 from rustray._pickling.serialization.local.arrays import EditedArrays
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import Edit, difference
-from rustray._pickling.serialization.local.guard import Guard
 from rustray._pickling.serialization.local.imports import Imports
 from rustray._pickling.serialization.local.nodes import Node, State
 from rustray._pickling.serialization.local.scopes import Path, Scope, scope_of
+from rustray._pickling.serialization.local.settings_watch import SettingsWatch
 from rustray._pickling.serialization.local.unplaced import Unplaced, placeable
 from rustray._pickling.serialization.modules import Source
 
@@ -56,7 +56,7 @@ class PackedModules:
     uses_store
         Whether the edits keep objects in the object store.
     task_names
-        See `Guard`.
+        See `SettingsWatch`.
     is_exclusive
         Whether the code changes the modules, so that no other task may use them at the same time.
     driver
@@ -151,7 +151,7 @@ class Layer:
     below: frozenset[str] = frozenset()
     shared: Mapping[int, object] = field(default_factory=dict)
     updates: list[classes.Update] = field(default_factory=list)
-    guard: Guard | None = None
+    watch: SettingsWatch | None = None
     context: object = None
     holds_resources: bool = False
     is_removed: bool = False
@@ -177,7 +177,7 @@ class Layer:
         """Return whether another task can use the layer."""
         if self.is_removed:
             return False
-        return self.guard is None or not self.guard.is_disturbed(self.scope, scope_of(self.below).parents)
+        return self.watch is None or not self.watch.is_disturbed(self.scope, scope_of(self.below).parents)
 
 
 _layers: list[Layer] = []
@@ -228,13 +228,13 @@ def _add(packed: PackedModules, layer: Layer) -> Layer:
     _restore(layer.scope, kept)
     layer.arrays = EditedArrays(kept)
     with layer.arrays.loading(layer.scope):
-        edits = [edit for edit in layer.load(packed) if homes.nodes.get(id(edit.owner)) not in kept]
+        edits = [edit for edit in layer.load(packed) if origins.nodes.get(id(edit.owner)) not in kept]
     for edit in edits:
         edit.apply()
     if edits:
         clear_caches(layer.scope, kept, only_dispatchers=True)
     if layer.names:
-        layer.guard = Guard(layer.scope, edits, list(filter(is_generator, layer.shared.values())))
+        layer.watch = SettingsWatch(layer.scope, edits, list(filter(is_generator, layer.shared.values())))
         layer.context = _process_context()
         _layers.append(layer)
     return layer
@@ -306,7 +306,7 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
         if late := {name for name, local in modules.recorded.copy().items() if local.is_late}:
             spoiled |= late & dependencies.dependents(layer.names)
         layer.shared = {}
-        layer.guard = None
+        layer.watch = None
         baseline.release_old_edits()
         if spoiled:
             import_again(spoiled, protected)
@@ -318,11 +318,11 @@ def _beyond_repair(layer: Layer) -> list[Node]:
     spoiled = [node for node in scope.wrappers if type(node.value).__module__.partition(".")[0] in _COMPILERS]
     arrays = [node for node in scope.opaque if class_name(type(node.value)) == "numpy.ndarray"]
     spoiled += [node for node in arrays if read_contents(node.value).digest != node.digest]
-    if layer.guard is not None:
-        spoiled += layer.guard.changed_by_tasks(scope)
+    if layer.watch is not None:
+        spoiled += layer.watch.changed_by_tasks(scope)
         # A module that has changed itself may also have filled a database, or used up a generator.
-        own = [edit for edit in scope.entry_edits() if not layer.guard.has_applied(edit)]
-        changed = {homes.nodes[id(edit.owner)].module for edit in own}
+        own = [edit for edit in scope.entry_edits() if not layer.watch.has_applied(edit)]
+        changed = {origins.nodes[id(edit.owner)].module for edit in own}
         spoiled += [node for node in scope.stateful if node.module in changed]
     return spoiled
 

@@ -127,7 +127,7 @@ class Node:
     is_unique: bool = False
     has_memory_map: bool = False  # see `memory_maps`
     cleared_at: int = 0
-    is_of_library: bool | None = None  # see `homes.belongs_to_library`
+    is_of_library: bool | None = None  # see `origins.belongs_to_library`
 
     @property
     def is_immutable(self) -> bool:
@@ -224,12 +224,12 @@ def kind_of(value: Any) -> Kind | None:
 
 
 def _kind_of_function(function: FunctionType) -> Kind | None:
-    home = function.__globals__.get("__name__")
-    if modules.is_local(home):
+    origin = function.__globals__.get("__name__")
+    if modules.is_local(origin):
         return Kind.FUNCTION
-    if home in modules.MAIN or _is_installed(function):
+    if origin in modules.MAIN or _is_installed(function):
         return None
-    return Kind.WRAPPER if home in sys.modules else Kind.FUNCTION  # `exec` has made the others
+    return Kind.WRAPPER if origin in sys.modules else Kind.FUNCTION  # `exec` has made the others
 
 
 def _kind_of_instance(value: object) -> Kind | None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import CodeType, FunctionType, ModuleType
 
 from rustray._pickling.serialization.bindings import Bindings, is_code
-from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.edits import Edit
 from rustray._pickling.serialization.local.nodes import ATOMS, Kind
 from rustray._pickling.serialization.local.scopes import Scope
@@ -41,7 +41,7 @@ class Reach:
                 if type(value) in ATOMS or id(value) in seen:
                     continue
                 seen.add(id(value))
-                node = homes.nodes.get(id(value))
+                node = origins.nodes.get(id(value))
                 if is_code(value):
                     bindings.add(value)
                 elif node is not None and node.kind is not Kind.OBJECT:
@@ -78,7 +78,7 @@ class Reach:
         name = str(edit.key)
         if self._result is not None:
             return self._result[0].has_variable(edit.owner, name) and name not in self.written_names()
-        is_declared = name in homes.nodes[id(edit.owner)].state.attributes
+        is_declared = name in origins.nodes[id(edit.owner)].state.attributes
         return is_declared and not writers_of(name, functions_around(edit, scope))
 
     def written_names(self) -> set[str]:

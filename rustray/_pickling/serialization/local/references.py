@@ -16,7 +16,7 @@ from rustray._pickling.integrations.cloudpickle import is_importable
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.hashing import portable_hash
 from rustray._pickling.serialization.hooks import noted_code
-from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import SetAttribute
 from rustray._pickling.serialization.local.imports import imports_for
@@ -119,7 +119,7 @@ def signature_of(root: Node, *, is_for_copy: bool = False) -> bytes | None:
         is_set = issubclass(type(node.value), set | frozenset)
         leaves = []
         for part in node.state._replace(attributes=public).parts():
-            inner = homes.nodes.get(id(part))
+            inner = origins.nodes.get(id(part))
             if part is UNKNOWN:
                 return None
             if inner is None:
@@ -144,7 +144,7 @@ def reduce_imported(node: Node) -> Reduced | None:
     elif (attributes := _attributes_of_marker(node)) is None:
         return None
     local = modules.find(node.module)
-    if local is None or local.is_copied or homes.belongs_to_library(node):
+    if local is None or local.is_copied or origins.belongs_to_library(node):
         return None
     scope = imports_for([local.name]).scope
     if node not in scope.parents:
@@ -185,4 +185,4 @@ def _load_marker(path: Path, cls: type, attributes: dict[str, object]) -> object
     return copy
 
 
-homes.reduce_imported = reduce_imported
+origins.reduce_imported = reduce_imported

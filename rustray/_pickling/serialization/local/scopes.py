@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from rustray._base.errors import DeserializationError
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local import baseline, homes, importer
+from rustray._pickling.serialization.local import baseline, importer, origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import AttributeEdit, Edit, difference
 from rustray._pickling.serialization.local.labels import Step, Via, label_of, members, named_parts
@@ -51,7 +51,7 @@ class Path(NamedTuple):
         if (local := modules.find(self.module)) is not None:
             if not local.has_baseline:
                 baseline.adopt_unseen()
-            node = homes.nodes[id(local.module)]
+            node = origins.nodes[id(local.module)]
         for step in self.steps:
             if node is not None:
                 node = _parts(node, step.via in (Via.ATTRIBUTE, Via.KEY), baseline.version).by_step.get(step)
@@ -71,7 +71,7 @@ class _Parts(NamedTuple):
 
 @functools.lru_cache(maxsize=1024)
 def _parts(node: Node, are_named: bool, _version: int) -> _Parts:
-    by_step = named_parts(node, homes.nodes) if are_named else members(node, homes.nodes)
+    by_step = named_parts(node, origins.nodes) if are_named else members(node, origins.nodes)
     return _Parts(by_step, {part: step for step, part in reversed(by_step.items())})
 
 
@@ -106,13 +106,11 @@ class Scope:
         self._search()
         self.opaque = [node for node in self.parents if node.kind is Kind.OPAQUE]
         self.wrappers = [node for node in self.parents if node.kind is Kind.WRAPPER]
-        self._batches = [
-            batch for batch in baseline.batches if not self.parents.keys().isdisjoint(batch.nodes)
-        ]
+        self._groups = [group for group in baseline.groups if not self.parents.keys().isdisjoint(group.nodes)]
 
     def _search(self) -> None:
         """Find the shortest paths. A path of names is preferred to a path through a list."""
-        nodes = homes.nodes
+        nodes = origins.nodes
         waiting = deque(filter(None, (nodes.get(id(local.module)) for local in self.modules)))
         self.parents.update(dict.fromkeys(waiting))
         containers: deque[Node] = deque()
@@ -153,23 +151,23 @@ class Scope:
 
     def place_of(self, edit: Edit) -> Path:
         """Return the path of the attribute or of the container that an edit changes."""
-        path = self.path_of(homes.nodes[id(edit.owner)])
+        path = self.path_of(origins.nodes[id(edit.owner)])
         if isinstance(edit, AttributeEdit):
             return Path(path.module, (*path.steps, Step(Via.ATTRIBUTE, edit.key)))
         return path
 
     def classes_around(self, edit: Edit) -> list[type]:
         """Return the classes of the objects on the path of an edit, with their bases."""
-        lineage = self._lineage(homes.nodes[id(edit.owner)])
+        lineage = self._lineage(origins.nodes[id(edit.owner)])
         classes = (node.value if node.kind is Kind.CLASS else type(node.value) for node in lineage)
         return [base for cls in classes for base in cls.__mro__]
 
     def belongs_to_library(self, node: Node) -> bool:
-        return any(map(homes.belongs_to_library, self._lineage(node)))
+        return any(map(origins.belongs_to_library, self._lineage(node)))
 
     def revisions(self) -> list[Mapping[Node, State]]:
         """Return objects that stay the very same while no entry changes."""
-        return [batch.changed() for batch in self._batches]
+        return [group.changed() for group in self._groups]
 
     def changed_states(self, revisions: Iterable[Mapping[Node, State]] | None = None) -> dict[Node, State]:
         return {
@@ -265,7 +263,7 @@ class Scope:
     def _holders(self) -> dict[Node, list[Node]]:
         holders: dict[Node, list[Node]] = {}
         for holder in self.parents:
-            for node in filter(None, map(homes.nodes.get, map(id, holder.state.parts()))):
+            for node in filter(None, map(origins.nodes.get, map(id, holder.state.parts()))):
                 holders.setdefault(node, []).append(holder)
         return holders
 

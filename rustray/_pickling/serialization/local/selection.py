@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from rustray._pickling.integrations import NotSendable, class_name
 from rustray._pickling.serialization.global_names import code_names
 from rustray._pickling.serialization.hooks import collecting
-from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.edits import Edit, ReplaceItems, SetAttribute
 from rustray._pickling.serialization.local.labels import describe_leaf
 from rustray._pickling.serialization.local.nodes import ATOMS, layout_of
@@ -23,8 +23,8 @@ from rustray._pickling.serialization.local.reach import Reach
 from rustray._pickling.serialization.local.scopes import Changes, Path, Scope
 from rustray._pickling.serialization.local.writers import (
     functions_around,
-    habits_of,
     is_lazy,
+    name_uses,
     with_callees,
     writers_of,
     written_with,
@@ -129,7 +129,7 @@ def _records_unseen_work(
     functions = functions_around(edit, scope)
     writers = writers_of(name, functions)
     if edit.value is True:
-        writers = [code for code in writers if name in habits_of(code).raised and is_lazy(code, functions)]
+        writers = [code for code in writers if name in name_uses(code).raised and is_lazy(code, functions)]
     else:
         writers = [code for code in writers if not handles.isdisjoint(code_names(code))]
     for writer in filter(may_call, writers):
@@ -163,7 +163,7 @@ def can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
     class Pickler(ByValuePickler):
         def persistent_id(self, value: object) -> int | None:
             cls = type(value)
-            is_imported = id(value) in homes.nodes and id(value) not in changes.replaced
+            is_imported = id(value) in origins.nodes and id(value) not in changes.replaced
             # When a copy is deleted, it may close or remove what the original uses.
             if is_imported or issubclass(cls, FunctionType | type | ModuleType) or hasattr(cls, "__del__"):
                 kept.append(value)

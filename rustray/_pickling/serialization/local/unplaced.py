@@ -7,7 +7,7 @@ from typing import NoReturn
 
 from rustray._base.errors import DeserializationError
 from rustray._base.wire.messages.tasks import ModuleNote
-from rustray._pickling.serialization.local import homes, notes
+from rustray._pickling.serialization.local import notes, origins
 from rustray._pickling.serialization.local.edits import Edit
 from rustray._pickling.serialization.local.scopes import Changes, Path, Scope
 from rustray._pickling.serialization.local.selection import can_unpickle, select
@@ -29,7 +29,7 @@ class Unplaced:
 def placeable(edits: Sequence[Edit], unplaced: Sequence[Unplaced], scope: Scope) -> list[Edit]:
     """Return the edits that can be applied, and report the others. Raises DeserializationError for a lost setting."""
     places = [edit.owner.missing_path for edit in edits if type(edit.owner) is Unplaced]
-    with_owners = [edit for edit in edits if homes.nodes.get(id(edit.owner)) in scope.parents]
+    with_owners = [edit for edit in edits if origins.nodes.get(id(edit.owner)) in scope.parents]
     changes = Changes(with_owners, replaced=set())
     # The same rules as in the driver find the edits that belong to a lost one.
     selection = select(

@@ -47,7 +47,7 @@ def written_names(code: CodeType) -> frozenset[str]:
     return frozenset(names)
 
 
-class Habits(NamedTuple):
+class NameUses(NamedTuple):
     """The names that a function has `tested` with `if`, `raised` with `= True`, and `counted` with `+=`."""
 
     tested: set[str]
@@ -56,22 +56,22 @@ class Habits(NamedTuple):
 
 
 @functools.lru_cache(maxsize=20_000)
-def habits_of(code: CodeType) -> Habits:
-    habits = Habits(set(), set(), set())
+def name_uses(code: CodeType) -> NameUses:
+    uses = NameUses(set(), set(), set())
     steps = [
         step for step in dis.get_instructions(code) if step.opname not in ("TO_BOOL", "EXTENDED_ARG", "SWAP")
     ]
     for first, second in pairwise(steps):
         if first.opname in _LOADS and second.opname.startswith("POP_JUMP"):
-            habits.tested.add(first.argval)
+            uses.tested.add(first.argval)
         elif second.opname in _ASSIGNMENTS and first.argval is True:
-            habits.raised.add(second.argval)
+            uses.raised.add(second.argval)
         elif first.opname == "BINARY_OP" and first.argrepr.endswith("="):
             if second.opname in _ASSIGNMENTS:
-                habits.counted.add(second.argval)
+                uses.counted.add(second.argval)
             elif second.opname in _ITEM_ASSIGNMENTS:
-                habits.counted.update(written_names(code))
-    return habits
+                uses.counted.update(written_names(code))
+    return uses
 
 
 @functools.lru_cache(maxsize=256)
@@ -113,7 +113,7 @@ def is_lazy(writer: CodeType, functions: Collection[CodeType]) -> bool:
     """Return whether a function, or its caller, first tests whether the work is done, as in `if _model is None`."""
     callers = [code for code in functions if writer.co_name in code_names(code)]
     return any(
-        habits_of(code).tested & (written_names(code) | written_names(writer)) for code in (writer, *callers)
+        name_uses(code).tested & (written_names(code) | written_names(writer)) for code in (writer, *callers)
     )
 
 

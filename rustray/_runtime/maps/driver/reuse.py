@@ -18,11 +18,11 @@ from typing import Any, Literal
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.ipykernel import is_interactive
-from rustray._runtime.cache.baselines import Baselines, Continued
 from rustray._runtime.cache.comparison import differences, fewest_names, group_of, listed
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject
 from rustray._runtime.cache.ignoring import changes_to_itself, check_names, option_text
+from rustray._runtime.cache.manifests import Continued, Manifests
 from rustray._runtime.cache.run_files import Look
 from rustray._runtime.cache.stamps import Paths, Stamps, Use
 from rustray._runtime.cache.verdicts import SAME, Evidence, State, Verdict
@@ -277,7 +277,7 @@ class Reuse:
             wanted[index] = sha256(b"%s %d %s" % (self.cache.digest, repeats, address)).digest()[:KEY_BYTES]
         records = self.cache.load(wanted)
         verdicts = self._verdicts(
-            self._saver.stamper.baselines, keys, [record.files for record in records.values()], with_code=True
+            self._saver.stamper.manifests, keys, [record.files for record in records.values()], with_code=True
         )
         for index, verdict in zip(list(records), verdicts, strict=True):
             if verdict is SAME:
@@ -292,7 +292,7 @@ class Reuse:
         self, addresses: dict[int, bytes], keys: dict[int, Key]
     ) -> dict[Origin, dict[int, Record]]:
         records: dict[Origin, dict[int, Record]] = defaultdict(dict)
-        judge = functools.partial(self._verdicts, self._runs.baselines, list(keys.values()))
+        judge = functools.partial(self._verdicts, self._runs.manifests, list(keys.values()))
         for index, candidate in self._runs.take(addresses, keys, judge).items():
             verdict = candidate.verdict
             if verdict.state is State.SAME or (verdict.state is State.IN_DOUBT and self._is_forced):
@@ -320,14 +320,14 @@ class Reuse:
         return records
 
     def _verdicts(
-        self, baselines: Baselines, keys: list[Key], evidence: list[Evidence], *, with_code: bool = False
+        self, manifests: Manifests, keys: list[Key], evidence: list[Evidence], *, with_code: bool = False
     ) -> list[Verdict]:
         def look(function: Look) -> Any:
             started: Any = self._access.start(function)
             # A cluster may have no worker yet. The elements would wait as long.
             return self._access.result(started, timeout=None)
 
-        return baselines.verdicts(evidence, look, lambda: self._paths_in(keys), with_code=with_code)
+        return manifests.verdicts(evidence, look, lambda: self._paths_in(keys), with_code=with_code)
 
     def _paths_in(self, keys: Iterable[Key]) -> set[str]:
         short = Paths(self._saver.recorder.folder).short
@@ -468,14 +468,14 @@ class Reuse:
         )
 
     def _continued(self) -> dict[bytes, Continued]:
-        return self._saver.stamper.baselines.continued | self._runs.baselines.continued
+        return self._saver.stamper.manifests.continued | self._runs.manifests.continued
 
     def _show_files(self) -> None:
         files = self._saver.stamper.files
         watched = files.ownership.watched
-        for baseline in files.baseline, *(earlier.baseline for earlier in self._continued().values()):
-            watched = watched | baseline.watched()
-            self._pass_to_outer(baseline.certain | baseline.kept)
-            if baseline.may_miss_files:
+        for manifest in files.manifest, *(earlier.manifest for earlier in self._continued().values()):
+            watched = watched | manifest.watched()
+            self._pass_to_outer(manifest.certain | manifest.kept)
+            if manifest.may_miss_files:
                 self._state.notes[UNSEEN.format(self._depends_on_option)] = None
         self._state.watched = watched

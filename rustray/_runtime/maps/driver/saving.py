@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from rustray._base.errors import RustRayError
-from rustray._runtime.cache.baselines import Baselines
 from rustray._runtime.cache.fingerprints import Fingerprint, Key, Subject
+from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.records import Outcome, Piece
@@ -104,10 +104,10 @@ class CacheSaver:
 
     @functools.cached_property
     def stamper(self) -> Stamper:
-        baselines = Baselines(None)
+        manifests = Manifests(None)
         if self.cache_keys is not None:
-            baselines = Baselines(self._store)
-        return Stamper(self.recorder.new_files(), baselines, self._access, may_pause=not self._calls_service)
+            manifests = Manifests(self._store)
+        return Stamper(self.recorder.new_files(), manifests, self._access, may_pause=not self._calls_service)
 
     def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
         """Take computed pieces, and save what is ready."""

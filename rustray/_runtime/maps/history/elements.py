@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from rustray._base.errors import RustRayError
-from rustray._runtime.cache.baselines import Baselines
 from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.observer import FileReport
-from rustray._runtime.cache.verdicts import Baseline, Evidence
+from rustray._runtime.cache.verdicts import Evidence, Manifest
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps.driver.inputs import KEPT_BYTES
@@ -82,7 +82,7 @@ class ElementSaver:
         self._chunks: list[_Inputs] = []
         self._count = 0
         self._saved: list[Sequence[int]] = []
-        self._baselines: dict[bytes, Baseline] = {}
+        self._manifests: dict[bytes, Manifest] = {}
 
     def add_labels(self, labels: Sequence[object] | Rows) -> None:
         self._chunks.append(_Inputs(self._count, labels))
@@ -91,11 +91,11 @@ class ElementSaver:
     def identify(self, identity: Identity, access: FileAccess) -> None:
         self._identities = identity.recorder.identities
         files = identity.recorder.new_files()
-        self.stamper = Stamper(files, Baselines(None), access, may_pause=not identity.is_urgent)
+        self.stamper = Stamper(files, Manifests(None), access, may_pause=not identity.is_urgent)
 
     def add_keys(self, description: Description) -> None:
         assert self.stamper is not None
-        self.stamper.baselines.continue_runs(description.continued)
+        self.stamper.manifests.continue_runs(description.continued)
         for first, streams, names, keys, evidence in description.inputs:
             if first >= self._count:  # an interrupt has kept the driver from sending this chunk
                 continue
@@ -161,7 +161,7 @@ class ElementSaver:
             if report is not None:
                 stamper.add(finished)
             elif all(index in inputs.evidence for index in part.indices):
-                self._write_baselines(stamper)
+                self._write_manifests(stamper)
                 self._write(finished, [inputs.evidence[index] for index in part.indices])
             else:  # a worker has crashed, or the user has passed these values
                 self._write(finished, ())
@@ -177,22 +177,22 @@ class ElementSaver:
 
     def _write_stamped(self, stamper: Stamper) -> None:
         if stamper.ready or self._writer.exists:
-            self._write_baselines(stamper)
+            self._write_manifests(stamper)
         while stamper.ready:
             self._write(*stamper.ready[0])
             del stamper.ready[0]
 
-    def _write_baselines(self, stamper: Stamper) -> None:
+    def _write_manifests(self, stamper: Stamper) -> None:
         # Only a finished run compares the sources of modules, and the code that has finished it counts.
-        sources = stamper.files.baseline.sources
-        baselines = {
-            key: dataclasses.replace(baseline, sources=baseline.sources | sources)
-            for key, baseline in stamper.baselines.not_empty().items()
+        sources = stamper.files.manifest.sources
+        manifests = {
+            key: dataclasses.replace(manifest, sources=manifest.sources | sources)
+            for key, manifest in stamper.manifests.not_empty().items()
         }
-        if baselines != self._baselines:
+        if manifests != self._manifests:
             self._writer.create()
-            segments.write_baselines(self._writer.folder, baselines)
-            self._baselines = baselines
+            segments.write_manifests(self._writer.folder, manifests)
+            self._manifests = manifests
 
     # -- segments --------------------------------------------------------------------------------------
 

@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from rustray._runtime.cache.baselines import Continued
 from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.cache.manifests import Continued
 from rustray._runtime.cache.verdicts import Evidence
 from rustray._runtime.maps.saved import Recorder
 from rustray._storage.durable.runs import RunStore, Signature

@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
-from rustray._runtime.cache.baselines import Baselines
 from rustray._runtime.cache.comparison import SHARING
 from rustray._runtime.cache.fingerprints import IGNORE_PART, Key
-from rustray._runtime.cache.verdicts import SAME, Baseline, State, Verdict, worst
+from rustray._runtime.cache.manifests import Manifests
+from rustray._runtime.cache.verdicts import SAME, Manifest, State, Verdict, worst
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.segments import Segment
@@ -68,8 +68,8 @@ class EarlierRuns:
     ----------
     accepted
         The variables of the attempts whose values may be kept, by their ids. The newest attempt is last.
-    baselines
-        The baselines of these values.
+    manifests
+        The manifests of these values.
     is_latest_unfinished
         Whether no finished run has followed the attempts.
     has_strangers
@@ -80,7 +80,7 @@ class EarlierRuns:
         self._access = access
         self._series = series
         self.accepted: dict[str, Mapping[str, bytes]] = {}
-        self.baselines = Baselines(None)
+        self.manifests = Manifests(None)
         self.is_latest_unfinished = False
         self.has_strangers = False
         # By address. The last candidate is used first.
@@ -114,7 +114,7 @@ class EarlierRuns:
                 saved, verdict, is_same_code=has_same_code(signature, own), is_cached=stored.is_finished
             )
         if self._earlier:
-            self.baselines.add(self._access(partial(_baselines, self._series)))
+            self.manifests.add(self._access(partial(_manifests, self._series)))
         elif refusal is not SAME:
             self.is_latest_unfinished = self._access(partial(_is_latest_unfinished, self._series))
         return refusal
@@ -154,7 +154,7 @@ class EarlierRuns:
         keys: Mapping[int, Key],
         judge: Callable[..., list[Verdict]],
     ) -> dict[int, Candidate]:
-        """Return the best record for each index that has one. Each record is used once. See `Baselines.verdicts`."""
+        """Return the best record for each index that has one. Each record is used once. See `Manifests.verdicts`."""
         groups = [self._earlier[address] for address in set(addresses.values()) & self._earlier.keys()]
         # A finished run is a part of the cache, so its code counts too.
         verdicts = {}
@@ -198,7 +198,7 @@ class EarlierRuns:
 
 def _call_of(candidate: Candidate) -> tuple[bytes, float]:
     """A copy has the run and the duration of its original. If two calls have the same, one merely runs again."""
-    return candidate.record.files.baseline, candidate.record.seconds
+    return candidate.record.files.manifest, candidate.record.seconds
 
 
 def _with_values(series: str, store: RunStore) -> list[StoredRun]:
@@ -214,11 +214,11 @@ def _segments(folder: RunFolder, _store: RunStore) -> list[Segment]:
     return [record for record in segments.read_values(folder) if isinstance(record, Segment) and record.names]
 
 
-def _baselines(series: str, store: RunStore) -> dict[bytes, Baseline]:
-    """A later attempt has added its own writes to the baselines that it has used."""
-    baselines: dict[bytes, Baseline] = {}
+def _manifests(series: str, store: RunStore) -> dict[bytes, Manifest]:
+    """A later attempt has added its own writes to the manifests that it has used."""
+    manifests: dict[bytes, Manifest] = {}
     for folder in reversed(store.attempts(series)):
-        for key, baseline in segments.read_baselines(folder).items():
-            if key not in baselines or baseline.version >= baselines[key].version:
-                baselines[key] = baseline
-    return baselines
+        for key, manifest in segments.read_manifests(folder).items():
+            if key not in manifests or manifest.version >= manifests[key].version:
+                manifests[key] = manifest
+    return manifests

@@ -25,7 +25,7 @@ from rustray._runtime.maps.job.tracker import RunTracker
 from rustray._runtime.maps.records import Chunk, Item, MapRequest, Origin, Outcome, Piece, Rows
 from rustray._runtime.maps.saved import needs_cluster
 from rustray._runtime.maps.stamping import SLOW_SHARE
-from rustray._storage.durable.runs import BASELINES, RECEIVED, RELEASED, VALUES, StoredRun, read_all
+from rustray._storage.durable.runs import MANIFESTS, RECEIVED, RELEASED, VALUES, StoredRun, read_all
 
 SAVE_S = 0.5
 """The time between two saves. Less work than this is not worth a save."""
@@ -235,7 +235,7 @@ class RunSaver:
                 elements.most_bytes = FINISHED_BYTES
         if self._has_resumed:
             writer.create()
-        # The baselines of a resumed run record its writes, which are no changes for the remaining older values.
+        # The manifests of a resumed run record its writes, which are no changes for the remaining older values.
         if not self._is_complete and (elements.most_bytes or self._has_resumed):
             self._save_rest()
             self._is_complete = bool(elements.most_bytes) and self._save_results(refs)
@@ -248,7 +248,7 @@ class RunSaver:
         if not (self._is_worth_listing or self._has_resumed or writer.size):
             writer.remove()
         elif not (self._has_resumed or writer.size):
-            writer.folder.remove_file(BASELINES)
+            writer.folder.remove_file(MANIFESTS)
 
     def _save_results(self, refs: Sequence[ObjectRef]) -> bool:
         """Save the results of a cell without `--map`, if it is one. Return whether nothing of the run is missing."""

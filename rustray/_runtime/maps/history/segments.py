@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from rustray._runtime.cache.verdicts import Baseline, Evidence
+from rustray._runtime.cache.verdicts import Evidence, Manifest
 from rustray._runtime.maps.records import Item, Origin
 from rustray._runtime.maps.saved import evidence_from, plain_evidence
 from rustray._storage.durable.record_file import MARSHAL_VERSION, FileRecord
-from rustray._storage.durable.runs import BASELINES, VALUES, RunFolder
+from rustray._storage.durable.runs import MANIFESTS, VALUES, RunFolder
 
 
 def addresses_of(streams: bytes, indices: Iterable[int], names: Iterable[Any]) -> list[bytes]:
@@ -137,15 +137,15 @@ def saved_addresses(folder: RunFolder) -> Counter[bytes]:
     return Counter(addresses.values())
 
 
-def write_baselines(folder: RunFolder, baselines: Mapping[bytes, Baseline]) -> None:
+def write_manifests(folder: RunFolder, manifests: Mapping[bytes, Manifest]) -> None:
     # A path may be a subclass of str, such as an element of a NumPy array.
-    plain = msgspec.to_builtins(dict(baselines), builtin_types=[bytes], enc_hook=str.__str__)
-    folder.replace(BASELINES, FileRecord(plain))
+    plain = msgspec.to_builtins(dict(manifests), builtin_types=[bytes], enc_hook=str.__str__)
+    folder.replace(MANIFESTS, FileRecord(plain))
 
 
-def read_baselines(folder: RunFolder) -> dict[bytes, Baseline]:
-    for head, _blobs in folder.records(BASELINES):
-        return msgspec.convert(head, dict[bytes, Baseline], builtin_types=[bytes])
+def read_manifests(folder: RunFolder) -> dict[bytes, Manifest]:
+    for head, _blobs in folder.records(MANIFESTS):
+        return msgspec.convert(head, dict[bytes, Manifest], builtin_types=[bytes])
     return {}
 
 

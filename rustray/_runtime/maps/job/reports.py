@@ -12,7 +12,7 @@ from rustray._base.errors import RustRayError
 from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.model.rows import MapRow
 from rustray._runtime.api.progress import Count, seconds_left
-from rustray._runtime.cache.baselines import Baselines
+from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.maps.file_access import LocalAccess
 from rustray._runtime.maps.job.events import Deliver
 from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
@@ -170,7 +170,7 @@ class CacheWriter:
         self._cache = cache
         self._outbox = outbox
         self._unsaved: dict[int, Deliver] = {}
-        self._stamper = Stamper(cache.new_files(), Baselines(cache.store), LocalAccess(cache.folder))
+        self._stamper = Stamper(cache.new_files(), Manifests(cache.store), LocalAccess(cache.folder))
         self._addresses: dict[int, bytes] = {}
 
     def add(self, number: int, delivery: Deliver) -> None:

@@ -29,7 +29,7 @@ from rustray._runtime.maps.worker.async_loop import (
     AsyncElement,
     CpuMeter,
     current_element,
-    lasting_loop,
+    persistent_loop,
     run_in,
 )
 from rustray._runtime.maps.worker.batch import BatchRunner, has_failed_to_load
@@ -51,7 +51,7 @@ class AsyncHost:
     """The actor. `code` has the `BatchRunner` of the map."""
 
     def __init__(self, code: Packed, map_id: str, concurrency: int) -> None:
-        self._loop = lasting_loop()
+        self._loop = persistent_loop()
         self._pool = ThreadPoolExecutor(concurrency + SPARE_THREADS, "rustray-map-element")
         self._calls: set[asyncio.Task[Any]] = set()
         self._lingering: dict[int, AsyncElement] = {}

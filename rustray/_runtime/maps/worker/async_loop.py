@@ -82,7 +82,7 @@ def _locks() -> list[object]:
     return [value for value in gc.get_objects() if id(type(value)) in kinds]
 
 
-def lasting_loop() -> asyncio.AbstractEventLoop:
+def persistent_loop() -> asyncio.AbstractEventLoop:
     """Return the loop for all elements of this process. Call it in the loop of an actor.
 
     A client from `per_worker` works with only one loop. A Dask worker keeps such a client for longer than any of its
@@ -109,8 +109,8 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
         loop.run_forever()
 
 
-def stop_lasting_loop() -> None:
-    """End the thread of `lasting_loop` in a Dask worker."""
+def stop_persistent_loop() -> None:
+    """End the thread of `persistent_loop` in a Dask worker."""
     global _loop
     with _creating:
         if _loop is not None:

@@ -152,7 +152,7 @@ def test_the_imports_of_workers_count(edited: str, for_resume: State) -> None:
     files.add_report(FileReport(b"", since=0.0, own={}, loaded={}, refused={}, imported=imported))
     look_now(files.update(is_last=True), paths)
     write({edited: "1"})
-    judge = Judge(files.baseline, present_state(paths, files.baseline.entries(), ()))
+    judge = Judge(files.manifest, present_state(paths, files.manifest.entries(), ()))
     assert judge.verdict(Evidence({}), {}).state is for_resume
     assert judge.verdict(Evidence({}), {}, with_code=True).cause.startswith(f"{edited} has changed")
 

@@ -1,4 +1,4 @@
-"""The verdict about a saved value, from its evidence, the baseline of its run, and the present stamps."""
+"""The verdict about a saved value, from its evidence, the manifest of its run, and the present stamps."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import defaultdict
 import pytest
 
 from rustray._runtime.cache.stamps import IGNORED, IN_USE, MISSING, UNKNOWN, Folder, Stamps, Use
-from rustray._runtime.cache.verdicts import SAME, Baseline, Evidence, Judge, Listing, Present, State, Verdict
+from rustray._runtime.cache.verdicts import SAME, Evidence, Judge, Listing, Manifest, Present, State, Verdict
 
 DATA = Folder("data", is_deep=True)
 FILE = Use.READ, "a"
@@ -15,11 +15,11 @@ OLD: Stamps = {FILE: b"old"}
 NO_FILES = Evidence({})
 
 
-def judge(baseline: Baseline, evidence: Evidence = NO_FILES, now: bytes = b"new") -> Verdict:
+def judge(manifest: Manifest, evidence: Evidence = NO_FILES, now: bytes = b"new") -> Verdict:
     """Each file has the stamp `now`. The folder has two files, and the new map has one input."""
     stamps: Stamps = defaultdict(lambda: now)
     present = Present(stamps, {DATA: ["data/a.h5", "data/b.csv"]})
-    return Judge(baseline, present, inputs={"data/input.h5"}).verdict(evidence, stamps)
+    return Judge(manifest, present, inputs={"data/input.h5"}).verdict(evidence, stamps)
 
 
 @pytest.mark.parametrize(
@@ -34,22 +34,22 @@ def judge(baseline: Baseline, evidence: Evidence = NO_FILES, now: bytes = b"new"
     ],
 )
 def test_a_file_that_was_surely_used(before: bytes, now: bytes, expected: Verdict) -> None:
-    assert judge(Baseline(), Evidence({FILE: before}), now) == expected
-    assert judge(Baseline(certain={FILE: before}), now=now) == expected
+    assert judge(Manifest(), Evidence({FILE: before}), now) == expected
+    assert judge(Manifest(certain={FILE: before}), now=now) == expected
 
 
 @pytest.mark.parametrize(
-    "baseline",
+    "manifest",
     [
-        Baseline(kept=OLD),
-        Baseline(named=OLD),
-        Baseline(listings={DATA: Listing({"a": b"old"})}, common=[DATA]),
+        Manifest(kept=OLD),
+        Manifest(named=OLD),
+        Manifest(listings={DATA: Listing({"a": b"old"})}, common=[DATA]),
     ],
 )
-def test_a_file_that_was_perhaps_used(baseline: Baseline) -> None:
-    assert judge(baseline, now=b"old") is SAME
-    assert judge(baseline)[:2] == (State.IN_DOUBT, "a has changed, and elements may have read it")
-    assert judge(baseline, Evidence({(Use.READ, "own"): b"old"})) == Verdict(State.CHANGED, "own has changed")
+def test_a_file_that_was_perhaps_used(manifest: Manifest) -> None:
+    assert judge(manifest, now=b"old") is SAME
+    assert judge(manifest)[:2] == (State.IN_DOUBT, "a has changed, and elements may have read it")
+    assert judge(manifest, Evidence({(Use.READ, "own"): b"old"})) == Verdict(State.CHANGED, "own has changed")
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_a_file_that_was_perhaps_used(baseline: Baseline) -> None:
     [(b"new", State.SAME), (IGNORED, State.SAME), (b"other", State.CHANGED), (UNKNOWN, State.IN_DOUBT)],
 )
 def test_the_end_of_the_run_replaces_the_stamp_of_an_element(final: bytes, state: State) -> None:
-    assert judge(Baseline(final={FILE: final}), Evidence(OLD)).state is state
+    assert judge(Manifest(final={FILE: final}), Evidence(OLD)).state is state
 
 
 @pytest.mark.parametrize(
@@ -72,15 +72,15 @@ def test_the_end_of_the_run_replaces_the_stamp_of_an_element(final: bytes, state
     ],
 )
 def test_a_folder_counts_only_for_its_elements(listing: Listing | None, cause: str) -> None:
-    baseline = Baseline(listings={DATA: listing})
-    assert judge(baseline) is SAME
-    assert judge(baseline, Evidence({}, (DATA,))).cause.partition(", and")[0] == cause
+    manifest = Manifest(listings={DATA: listing})
+    assert judge(manifest) is SAME
+    assert judge(manifest, Evidence({}, (DATA,))).cause.partition(", and")[0] == cause
 
 
-def test_a_lost_or_older_baseline_is_a_doubt() -> None:
-    assert judge(Baseline(version=2), Evidence({}, version=2)) is SAME
-    assert judge(Baseline(version=1), Evidence({}, version=2)).state is State.IN_DOUBT
+def test_a_lost_or_older_manifest_is_a_doubt() -> None:
+    assert judge(Manifest(version=2), Evidence({}, version=2)) is SAME
+    assert judge(Manifest(version=1), Evidence({}, version=2)).state is State.IN_DOUBT
 
 
 def test_a_database_that_was_still_open_is_a_doubt() -> None:
-    assert judge(Baseline(), Evidence({FILE: IN_USE + b"old"})).state is State.IN_DOUBT
+    assert judge(Manifest(), Evidence({FILE: IN_USE + b"old"})).state is State.IN_DOUBT

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from rustray._base.errors import SessionError
-from rustray._runtime.cache.baselines import Baselines
 from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.observer import FileReport
 from rustray._runtime.cache.run_files import RunFiles
 from rustray._runtime.cache.stamps import Paths, Use
@@ -41,7 +41,7 @@ class Run:
     def __init__(self, store: Path) -> None:
         self._store = str(store)
         self.access = SlowAccess()
-        self.stamper = Stamper(RunFiles((), is_declared=False), Baselines(self._store), self.access)
+        self.stamper = Stamper(RunFiles((), is_declared=False), Manifests(self._store), self.access)
 
     def finish(self, index: int, use: Use | None, since: float | None = None) -> None:
         """An element with the input "file" has ended, after this use of it."""
@@ -52,7 +52,7 @@ class Run:
 
     def states(self) -> list[State]:
         evidence = [stamped.evidence[0] for stamped in self.stamper.ready]
-        verdicts = Baselines(self._store).verdicts(evidence, lambda look: look(Paths()), set)
+        verdicts = Manifests(self._store).verdicts(evidence, lambda look: look(Paths()), set)
         return [verdict.state for verdict in verdicts]
 
 

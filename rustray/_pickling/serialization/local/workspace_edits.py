@@ -9,7 +9,7 @@ from rustray._pickling.integrations.autoreload import OldDefinitions
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.changes import content_hash
-from rustray._pickling.serialization.local import homes, importer
+from rustray._pickling.serialization.local import importer, origins
 from rustray._pickling.serialization.local.arrays import EditedArrays
 from rustray._pickling.serialization.local.edits import Edit, difference, target_of
 from rustray._pickling.serialization.local.layers import Layer, PackedModules, clear_caches, import_missing
@@ -17,7 +17,7 @@ from rustray._pickling.serialization.local.nodes import read_state
 from rustray._pickling.serialization.modules import LocalModule, Source
 
 
-class LastingEdits:
+class WorkspaceEdits:
     """The edits in a workspace. Its own changes stay, until the driver changes the same entry."""
 
     def __init__(self) -> None:
@@ -25,7 +25,7 @@ class LastingEdits:
         self._applied: dict[object, tuple[Edit, bytes]] = {}
         self._driver_sources: dict[str, Source] = {}
         self._cleared_at = 0
-        self._arrays = EditedArrays(is_lasting=True)
+        self._arrays = EditedArrays(in_workspace=True)
         self._old = OldDefinitions()
         importer.around_reload = self._old.reloading
 
@@ -65,7 +65,7 @@ class LastingEdits:
         wanted = {target_of(edit): (edit, _hash_of(edit)) for edit in edits}
         has_changed = False
         for target, (edit, _digest) in list(self._applied.items()):
-            node = homes.nodes.get(id(edit.owner))
+            node = origins.nodes.get(id(edit.owner))
             if node is None or id(edit.owner) in reloaded:
                 del self._applied[target]
             elif target not in wanted and node in scope.parents:  # the driver has reverted it

@@ -20,7 +20,7 @@ reduce_imported: Callable[[Node], Reduced | None] | None = None
 """`references` sets this. The pickler cannot import it, because the baseline needs the pickler."""
 
 
-def home_of(value: Any) -> LocalModule | None:
+def origin_of(value: Any) -> LocalModule | None:
     """Return the local module whose import gives a worker this code. Return None for other code, and for data."""
     cls = type(value)
     named = None

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from types import FunctionType, ModuleType
 
 from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import (
     AttributeEdit,
@@ -24,10 +24,10 @@ from rustray._pickling.serialization.local.edits import (
 )
 from rustray._pickling.serialization.local.nodes import ATOMS, UNKNOWN, Node, State
 from rustray._pickling.serialization.local.scopes import Scope
-from rustray._pickling.serialization.local.writers import functions_around, habits_of, is_lazy, writers_of
+from rustray._pickling.serialization.local.writers import functions_around, is_lazy, name_uses, writers_of
 
 
-class Guard:
+class SettingsWatch:
     """Watches modules after the driver's edits were `applied`. `generators` are the random generators in these.
 
     Attributes
@@ -40,7 +40,7 @@ class Guard:
         self.task_names: set[str] = set()
         self._revisions: list[Mapping[Node, State]] = scope.revisions()
         self._expected = scope.changed_states()
-        applied = [edit for edit in applied if homes.nodes.get(id(edit.owner)) in scope.parents]
+        applied = [edit for edit in applied if origins.nodes.get(id(edit.owner)) in scope.parents]
         self._targets = set(map(target_of, applied))
         public = [edit.value for edit in applied if scope.place_of(edit).is_public]
         self._values = Watch(public, generators, in_worker=True) if public else None
@@ -116,7 +116,7 @@ def _comes_from_setter(edit: Edit, before: State, scope: Scope) -> bool:
     name = scope.place_of(edit).names[-1]
     functions = functions_around(edit, scope)
     writers = writers_of(name, functions)
-    if not writers or any(name in habits_of(code).counted for code in writers):
+    if not writers or any(name in name_uses(code).counted for code in writers):
         return False
     was_empty = type(old) in ATOMS and not old
     lazy = [is_lazy(code, functions) for code in writers]
