@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeGuard
 
 from rustray._base.errors import OptionError
+from rustray._base.model.atoms import PRIMITIVES
 from rustray._base.model.structs import MAX_INT
 
 MIN_AMOUNT = 0.0001
@@ -25,15 +26,13 @@ MAX_SHOWN_CHARACTERS = 500
 MAX_NAME_CHARACTERS = 4096
 """The longest name. Every head stores all names."""
 
-_BUILTIN = frozenset((str, int, float, bool, bytes, type(None)))
-
 
 def plain(value: Any) -> Any:
     """Convert a scalar of NumPy, or of a subclass of int, float, str or bytes, to the built-in type.
 
     Other values are returned unchanged. NumPy is not imported.
     """
-    if type(value) in _BUILTIN:
+    if type(value) in PRIMITIVES:
         return value
     if type(value).__module__ == "numpy" and getattr(value, "ndim", None) == 0:
         value = value.item()

@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from rustray._base.errors import DeserializationError, RuntimeEnvSetupError, SerializationError
+from rustray._base.model.atoms import PRIMITIVES
 from rustray._base.model.durable import VersionInfo
 from rustray._pickling.serialization.hooks import (
     CommonArray,
@@ -53,7 +54,6 @@ class Packed(NamedTuple):
     refs: Sequence[Any]
 
 
-_ATOMS = frozenset({int, float, str, bytes, bool, type(None)})
 _MOST_ITEMS = 64  # for longer containers, checking each item takes longer than the other pickler
 _LONG_BYTES = 64 * 1024
 _SEARCHED = 1 << 16  # how many bytes of a pickle are searched for the names of packages
@@ -82,7 +82,7 @@ def serialize(value: object, name: str = "value") -> Packed:
     error, such as "argument 'config' of f()".
     """
     kind = type(value)
-    if kind in _ATOMS:
+    if kind in PRIMITIVES:
         if type(value) is bytes and len(value) >= _LONG_BYTES:
             return Packed(_BYTES_OF_BUFFER, (memoryview(value),), ())
         return _new(Packed, (_dumps(value, 5), (), ()))
@@ -178,7 +178,7 @@ def _is_plain(value: Any, kind: type, depth: int) -> bool:
         items = value
     elif kind is dict:
         for key in value:
-            if type(key) not in _ATOMS:
+            if type(key) not in PRIMITIVES:
                 return False
         items = value.values()
     else:
@@ -187,7 +187,7 @@ def _is_plain(value: Any, kind: type, depth: int) -> bool:
         return False
     for item in items:
         inner = type(item)
-        if inner not in _ATOMS and (depth == 0 or not _is_plain(item, inner, depth - 1)):
+        if inner not in PRIMITIVES and (depth == 0 or not _is_plain(item, inner, depth - 1)):
             return False
     return True
 

@@ -18,6 +18,7 @@ from itertools import filterfalse
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
 from rustray._pickling.serialization import modules
@@ -29,7 +30,7 @@ from rustray._pickling.serialization.global_names import (
     imported_modules,
 )
 from rustray._pickling.serialization.local import dependencies, origins
-from rustray._pickling.serialization.local.nodes import ATOMS, FUNCTION_SLOTS, is_internal, wrapped_by
+from rustray._pickling.serialization.local.nodes import FUNCTION_SLOTS, is_internal, wrapped_by
 from rustray._pickling.serialization.modules import LocalModule
 
 NUMBA_FUNCTION = "numba.core.registry.CPUDispatcher"

@@ -15,6 +15,7 @@ from time import perf_counter
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, TypeGuard
 
+from rustray._base.model.atoms import ATOMS
 from rustray._base.system.files import file_version
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.functools import MEMOISED
@@ -27,7 +28,6 @@ from rustray._pickling.serialization.identities import Identities
 from rustray._pickling.serialization.local import baseline, memory_maps, origins
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.nodes import (
-    ATOMS,
     UNCHANGING,
     UNKNOWN,
     Kind,

@@ -12,6 +12,7 @@ import types
 from itertools import chain
 from typing import Any
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
 from rustray._pickling.serialization.annotations import CLASS_ANNOTATIONS, identify_annotations
 from rustray._pickling.serialization.global_names import global_names, with_inner
@@ -19,7 +20,6 @@ from rustray._pickling.serialization.global_names import global_names, with_inne
 StateKey = list[object]
 """Objects and ids. Two snapshots of an unchanged class are equal."""
 
-_CONSTANTS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis), range})
 _DESCRIPTIONS = frozenset(
     {
         "__annotations__",
@@ -82,7 +82,7 @@ def _add_class(cls: type, items: StateKey, seen: set[int]) -> bool:
         items.append(name)
         if name in _DESCRIPTIONS:
             items += id(value), len(value) if hasattr(value, "__len__") else 0
-        elif type(value) in _CONSTANTS or type(value) in (tuple, frozenset):
+        elif type(value) in ATOMS or type(value) in (tuple, frozenset):
             if not _add_constant(value, items):
                 return False
         elif type(value) is types.MemberDescriptorType:
@@ -155,7 +155,7 @@ def _add_constant(value: object, items: StateKey) -> bool:
         items.append(len(value))
         return all(_add_constant(item, items) for item in value)
     items.append(value)
-    return kind in _CONSTANTS
+    return kind in ATOMS
 
 
 @functools.lru_cache(maxsize=10_000)

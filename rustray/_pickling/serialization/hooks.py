@@ -14,6 +14,8 @@ from itertools import pairwise
 from pickle import PickleBuffer
 from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
 
+from rustray._base.model.atoms import PRIMITIVES
+
 if TYPE_CHECKING:
     import numpy as np
 
@@ -84,9 +86,7 @@ reducers: dict[type, Callable[[object], tuple[object, ...]]] = {}
 """The registered serializers by class, as functions that return the same as `__reduce__`."""
 
 # pickle has its own code for these classes, and never calls a reducer.
-_BUILTIN = frozenset(
-    {int, float, complex, str, bytes, bytearray, bool, type(None), tuple, list, dict, set, frozenset, type}
-)
+_BUILTIN = PRIMITIVES | {complex, bytearray, tuple, list, dict, set, frozenset, type}
 
 
 def is_bare_array(value: Any, kind: type) -> TypeGuard[np.ndarray]:

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from rustray._base.errors import SerializationError
 from rustray._base.errors.short_values import short
 from rustray._base.errors.task_error import without_rustray
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations import NotSendable
 from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.hooks import collecting
@@ -23,7 +24,7 @@ from rustray._pickling.serialization.pickler import dumps
 
 _MAX_DEPTH = 32
 _MAX_TRIALS = 20_000
-_PICKLABLE = (int, float, complex, str, bytes, bytearray, bool, type(None))
+_PICKLABLE = (*ATOMS, bytearray)  # a bytearray can change, but it has no parts
 
 
 class Unpicklable(NamedTuple):

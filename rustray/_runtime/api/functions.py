@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from rustray._base import logs
 from rustray._base import runtime_env as runtime_envs
 from rustray._base.errors import OptionError
+from rustray._base.model.atoms import ATOMS
 from rustray._base.model.options import TaskOptions
 from rustray._base.runtime_env.variables import for_other_machines
 from rustray._base.system.files import module_path
@@ -21,7 +22,6 @@ from rustray._base.wire.messages.specs import Environment, JobSpec
 from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.local.nodes import ATOMS
 from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client import process_context
 from rustray._runtime.client import session as this_process

@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from rustray._base import runtime_env
+from rustray._base.model.atoms import NUMBERS
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations import Settings, class_name
 from rustray._runtime.cache.comparison import (
@@ -33,7 +34,6 @@ from rustray._runtime.cache.setup_keys import add_setup
 from rustray._runtime.cache.stamps import Paths, Use
 from rustray._runtime.cache.values import ValueHasher
 from rustray._runtime.cache.verdicts import Verdict
-from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.client.session import current_or_none
 
 KEY_BYTES = 20

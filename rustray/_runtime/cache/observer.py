@@ -22,9 +22,9 @@ from rustray._runtime.cache import events
 from rustray._runtime.cache.element_files import ElementFiles
 from rustray._runtime.cache.holders import Holder, Memo
 from rustray._runtime.cache.stamps import FINE_TICK_S, FOLDER, UNKNOWN, WRITES, Paths, Stamps, Use
+from rustray._runtime.client.clock import SLOW_SHARE
 
 QUICK_S = 0.05
-SLOW_SHARE = 20
 """A quick search for kept files follows each batch. A slower one takes at most one part in `SLOW_SHARE` of the time."""
 _REPEATED = 200
 """A report repeats this many kept files, because the driver gets no report from a task that is retried."""

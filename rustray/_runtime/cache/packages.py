@@ -14,13 +14,14 @@ from pathlib import Path
 from types import FunctionType
 from typing import NamedTuple
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local import baseline, dependencies, origins
 from rustray._pickling.serialization.local.edits import Edit
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.inputs import READ_VARIABLE
 from rustray._pickling.serialization.local.labels import describe_leaf
-from rustray._pickling.serialization.local.nodes import ATOMS, Kind
+from rustray._pickling.serialization.local.nodes import Kind
 from rustray._pickling.serialization.local.references import signature_of
 from rustray._pickling.serialization.local.selection import select
 from rustray._runtime.cache import STARTED

@@ -27,6 +27,7 @@ from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from rustray._base.model.atoms import ATOMS
 from rustray._base.system.files import file_version, is_open_for_writing
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import class_name
@@ -41,7 +42,7 @@ from rustray._runtime.cache.bytecode import stable_repr
 from rustray._runtime.cache.comparison import NOT_HASHED, OUTSIDE, title_of
 from rustray._runtime.client.session import Session, current_or_none
 
-_ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis)})
+_MARSHALLED = ATOMS - {range}  # marshal cannot write a range
 _MARSHAL = 2  # later formats depend on reference counts
 _FEW_STRINGS = 20
 _MAX_PATH = 4096
@@ -167,7 +168,7 @@ class ValueHasher(ABC):
 
     def _add(self, value: Any) -> None:
         kind = type(value)
-        if kind in _ATOMS:
+        if kind in _MARSHALLED:
             self._write(value)
             if kind is str:
                 self._note_string(value)
@@ -255,7 +256,7 @@ class ValueHasher(ABC):
 
     def _add_items(self, label: str, items: list[Any] | tuple[Any, ...]) -> None:
         kinds = set(map(type, items))
-        if kinds <= _ATOMS:
+        if kinds <= _MARSHALLED:
             self._write(label, items)
             if str in kinds:
                 self._note_strings(items, are_keys=label == "keys")

@@ -7,3 +7,5 @@ import time
 
 now = time.monotonic
 """Returns the present time in seconds."""
+SLOW_SHARE = 20
+"""Slow bookkeeping, such as a search for changes or a save, takes at most one part in this many of the time."""

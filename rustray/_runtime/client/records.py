@@ -16,6 +16,7 @@ from rustray._base import logs
 from rustray._base.errors import TaskTimeoutError
 from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.metrics.histogram import Histogram
+from rustray._base.model.atoms import NUMBERS
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray._base.model.options import NumReturns
@@ -421,8 +422,6 @@ def small_value(payload: Packed) -> bytes | Pickled:
     return Pickled(*payload) if isinstance(payload, tuple) else payload
 
 
-NUMBERS = frozenset({int, float, bool, type(None)})
-"""The types of the most frequent small values. They are pickled directly."""
 MAX_PLAIN = 256
 """Maximum length of a plain text, and maximum number of plain arguments."""
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from rustray._base.errors import GetTimeoutError, error_packing
 from rustray._base.errors.task_error import TaskError, plain_error
+from rustray._base.model.atoms import PRIMITIVES
 from rustray._base.model.waiters import Waiters
 from rustray._base.text.code import line_text
 from rustray._pickling import serialization
@@ -365,9 +366,6 @@ class _Readable:
         return self._entry.state != BLOCK or not self._entry.asked
 
 
-_PRIMITIVES = frozenset({int, float, str, bytes, bool, type(None)})
-
-
 @dataclass(eq=False, repr=False)
 class Writer:
     """`put` of one session."""
@@ -381,7 +379,7 @@ class Writer:
     def put(self, value: Any) -> ObjectRef:
         """Store `value`. A small value stays in this process until a reference to it leaves the process."""
         self._table.settle_drops()
-        if type(value) in _PRIMITIVES and (type(value) not in (str, bytes) or len(value) < INLINE_LIMIT // 4):
+        if type(value) in PRIMITIVES and (type(value) not in (str, bytes) or len(value) < INLINE_LIMIT // 4):
             return self._table.add_value(serialization.serialize(value).pickle)
         with noted_code as definitions:
             ref = self.put_pickled(serialization.serialize(value, "the value given to put()"))

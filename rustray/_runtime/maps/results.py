@@ -16,10 +16,10 @@ from rustray._base.errors import GetTimeoutError, MapError, RustRayError, TaskCa
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.errors.short_values import named
 from rustray._base.errors.task_error import TaskError, plain_error
+from rustray._base.model.atoms import NUMBERS
 from rustray._base.text.table import html_table
 from rustray._runtime.api.explain import Explainer
 from rustray._runtime.api.explanation import Explanation
-from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.maps.failures import describe, label
 from rustray._runtime.maps.plan import FIRST_ELEMENTS
 from rustray._runtime.maps.records import Layout, Origin, Report, Status

@@ -9,12 +9,12 @@ from rustray._base.errors import DurableStoreError, RustRayError
 from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.run_files import RunFiles, Steps
 from rustray._runtime.cache.verdicts import Evidence
+from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.saved import Finished, Stamped
 
 LAST_LOOK_S = 60.0
 """At its end, a map waits this long for a task that looks at files. Then it saves the remaining values as doubtful."""
-SLOW_SHARE = 20
 MAX_PAUSE_S = 5.0
 """Updating the manifest takes one part in `SLOW_SHARE` of the time, unless values would wait longer than this."""
 

@@ -20,12 +20,12 @@ from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.namespaces import Receiver
 from rustray._runtime.api.core import get
 from rustray._runtime.client import snapshots
+from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import INLINE_LIMIT
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import COPIED_BYTES, Elements, Item, Outcome, decode
 from rustray._runtime.maps.worker.batch import ElementLoop
-from rustray._runtime.maps.worker.shared import SLOW_SHARE
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.executor import arguments_text
 

@@ -8,6 +8,7 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING
 
 from rustray._base.errors import OptionError
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations.autoreload import autoreloaded
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.global_names import names_in_text
@@ -17,7 +18,7 @@ from rustray._runtime.workspaces.workspace import Prepared
 from rustray._ui.notebook.cell_source import CellCode
 from rustray._ui.notebook.variables.arrival import NEAR_PARTS, user_variables
 from rustray._ui.notebook.variables.left_behind import left_behind
-from rustray._ui.notebook.variables.parts import SIMPLE, parts_of
+from rustray._ui.notebook.variables.parts import parts_of
 from rustray._ui.notebook.variables.records import FORWARDED_NAME
 from rustray._ui.notebook.worker_cell import GLOBALS_NAME
 from rustray._ui.notebook.workspace_cell import AUTORELOAD_NAME
@@ -50,7 +51,7 @@ def _aliases(shell: InteractiveShell, variables: dict[str, object]) -> dict[str,
 
     If the cell changes an object, all its names must get the copy. A further name adds only a few bytes.
     """
-    sent = {id(value) for value in variables.values() if type(value) not in (*SIMPLE, ModuleType)}
+    sent = {id(value) for value in variables.values() if type(value) not in (*ATOMS, ModuleType)}
     parts = {key for name, value in variables.items() for key in parts_of({name: value}, NEAR_PARTS)}
     return {
         name: value

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from types import FunctionType
 from typing import Any
 
+from rustray._base.model.atoms import ATOMS
 from rustray._base.system.memory import without_garbage_collection
 from rustray._pickling.integrations import host
 from rustray._pickling.integrations.functools import MEMOISED, report_clearing
@@ -28,7 +29,6 @@ from rustray._pickling.serialization.local.large_data import (
     is_held_weakly,
 )
 from rustray._pickling.serialization.local.nodes import (
-    ATOMS,
     CODE_KINDS,
     UNKNOWN,
     Kind,

@@ -15,6 +15,7 @@ from pathlib import PurePath
 from types import CodeType
 from typing import Any
 
+from rustray._base.model.atoms import ATOMS
 from rustray._base.wire.messages.tasks import ModuleNote
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization import modules
@@ -22,7 +23,7 @@ from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.local import baseline, notes, origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.labels import describe_leaf
-from rustray._pickling.serialization.local.nodes import ATOMS, Kind, Node
+from rustray._pickling.serialization.local.nodes import Kind, Node
 from rustray._pickling.serialization.local.reach import Reach
 
 MAX_PARTS = 1000

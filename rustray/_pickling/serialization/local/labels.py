@@ -9,9 +9,10 @@ from collections.abc import Mapping
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations import class_name
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local.nodes import ATOMS, Kind, Node
+from rustray._pickling.serialization.local.nodes import Kind, Node
 from rustray.stable import stable_name
 
 

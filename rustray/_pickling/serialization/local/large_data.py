@@ -15,9 +15,10 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.edits import is_identical
-from rustray._pickling.serialization.local.nodes import ATOMS, UNKNOWN, Kind, Node, State, kind_of, read_state
+from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, Node, State, kind_of, read_state
 
 MAX_OBJECTS = 5_000
 MAX_ENTRIES = 100_000

@@ -25,11 +25,11 @@ from types import (
 )
 from typing import Any, Generic, NamedTuple
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.cloudpickle import is_importable
 from rustray._pickling.serialization import modules
 
-ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis), range})
 UNCHANGING = frozenset(
     {
         *("builtins.code", "builtins.object", "builtins.sentinel", "__future__._Feature", "re.Pattern"),

@@ -7,10 +7,11 @@ import gc
 from collections.abc import Callable
 from types import CodeType, FunctionType, ModuleType
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.serialization.bindings import Bindings, is_code
 from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.edits import Edit
-from rustray._pickling.serialization.local.nodes import ATOMS, Kind
+from rustray._pickling.serialization.local.nodes import Kind
 from rustray._pickling.serialization.local.scopes import Scope
 from rustray._pickling.serialization.local.writers import functions_around, writers_of, written_names
 

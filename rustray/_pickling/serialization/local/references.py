@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rustray._base.errors import DeserializationError, SerializationError
+from rustray._base.model.atoms import ATOMS
 from rustray._base.system.buffers import pickle_buffer
 from rustray._pickling import serialization
 from rustray._pickling.integrations import Reduced
@@ -22,7 +23,6 @@ from rustray._pickling.serialization.local.edits import SetAttribute
 from rustray._pickling.serialization.local.imports import imports_for
 from rustray._pickling.serialization.local.labels import describe_leaf, label_of
 from rustray._pickling.serialization.local.nodes import (
-    ATOMS,
     CODE_KINDS,
     UNKNOWN,
     Kind,

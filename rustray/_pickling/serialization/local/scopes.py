@@ -9,12 +9,13 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from rustray._base.errors import DeserializationError
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local import baseline, importer, origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import AttributeEdit, Edit, difference
 from rustray._pickling.serialization.local.labels import Step, Via, label_of, members, named_parts
-from rustray._pickling.serialization.local.nodes import ATOMS, Kind, Node, State, is_internal
+from rustray._pickling.serialization.local.nodes import Kind, Node, State, is_internal
 from rustray.stable import stable_name
 
 

@@ -12,13 +12,14 @@ from io import BytesIO
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations import NotSendable, class_name
 from rustray._pickling.serialization.global_names import code_names
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.edits import Edit, ReplaceItems, SetAttribute
 from rustray._pickling.serialization.local.labels import describe_leaf
-from rustray._pickling.serialization.local.nodes import ATOMS, layout_of
+from rustray._pickling.serialization.local.nodes import layout_of
 from rustray._pickling.serialization.local.reach import Reach
 from rustray._pickling.serialization.local.scopes import Changes, Path, Scope
 from rustray._pickling.serialization.local.writers import (

@@ -10,6 +10,7 @@ import operator
 from collections.abc import Collection, Mapping, Sequence
 from types import FunctionType, ModuleType
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.contents import read_contents
@@ -22,7 +23,7 @@ from rustray._pickling.serialization.local.edits import (
     difference,
     target_of,
 )
-from rustray._pickling.serialization.local.nodes import ATOMS, UNKNOWN, Node, State
+from rustray._pickling.serialization.local.nodes import UNKNOWN, Node, State
 from rustray._pickling.serialization.local.scopes import Scope
 from rustray._pickling.serialization.local.writers import functions_around, is_lazy, name_uses, writers_of
 

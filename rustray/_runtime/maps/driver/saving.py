@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from rustray._base.errors import RustRayError
+from rustray._base.model.atoms import NUMBERS
 from rustray._runtime.cache.fingerprints import Fingerprint, Key, Subject
 from rustray._runtime.cache.manifests import Manifests
-from rustray._runtime.client.records import NUMBERS
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.records import Outcome, Piece
 from rustray._runtime.maps.saved import Finished, Recorder

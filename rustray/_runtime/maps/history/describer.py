@@ -13,11 +13,11 @@ from collections import deque
 from collections.abc import Callable, Mapping
 
 from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.maps.driver.saving import ChunkInputs
 from rustray._runtime.maps.history import saver
 from rustray._runtime.maps.history.messages import Description, InputKeys
 from rustray._runtime.maps.saved import Record
-from rustray._runtime.maps.stamping import SLOW_SHARE
 
 HASHING_S = 0.05
 """The CPU time for hashing inputs between two saves."""

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from rustray._base.metrics.runs import QUICK_S
 from rustray._runtime.cache.comparison import compare_variables
 from rustray._runtime.cache.verdicts import State
+from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.client.objects import ObjectRef, error_of, is_ready, size_of
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import TaskLog
@@ -24,7 +25,6 @@ from rustray._runtime.maps.history.writer import SMALL_BYTES, RunWriter
 from rustray._runtime.maps.job.tracker import RunTracker
 from rustray._runtime.maps.records import Chunk, Item, MapRequest, Origin, Outcome, Piece, Rows
 from rustray._runtime.maps.saved import needs_cluster
-from rustray._runtime.maps.stamping import SLOW_SHARE
 from rustray._storage.durable.runs import MANIFESTS, RECEIVED, RELEASED, VALUES, StoredRun, read_all
 
 SAVE_S = 0.5

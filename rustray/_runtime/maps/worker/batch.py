@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 from rustray._base.errors.error_packing import pack_error, pack_system_error
 from rustray._base.errors.task_error import Frame, user_stack
+from rustray._base.model.atoms import NUMBERS
 from rustray._base.system.modules import imported
 from rustray._base.text.code import line_of
 from rustray._base.wire.messages.tasks import CallBegun, Stall
@@ -31,7 +32,7 @@ from rustray._pickling.serialization.copies import Copy, add_cache
 from rustray._runtime.cache.imported import WorkerModules
 from rustray._runtime.cache.observer import BatchFiles, Observer
 from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.records import INLINE_LIMIT, NUMBERS, Running
+from rustray._runtime.client.records import INLINE_LIMIT, Running
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.kinds import MapKind
 from rustray._runtime.maps.limits import SEND_S, WARM_UP_S

@@ -12,12 +12,12 @@ from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.copies import Copy
 from rustray._runtime.cache.holders import memo_of
 from rustray._runtime.cache.observer import Observer
+from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.maps.random_numbers import SeededSnapshot
 
 Build = Callable[[Any], Callable[[Any], object]]
 """Creates the function that runs an element, from the value of the snapshot."""
 QUICK_S = 0.005
-SLOW_SHARE = 20
 """A quick search for changes follows each batch. A slower one takes at most one part in `SLOW_SHARE` of the time."""
 
 

@@ -10,6 +10,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 from rustray._base.errors import DeserializationError
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.settings.cell_settings import receive_changes
 from rustray._pickling.serialization import classes
@@ -19,7 +20,7 @@ from rustray._ui.notebook.named_cells import CELLS
 from rustray._ui.notebook.variables import pickles
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import Group, left_behind
-from rustray._ui.notebook.variables.parts import MAX_PARTS, SIMPLE, parts_of
+from rustray._ui.notebook.variables.parts import MAX_PARTS, parts_of
 from rustray._ui.notebook.variables.random_states import write_states
 from rustray._ui.notebook.variables.records import Bundle, Reason, Returned, Stayed
 
@@ -174,7 +175,7 @@ def _holder_sentences(
     others = {
         name: _memory_of({name: value}, NEAR_PARTS)
         for name, value in variables.items()
-        if type(value) not in SIMPLE and name not in values and name != CELLS and not name.startswith("__")
+        if type(value) not in ATOMS and name not in values and name != CELLS and not name.startswith("__")
     }
     still_used = _memory_of(values, MAX_PARTS)
     sentences = []

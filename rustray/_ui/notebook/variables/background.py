@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from threading import Thread
 from types import ModuleType
 
+from rustray._base.model.atoms import ATOMS
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook.variables.digests import digest
-from rustray._ui.notebook.variables.parts import SIMPLE
 from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS
 
 _MISSING = object()
@@ -81,7 +81,7 @@ class BackgroundCell:
         """Record the notebook's variables at the start of the cell."""
         self.before = space.copy()
         for name in self.before.keys() & received:
-            if type(space[name]) not in SIMPLE and not issubclass(type(space[name]), ModuleType):
+            if type(space[name]) not in ATOMS and not issubclass(type(space[name]), ModuleType):
                 self.digests[name] = digest(space[name])
 
     def compare(self, space: dict[str, object]) -> None:

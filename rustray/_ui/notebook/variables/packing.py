@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Sequence
 from types import ModuleType
 from typing import Any
 
+from rustray._base.model.atoms import ATOMS
 from rustray._base.system.modules import imported
 from rustray._base.text import byte_size
 from rustray._pickling import serialization
@@ -18,7 +19,7 @@ from rustray._pickling.serialization import classes
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.maps.records import Item
 from rustray._ui.notebook.variables.digests import digest
-from rustray._ui.notebook.variables.parts import SIMPLE, Part, connected, parts_of
+from rustray._ui.notebook.variables.parts import Part, connected, parts_of
 from rustray._ui.notebook.variables.pickles import Writer
 from rustray._ui.notebook.variables.process_changes import ProcessWatch
 from rustray._ui.notebook.variables.records import Bundle, Import, Reason, Returned, Stayed, Targets
@@ -54,7 +55,7 @@ class Packer:
         self._digests = {
             name: digest(value)
             for name, value in self._before.items()
-            if type(value) not in SIMPLE and not _is_module(value) and name not in only_edited
+            if type(value) not in ATOMS and not _is_module(value) and name not in only_edited
         }
         self._process = ProcessWatch(self._before)
         self._writer = Writer(space)
@@ -88,7 +89,7 @@ class Packer:
         edited = {id(self._space[name]) for name in self._targets.edited if name in self._space}
         changed = set()
         for name, old in self._before.items():
-            if type(old) in SIMPLE:
+            if type(old) in ATOMS:
                 continue
             if id(old) in edited:
                 changed.add(name)
@@ -138,7 +139,7 @@ class Packer:
 
         def bundles_of(names: list[str]) -> list[Bundle]:
             # Numbers and strings are apart, so that they arrive even if the kernel cannot load the other values.
-            simple = [name for name in names if type(self._space[name]) in SIMPLE]
+            simple = [name for name in names if type(self._space[name]) in ATOMS]
             others = [name for name in names if name not in simple]
             used = {key: originals[key] for name in others for key in parts[name].keys() & originals.keys()}
             bundles = []
@@ -261,7 +262,7 @@ def _without_stars(imports: Iterable[Import]) -> Iterable[Import]:
 def _has_given(entry: Import, value: object) -> bool:
     """Return whether an import gives this value. The cell may have skipped it, or assigned the name again."""
     module = sys.modules.get(entry.module)
-    if module is None or type(value) in SIMPLE:
+    if module is None or type(value) in ATOMS:
         return False
     if entry.member:
         return getattr(module, entry.member, _MISSING) is value

@@ -14,13 +14,13 @@ from enum import Enum, auto
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations import class_name
 from rustray.stable import stable_name
 
 MAX_PARTS = 20_000
 MAX_ITEMS = 10_000
 """The search does not enter a longer container."""
-SIMPLE = frozenset({int, float, complex, str, bytes, bool, type(None), range})
 
 Path = tuple[Any, ...]
 """The name of a variable, followed by keys, indexes and the names of attributes."""
@@ -53,7 +53,7 @@ def _role(kind: Any) -> _Role:
         return _Role.TRANSPARENT
     if issubclass(kind, type | ModuleType | FunctionType | BuiltinFunctionType | Enum | logging.Logger):
         return _Role.IGNORED
-    if kind in SIMPLE or kind is object or package in ("rustray", "IPython", "ipykernel"):
+    if kind in ATOMS or kind is object or package in ("rustray", "IPython", "ipykernel"):
         return _Role.IGNORED
     if hasattr(kind, "__array__") and hasattr(kind, "__len__"):
         return _Role.CLOSED
@@ -86,10 +86,10 @@ def _children(value: object) -> Iterable[tuple[object, object]]:
     if len(contents) > MAX_ITEMS:
         return ()
     if isinstance(contents, dict):
-        if SIMPLE.issuperset(map(type, contents.values())):
+        if ATOMS.issuperset(map(type, contents.values())):
             return ()
         return list(contents.items())
-    if SIMPLE.issuperset(map(type, contents)):
+    if ATOMS.issuperset(map(type, contents)):
         return ()
     return list(enumerate(contents))
 
@@ -99,7 +99,7 @@ def parts_of(variables: Mapping[str, object], limit: int = MAX_PARTS) -> dict[in
     waiting = deque(
         Part(value, (name,))
         for name, value in variables.items()
-        if type(value) not in SIMPLE and not issubclass(type(value), type | ModuleType)
+        if type(value) not in ATOMS and not issubclass(type(value), type | ModuleType)
     )
     parts = {id(part.value): part for part in waiting}
     seen = set(parts)
@@ -122,7 +122,7 @@ def parts_of(variables: Mapping[str, object], limit: int = MAX_PARTS) -> dict[in
 
 def place_of(part: Part) -> Place | None:
     """Return None if a key on the way to the part would not be equal in another process."""
-    if not SIMPLE.issuperset(map(type, part.path)):
+    if not ATOMS.issuperset(map(type, part.path)):
         return None
     return Place(part.path, class_name(type(part.value)))
 

@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from types import FunctionType, SimpleNamespace
 from typing import Any
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations import class_name
 from rustray._pickling.integrations.devices import is_on_gpu
 from rustray._pickling.serialization import classes
@@ -19,7 +20,7 @@ from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.pickler import ByValuePickler, OnArrival
 from rustray._runtime.maps.records import Item, decode
-from rustray._ui.notebook.variables.parts import SIMPLE, Part, find, place_of
+from rustray._ui.notebook.variables.parts import Part, find, place_of
 from rustray._ui.notebook.variables.records import Bundle
 from rustray.stable import stable_name
 
@@ -155,7 +156,7 @@ def load(bundle: Bundle, space: dict[str, Any], originals: Mapping[str, object])
 
 def names_read_by(value: object, space: dict[str, Any]) -> set[str]:
     """Return the names in `space` that the functions and classes inside a value use."""
-    if type(value) in SIMPLE:
+    if type(value) in ATOMS:
         return set()
     pickler = _Pickler(SimpleNamespace(write=id), space, allows_gpu=True)
     with collecting(), contextlib.suppress(Exception):  # the snapshot of the cell reports this error
