@@ -17,7 +17,7 @@ import importlib.util
 import inspect
 import re
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from types import CodeType, FunctionType
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
@@ -33,6 +33,9 @@ _QUERY = re.compile(r"\s*(select|from|with|summarize|describe|pivot|insert|creat
 _TABLES = re.compile(r"\b(?:from|join|summarize|describe|pivot)\s+([\w\s,]+)", re.IGNORECASE)
 _CODE = ast.Call, ast.Compare, ast.BoolOp, ast.Add, ast.Mult, ast.Pow, ast.BitAnd, ast.BitOr
 """An expression without any of these is not searched for names. It may be a path, such as "data/new-model.pt"."""
+
+Import = tuple[str, tuple[str, ...]]
+"""The module of an `import` statement, and the names after `from ... import`."""
 
 
 class GlobalNames(NamedTuple):
@@ -163,16 +166,28 @@ def attribute_chains(code: CodeType) -> dict[str, list[tuple[str, ...]]]:
 
 
 @functools.lru_cache(maxsize=20_000)
-def imported_modules(code: CodeType, package: str) -> list[tuple[str, tuple[str, ...]]]:
-    """Return the module of each `import` statement in this code, with the names after `from ... import`."""
+def imported_modules(code: CodeType, package: str) -> list[Import]:
+    """Return the `import` statements in this code and in the code inside it, with absolute names."""
     imports = []
     for part in with_inner(code):
-        if dis.opmap["IMPORT_NAME"] not in part.co_code[::2]:
-            continue
-        steps = _instructions(part)
-        for level, members, step in zip(steps, steps[1:], steps[2:], strict=False):
-            if step.opname == "IMPORT_NAME":
-                with contextlib.suppress(ImportError):  # the statement raises this error, too
-                    name = importlib.util.resolve_name("." * level.argval + step.argval, package)
-                    imports.append((name, members.argval or ()))
-    return imports
+        if dis.opmap["IMPORT_NAME"] in part.co_code[::2]:
+            imports += find_imports(_instructions(part))
+    return resolve_imports(imports, package)
+
+
+def find_imports(steps: Sequence[dis.Instruction]) -> list[Import]:
+    """Return the `import` statements in instructions without `EXTENDED_ARG`. Relative names begin with dots."""
+    return [
+        ("." * level.argval + step.argval, members.argval or ())
+        for level, members, step in zip(steps, steps[1:], steps[2:], strict=False)
+        if step.opname == "IMPORT_NAME"
+    ]
+
+
+def resolve_imports(imports: Iterable[Import], package: str) -> list[Import]:
+    """Make the names absolute, and leave out the relative imports that cannot work in this package."""
+    resolved = []
+    for name, members in imports:
+        with contextlib.suppress(ImportError):  # the statement raises this error, too
+            resolved.append((importlib.util.resolve_name(name, package), members))
+    return resolved

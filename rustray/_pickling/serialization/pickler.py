@@ -219,6 +219,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     dispatch_table = dispatch_table
     globals_ref: dict[int, dict[str, object]] | None = None
     complete: type | None = None
+    uses_paths = True
+    """Whether a marker from a local module is pickled as its path. A hash needs its state instead."""
     _cells: dict[int, tuple[CellType, CellType]]
     """Each closure variable by its id, with the empty cell that stands for it."""
 
@@ -266,7 +268,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     def _reduce_imported(self, value: object) -> Reduced | None:
         """Keep the identity of a marker or a class that the import of a local module has created."""
         node = origins.nodes.get(id(value))
-        if node is None or origins.reduce_imported is None:
+        if node is None or origins.reduce_imported is None or not self.uses_paths:
             return None
         return origins.reduce_imported(node)
 
@@ -333,6 +335,15 @@ class ErrorPickler(ByValuePickler):
         return reduced
 
 
+class NumberedUnpickler(pickle.Unpickler):
+    """Reads a pickle in which `persistent_id` has replaced some objects with their positions in `objects`."""
+
+    objects: list[object]
+
+    def persistent_load(self, number: int) -> object:
+        return self.objects[number]
+
+
 class _Hash(Protocol):
     def update(self, data: bytes | memoryview, /) -> object: ...
 
@@ -342,6 +353,8 @@ class DigestPickler(ByValuePickler):
 
     A class that is pickled by value adds only its id, because each class has its own versions.
     """
+
+    uses_paths = False
 
     def __init__(self, digest: _Hash) -> None:
         pickle.Pickler.__init__(
@@ -356,9 +369,6 @@ class DigestPickler(ByValuePickler):
         if class_name(type(value)) == PER_WORKER:
             return list, (), value.recipe
         return super().reducer_override(value)
-
-    def _reduce_imported(self, value: object) -> None:
-        return None
 
 
 class _TrialPickler(DigestPickler):

@@ -9,6 +9,8 @@ from hashlib import sha256
 from types import CodeType
 from typing import Any, NamedTuple
 
+from rustray._pickling.serialization.global_names import Import, find_imports
+
 # These instructions depend on the layout of the lines, or on the other statements that were compiled with the code.
 _DROPPED = frozenset({"EXTENDED_ARG", "NOP", "PUSH_NULL"})
 _RENAMED = {"LOAD_METHOD": "LOAD_ATTR"}
@@ -23,28 +25,25 @@ class CodeFacts(NamedTuple):
     ----------
     digests
         The hash of the whole code, followed by the hash of each function and class inside it.
-    names
-        The names of variables and attributes that it may read.
     words
         All constant strings. They may name attributes or environment variables.
     strings
         The constants that may be paths, or parts of paths.
     imports
-        The modules that it may import. Relative names begin with dots.
+        Its `import` statements. Relative names begin with dots.
     """
 
     digests: list[bytes]
-    names: set[str]
     words: set[str]
     strings: list[str]
-    imports: list[str]
+    imports: list[Import]
 
 
 @functools.lru_cache(4096)
 def read_code(code: CodeType) -> CodeFacts:
-    facts = CodeFacts([], set(code.co_names), set(), [], [])
     bytecode: Any = dis.Bytecode(code)
     steps = [step for step in bytecode if step.opname not in _DROPPED]
+    facts = CodeFacts(digests=[], words=set(), strings=[], imports=find_imports(steps))
     position = functools.partial(bisect_left, [step.offset for step in steps])
     lines: list[object] = [code.co_name, code.co_flags, code.co_varnames, code.co_freevars, code.co_cellvars]
     lines += code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount
@@ -55,17 +54,11 @@ def read_code(code: CodeType) -> CodeFacts:
             continue
         if step.opname == "KW_NAMES":  # Python 3.11 does not look the constant up
             value = code.co_consts[step.arg]
-        elif step.opname == "IMPORT_NAME":
-            level = steps[index - 2].argval
-            members = steps[index - 1].argval or ()
-            module = "." * level + value
-            facts.imports.extend([module, *(f"{module}{'.' if value else ''}{name}" for name in members)])
         elif step.opcode in dis.hasjrel:
             value = position(value)
         elif isinstance(value, CodeType):
             inner = read_code(value)
             facts.digests.extend(inner.digests)
-            facts.names.update(inner.names)
             facts.words.update(inner.words)
             facts.strings.extend(inner.strings)
             facts.imports.extend(inner.imports)

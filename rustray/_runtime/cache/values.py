@@ -68,13 +68,6 @@ _sessions: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
 """A random string for each session, because each new cluster uses the same ids for refs again."""
 
 
-class _StatePickler(ByValuePickler):
-    """Gives the state of a marker from a local module, and not its path."""
-
-    def _reduce_imported(self, value: object) -> None:
-        return None
-
-
 class _Link(NamedTuple):
     """Stands for an object without its own hash, because it is in a cycle or very deep. The value `name` has it."""
 
@@ -105,7 +98,8 @@ class ValueHasher(ABC):
     def __init__(self, streams: Mapping[int, object]) -> None:
         self.identities: dict[bytes, bytes] = {}
         self._streams = streams
-        self._pickler = _StatePickler(BytesIO(), 5)
+        self._pickler = ByValuePickler(BytesIO(), 5)
+        self._pickler.uses_paths = False
         self._forget_values()
 
     def visited_generators(self) -> set[int]:

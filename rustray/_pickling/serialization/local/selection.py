@@ -6,7 +6,6 @@ An edit stays behind if it does not survive a pickle. So do the edits that belon
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable, Mapping, Sequence
 from io import BytesIO
 from types import CodeType, FunctionType, ModuleType
@@ -30,7 +29,7 @@ from rustray._pickling.serialization.local.writers import (
     writers_of,
     written_with,
 )
-from rustray._pickling.serialization.pickler import ByValuePickler
+from rustray._pickling.serialization.pickler import ByValuePickler, NumberedUnpickler
 from rustray._pickling.serialization.unpicklable import find_unpicklable
 
 MAX_TRIAL_BYTES = 1 << 20
@@ -171,16 +170,13 @@ def can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
                 return len(kept) - 1
             return None
 
-    class Unpickler(pickle.Unpickler):
-        def persistent_load(self, number: int) -> object:
-            return kept[number]
-
     file = _TrialFile()
     pickler = Pickler(file, 5)
     try:
         with collecting():
             pickler.dump(edits)
-        unpickler = Unpickler(BytesIO(file.getvalue()))
+        unpickler = NumberedUnpickler(BytesIO(file.getvalue()))
+        unpickler.objects = kept
         unpickler.load()
         copies = unpickler.memo.copy()
         return all(_has_same_items(value, copies[number]) for number, value in pickler.memo.copy().values())

@@ -18,7 +18,7 @@ from rustray._pickling.integrations.devices import is_on_gpu
 from rustray._pickling.serialization import classes
 from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.hooks import collecting
-from rustray._pickling.serialization.pickler import ByValuePickler, OnArrival
+from rustray._pickling.serialization.pickler import ByValuePickler, NumberedUnpickler, OnArrival
 from rustray._runtime.maps.records import Item, decode
 from rustray._ui.notebook.variables.parts import Part, find, place_of
 from rustray._ui.notebook.variables.records import Bundle
@@ -90,13 +90,6 @@ class _ReferringPickler(_Pickler):
         return self.numbers.setdefault(id(value), len(self.numbers))
 
 
-class _ReferringUnpickler(pickle.Unpickler):
-    objects: list[object]
-
-    def persistent_load(self, number: int) -> object:
-        return self.objects[number]
-
-
 class Writer:
     """Pickles the variables of `space`. `classes` collects the classes of the notebook and of the cell in them."""
 
@@ -142,7 +135,7 @@ def load(bundle: Bundle, space: dict[str, Any], originals: Mapping[str, object])
     try:
         if bundle.copies is None:
             return dict(decode(bundle.item))
-        unpickler = _ReferringUnpickler(io.BytesIO(bundle.item.pickle), buffers=bundle.item.buffers)
+        unpickler = NumberedUnpickler(io.BytesIO(bundle.item.pickle), buffers=bundle.item.buffers)
         try:
             unpickler.objects = [find(place, originals) for place in bundle.places]
         except LookupError:
