@@ -7,6 +7,7 @@ import itertools
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
 import pytest
@@ -32,7 +33,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 def load(folder: Path) -> Load:
     def load(source: str) -> Any:
         name = f"own_{next(module_numbers)}"
-        (folder / f"{name}.py").write_text(source)
+        (folder / f"{name}.py").write_text(dedent(source))
         importlib.invalidate_caches()
         return importlib.import_module(name)
 

@@ -8,6 +8,7 @@ import os
 import pickle
 import sys
 from pathlib import Path
+from textwrap import dedent
 
 import pytest
 
@@ -22,7 +23,13 @@ load = local_modules.load
 
 
 def test_variables_arrive_and_an_edit_arrives_only_with_a_reload(load: Load) -> None:
-    module = load("RATE = 1\nTABLE = {}\ndef run(x): return RATE, dict(TABLE)")
+    module = load("""
+        RATE = 1
+        TABLE = {}
+
+        def run(x):
+            return RATE, dict(TABLE)
+    """)
     module.RATE = 10
     module.TABLE["a"] = 2
     Path(module.__file__).write_text("this is no longer Python")
@@ -36,10 +43,19 @@ def test_variables_arrive_and_an_edit_arrives_only_with_a_reload(load: Load) -> 
 
 
 def test_old_definitions_under_their_own_names_see_the_variables_of_their_module(load: Load) -> None:
-    source = "RATE = 1\ndef run(x): return RATE + {0}\nclass Model:\n    def run(self): return RATE + {0}"
+    source = """
+        RATE = 1
+
+        def run(x):
+            return RATE + {0}
+
+        class Model:
+            def run(self):
+                return RATE + {0}
+    """
     module = load(source.format(0))
     old = {"run": module.run, "Model": module.Model}
-    Path(module.__file__).write_text(source.format(100))
+    Path(module.__file__).write_text(dedent(source.format(100)))
     importlib.reload(module)
     vars(module).update(old, RATE=5)
     assert everywhere(lambda x: module.run(x)) == [5, 5]
@@ -62,27 +78,68 @@ def test_old_definitions_under_their_own_names_see_the_variables_of_their_module
     ],
 )
 def test_each_way_to_a_variable_gives_its_present_value(load: Load, use: str) -> None:
-    module = load(
-        "import contextlib, functools\nRATE = 1\ndef by_text(): return globals()['RA' + 'TE']\n"
-        "class Model:\n    @functools.cached_property\n    def rate(self): return RATE\n"
-        "@functools.cache\ndef decorated(): return RATE\n"
-        "@functools.singledispatch\ndef dispatched(x): pass\ndispatched.register(int, lambda x: RATE)"
-    )
+    module = load("""
+        import contextlib, functools
+
+        RATE = 1
+
+        def by_text():
+            return globals()["RA" + "TE"]
+
+        class Model:
+            @functools.cached_property
+            def rate(self):
+                return RATE
+
+        @functools.cache
+        def decorated():
+            return RATE
+
+        @functools.singledispatch
+        def dispatched(x):
+            pass
+
+        dispatched.register(int, lambda x: RATE)
+    """)
     name = module.__name__
-    source = f"import {name} as config\nNAME = {name!r}\ndef imported():\n    from {name} import RATE\n    return RATE"
-    function = run(f"{source}\ndef f(x): return {use}")["f"]
+    source = f"""
+        import {name} as config
+
+        NAME = {name!r}
+
+        def imported():
+            from {name} import RATE
+
+            return RATE
+
+        def f(x):
+            return {use}
+    """
+    function = run(source)["f"]
     for module.RATE in (2, 3):
         assert everywhere(function) == [module.RATE] * 2
 
 
 def test_markers_locks_and_classes_keep_their_identity(load: Load) -> None:
-    module = load(
-        "import pickle, threading\nMISSING = object()\nlock = threading.Lock()\n"
-        "class Fit:\n    def __init__(self): self.lock, self.rows = threading.RLock(), []\nfit = Fit()\n"
-        "class Point: pass\n"
-        "def run(marker):\n"
-        "    with lock, fit.lock: return marker is MISSING, fit.rows, pickle.dumps(Point()), Point()"
-    )
+    module = load("""
+        import pickle, threading
+
+        MISSING = object()
+        lock = threading.Lock()
+
+        class Fit:
+            def __init__(self):
+                self.lock, self.rows = threading.RLock(), []
+
+        fit = Fit()
+
+        class Point:
+            pass
+
+        def run(marker):
+            with lock, fit.lock:
+                return marker is MISSING, fit.rows, pickle.dumps(Point()), Point()
+    """)
     module.fit.rows.append(1)
     ((is_marker, rows, pickled, point),) = rustray.map(module.run, [module.MISSING])
     assert is_marker and rows == [1] and type(point) is type(pickle.loads(pickled)) is module.Point
@@ -92,7 +149,17 @@ def test_markers_locks_and_classes_keep_their_identity(load: Load) -> None:
 def test_a_changed_variable_that_cannot_be_pickled_is_an_error_only_if_it_is_used(
     load: Load, first: str
 ) -> None:
-    module = load(f"import sqlite3\ndb = {first}\ndef run(x): return bool(db)\ndef other(x): return 1")
+    module = load(f"""
+        import sqlite3
+
+        db = {first}
+
+        def run(x):
+            return bool(db)
+
+        def other(x):
+            return 1
+    """)
     assert everywhere(module.run) == [first != "None"] * 2
     earlier = module.db
     module.db = module.sqlite3.connect(":memory:")
@@ -108,12 +175,23 @@ def test_a_changed_variable_that_cannot_be_pickled_is_an_error_only_if_it_is_use
 def test_a_connection_stays_behind_with_its_flag_and_one_line(
     load: Load, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    module = load(
-        "import threading\n_lock, _is_ready, _rate = None, False, 1\n"
-        "def _connect():\n    global _lock\n    _lock = threading.Lock()\n"
-        "def run(x):\n    global _is_ready\n    if not _is_ready:\n        _connect()\n        _is_ready = True\n"
-        "    with _lock: return _rate"
-    )
+    module = load("""
+        import threading
+
+        _lock, _is_ready, _rate = None, False, 1
+
+        def _connect():
+            global _lock
+            _lock = threading.Lock()
+
+        def run(x):
+            global _is_ready
+            if not _is_ready:
+                _connect()
+                _is_ready = True
+            with _lock:
+                return _rate
+    """)
     module.run(0)
     module._rate = 5
     assert everywhere(module.run) == [5, 5]
@@ -122,7 +200,13 @@ def test_a_connection_stays_behind_with_its_flag_and_one_line(
 
 
 def test_a_value_sees_the_variables_while_it_is_unpickled(load: Load) -> None:
-    module = load("PATH = 'a'\nclass Model:\n    def __setstate__(self, state): self.path = PATH")
+    module = load("""
+        PATH = "a"
+
+        class Model:
+            def __setstate__(self, state):
+                self.path = PATH
+    """)
     module.PATH = "b"
     model = module.Model()
     model.path = None
@@ -130,12 +214,20 @@ def test_a_value_sees_the_variables_while_it_is_unpickled(load: Load) -> None:
 
 
 def test_a_task_starts_from_the_values_of_its_call_but_keeps_what_it_has_loaded(tmp_path: Path) -> None:
-    names = run(
-        "from tests.support import tick\nimport os\nrows, count, model = [], 0, None\n"
-        "def f():\n    global count, model\n"
-        "    if model is None:\n        model = tick(loads)\n    rows.append(1)\n    count += 1\n"
-        "    return len(rows), count, os.getpid()"
-    )
+    names = run("""
+        from tests.support import tick
+        import os
+
+        rows, count, model = [], 0, None
+
+        def f():
+            global count, model
+            if model is None:
+                model = tick(loads)
+            rows.append(1)
+            count += 1
+            return len(rows), count, os.getpid()
+    """)
     names["loads"] = tmp_path / "loads"
     task = rustray.remote(names["f"])
     results = rustray.get([task.remote() for _ in range(20)])
@@ -147,11 +239,20 @@ def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
     load: Load, tmp_path: Path, recwarn: pytest.WarningsRecorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("rustray._runtime.client.snapshots.NOTABLE_S", 0.001)
-    module = load(
-        "import os\nfrom tests.support import tick\nclass Table:\n    def __setstate__(self, state):\n"
-        "        vars(self).update(state)\n        tick(self.path)\ntable = Table()\n"
-        "def run(): return table.data[-1], os.getpid()"
-    )
+    module = load("""
+        import os
+        from tests.support import tick
+
+        class Table:
+            def __setstate__(self, state):
+                vars(self).update(state)
+                tick(self.path)
+
+        table = Table()
+
+        def run():
+            return table.data[-1], os.getpid()
+    """)
     module.table = module.Table()
     vars(module.table).update(data=bytearray(4 << 20), path=tmp_path / "loads")
     task = rustray.remote(module.run)
@@ -166,10 +267,21 @@ def test_a_large_variable_is_loaded_once_per_worker_and_a_slow_one_is_named(
     "generator", ["numpy.random.default_rng(1)", "random.Random(1)", "numpy.random.RandomState(1)"]
 )
 def test_generators_of_a_module_are_split_and_move_only_after_a_draw(load: Load, generator: str) -> None:
-    module = load(
-        f"import numpy, random, rustray\nrng = {generator}\ndef draw(x=1): return rng.random() if x else None\n"
-        "@rustray.remote\ndef task(): return rng.random()\ndef nested(x): return rustray.get(task.remote())"
-    )
+    module = load(f"""
+        import numpy, random, rustray
+
+        rng = {generator}
+
+        def draw(x=1):
+            return rng.random() if x else None
+
+        @rustray.remote
+        def task():
+            return rng.random()
+
+        def nested(x):
+            return rustray.get(task.remote())
+    """)
     before = pickle.dumps(module.rng)
     rustray.map(module.draw, [0, 0])
     assert pickle.dumps(module.rng) == before
@@ -191,10 +303,22 @@ def test_a_generator_in_an_estimator_is_a_parameter() -> None:
 @pytest.mark.parametrize("is_module", [True, False])
 def test_numba_compiles_again_only_after_a_change(load: Load, is_module: bool) -> None:
     pytest.importorskip("numba")
-    source = (
-        "import numba, os\nRATE = 1\n@numba.njit\ndef inner(x): return x * RATE\n@numba.njit\n"
-        "def outer(x): return inner(x)\ndef run(x): return bool(outer.signatures), outer(x), os.getpid()"
-    )
+    source = """
+        import numba, os
+
+        RATE = 1
+
+        @numba.njit
+        def inner(x):
+            return x * RATE
+
+        @numba.njit
+        def outer(x):
+            return inner(x)
+
+        def run(x):
+            return bool(outer.signatures), outer(x), os.getpid()
+    """
     names = vars(load(source)) if is_module else run(source)
     for names["RATE"] in (2, 3):
         rows = [row for _ in range(8) for row in rustray.map(names["run"], [1])]
@@ -208,40 +332,88 @@ def test_numba_compiles_again_only_after_a_change(load: Load, is_module: bool) -
     [
         (
             "pydantic",
-            "class Row(pydantic.BaseModel):\n    x: int = 1\ndef run(x): return Row(x='2').x * RATE",
+            """
+            class Row(pydantic.BaseModel):
+                x: int = 1
+
+            def run(x):
+                return Row(x="2").x * RATE
+            """,
         ),
         (
             "sqlalchemy",
-            "from sqlalchemy import orm\nclass Base(orm.DeclarativeBase): pass\nclass Row(Base):\n"
-            "    __tablename__ = 'row'\n    x: orm.Mapped[int] = orm.mapped_column(primary_key=True)\n"
-            "engine = sqlalchemy.create_engine('sqlite://')\ndef run(x):\n    Base.metadata.create_all(engine)\n"
-            "    with orm.Session(engine) as s:\n        s.add(Row(x=2))\n        return s.query(Row).one().x * RATE",
+            """
+            from sqlalchemy import orm
+
+            class Base(orm.DeclarativeBase):
+                pass
+
+            class Row(Base):
+                __tablename__ = "row"
+                x: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+
+            engine = sqlalchemy.create_engine("sqlite://")
+
+            def run(x):
+                Base.metadata.create_all(engine)
+                with orm.Session(engine) as s:
+                    s.add(Row(x=2))
+                    return s.query(Row).one().x * RATE
+            """,
         ),
-        ("jax", "@jax.jit\ndef twice(x): return 2 * x * RATE\ndef run(x): return int(twice(1))"),
+        (
+            "jax",
+            """
+            @jax.jit
+            def twice(x):
+                return 2 * x * RATE
+
+            def run(x):
+                return int(twice(1))
+            """,
+        ),
         (
             "torch",
-            "class Net(torch.nn.Module):\n    def forward(self): return 2 * RATE\n"
-            "net = Net()\nrun = lambda x: net()",
+            """
+            class Net(torch.nn.Module):
+                def forward(self):
+                    return 2 * RATE
+
+            net = Net()
+            run = lambda x: net()
+            """,
         ),
     ],
 )
 def test_classes_and_decorators_of_libraries(load: Load, package: str, source: str) -> None:
     pytest.importorskip(package)
-    module = load(f"import {package}\nRATE = 1\n{source}")
+    module = load(f"import {package}; RATE = 1" + dedent(source))
     for module.RATE in (2, 3):
         assert everywhere(module.run) == [2 * module.RATE] * 2
 
 
 def test_a_class_that_cannot_be_pickled_comes_from_the_import(load: Load) -> None:
-    module = load(
-        "import ctypes\nCallback = ctypes.CFUNCTYPE(ctypes.c_int)\ndef run(x): return Callback(lambda: 4)()"
-    )
+    module = load("""
+        import ctypes
+
+        Callback = ctypes.CFUNCTYPE(ctypes.c_int)
+
+        def run(x):
+            return Callback(lambda: 4)()
+    """)
     assert everywhere(module.run) == [4, 4]
 
 
 def test_an_import_gets_the_sources_of_the_modules_that_it_imports(load: Load) -> None:
     inner = load("RATE = 1")
-    module = load(f"from {inner.__name__} import (\n    RATE,\n)\ndef run(x): return RATE")
+    module = load(f"""
+        from {inner.__name__} import (
+            RATE,
+        )
+
+        def run(x):
+            return RATE
+    """)
     Path(inner.__file__).unlink()
     assert everywhere(module.run) == [1, 1]
 
@@ -253,10 +425,27 @@ def test_a_module_that_only_tasks_import_uses_the_snapshot_each_time(folder: Pat
     package = folder / f"own_{next(module_numbers)}"
     package.mkdir()
     (package / "__init__.py").write_text("from . import config")
-    (package / "config.py").write_text("RATE = 1\nregistry = []")
-    (package / "plugin.py").write_text("from .config import RATE, registry\nregistry.append(RATE)")
+    (package / "config.py").write_text(
+        dedent("""
+            RATE = 1
+            registry = []
+        """)
+    )
+    (package / "plugin.py").write_text(
+        dedent("""
+            from .config import RATE, registry
+
+            registry.append(RATE)
+        """)
+    )
     (package / "api.py").write_text(
-        f"from .config import registry\ndef run(x):\n    {statement.format(package.name)}\n    return registry"
+        dedent(f"""
+            from .config import registry
+
+            def run(x):
+                {statement.format(package.name)}
+                return registry
+        """)
     )
     importlib.invalidate_caches()
     api = importlib.import_module(f"{package.name}.api")
@@ -268,10 +457,24 @@ def test_a_module_that_only_tasks_import_uses_the_snapshot_each_time(folder: Pat
 
 @pytest.mark.parametrize("use", ["Base.__subclasses__()[0]", "typing.get_type_hints(Holder)['part']"])
 def test_a_class_that_the_code_does_not_name_has_its_variables(load: Load, use: str) -> None:
-    module = load(
-        "import typing\nRATE = 1\nclass Base: pass\nclass Part(Base):\n    def rate(self): return RATE\n"
-        f"class Holder:\n    part: 'Part'\ndef run(x): return {use}().rate()"
-    )
+    module = load(f"""
+        import typing
+
+        RATE = 1
+
+        class Base:
+            pass
+
+        class Part(Base):
+            def rate(self):
+                return RATE
+
+        class Holder:
+            part: "Part"
+
+        def run(x):
+            return {use}().rate()
+    """)
     module.RATE = 5
     assert everywhere(module.run) == [5, 5]
 
@@ -279,9 +482,24 @@ def test_a_class_that_the_code_does_not_name_has_its_variables(load: Load, use: 
 def test_an_import_runs_in_its_folder_and_its_failure_is_named(load: Load, tmp_path: Path) -> None:
     (tmp_path / "rate.txt").write_text("4")
     with contextlib.chdir(tmp_path):
-        module = load("import pathlib\nRATE = pathlib.Path('rate.txt').read_text()\ndef run(x): return RATE")
+        module = load("""
+            import pathlib
+
+            RATE = pathlib.Path("rate.txt").read_text()
+
+            def run(x):
+                return RATE
+        """)
     assert everywhere(module.run) == ["4", "4"]
-    module = load(f"import os, sys\nif os.getpid() != {os.getpid()}: sys.exit(2)\ndef run(): pass")
+    module = load(f"""
+        import os, sys
+
+        if os.getpid() != {os.getpid()}:
+            sys.exit(2)
+
+        def run():
+            pass
+    """)
     with pytest.raises(RustRayError, match="cannot import own_.*SystemExit"):
         rustray.get(rustray.remote(module.run).remote())
 
@@ -289,9 +507,12 @@ def test_an_import_runs_in_its_folder_and_its_failure_is_named(load: Load, tmp_p
 def test_what_a_task_has_loaded_is_not_kept_for_other_process_context(
     load: Load, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    module = load(
-        "import functools, os\nmode = functools.cache(lambda: os.environ['MODE'])\nrun = lambda: mode()"
-    )
+    module = load("""
+        import functools, os
+
+        mode = functools.cache(lambda: os.environ["MODE"])
+        run = lambda: mode()
+    """)
     task = rustray.remote(module.run)
     for mode in "abcdef":
         monkeypatch.setenv("MODE", mode)
@@ -300,9 +521,13 @@ def test_what_a_task_has_loaded_is_not_kept_for_other_process_context(
 
 def test_cache_clear_reaches_the_workers(load: Load, tmp_path: Path) -> None:
     file = tmp_path / "table"
-    module = load(
-        f"import functools, pathlib\n@functools.cache\ndef read(): return pathlib.Path('{file}').read_text()"
-    )
+    module = load(f"""
+        import functools, pathlib
+
+        @functools.cache
+        def read():
+            return pathlib.Path("{file}").read_text()
+    """)
     task = rustray.remote(lambda: module.read())
     for text in "abcd":
         file.write_text(text)
@@ -312,9 +537,16 @@ def test_cache_clear_reaches_the_workers(load: Load, tmp_path: Path) -> None:
 
 
 def test_a_factory_that_changes_its_module_runs_once_in_each_worker(load: Load) -> None:
-    module = load(
-        "import os\n_calls = 0\ndef load():\n global _calls\n _calls += 1\n return os.getpid(), os.urandom(8)"
-    )
+    module = load("""
+        import os
+
+        _calls = 0
+
+        def load():
+            global _calls
+            _calls += 1
+            return os.getpid(), os.urandom(8)
+    """)
     model = rustray.per_worker(module.load)
     loads = {rustray.map(lambda _x: model(), [0])[0] for _ in range(6)}
     assert len(loads) == len({pid for pid, _token in loads}) < 6
@@ -331,7 +563,14 @@ def test_a_value_of_the_import_stays_when_its_source_changes(
         monkeypatch.setenv("SWEEP_RATE", rate)
 
     change("1")
-    module = load(f"import os, pathlib\nRATE = {read.format(file)}\ndef run(x): return RATE")
+    module = load(f"""
+        import os, pathlib
+
+        RATE = {read.format(file)}
+
+        def run(x):
+            return RATE
+    """)
     change("22")
     assert everywhere(module.run) == ["1", "1"]
     importlib.reload(module)
@@ -343,8 +582,11 @@ def test_edits_arrive_in_a_module_that_an_f_string_names(load: Load, folder: Pat
     (folder / package).mkdir()
     (folder / package / "__init__.py").touch()
     (folder / package / "linear.py").write_text("RATE = 1")
-    module = load(
-        f"from importlib import import_module\ndef find(name): return import_module(f'{package}.{{name}}')"
-    )
+    module = load(f"""
+        from importlib import import_module
+
+        def find(name):
+            return import_module(f"{package}.{{name}}")
+    """)
     module.find("linear").RATE = 2
     assert rustray.map(lambda name: module.find(name).RATE, ["linear"]) == [2]

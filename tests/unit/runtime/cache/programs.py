@@ -8,6 +8,7 @@ import re
 import sys
 from hashlib import sha256
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
 from rustray._base.model.options import TaskOptions
@@ -23,7 +24,7 @@ _cells = itertools.count()
 def run(source: str) -> dict[str, Any]:
     """Run a program as a notebook does, with a new file name each time."""
     variables: dict[str, Any] = {"__name__": "__main__"}
-    exec(compile(source, f"<cell {next(_cells)}>", "exec", dont_inherit=True), variables)
+    exec(compile(dedent(source), f"<cell {next(_cells)}>", "exec", dont_inherit=True), variables)
     return variables
 
 
