@@ -15,7 +15,8 @@ from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.modules import Source
 
 # Parsing a large package would take seconds. A match in a string only adds a module.
-_IMPORT = re.compile(rb"import\b[ \t]*(\((?:#.*|[^)#])*+\)|(?:\\\r?\n|[^\n;#])*)")
+# The look-behind skips names such as `data_import`. It is not first, because a literal start is much faster.
+_IMPORT = re.compile(rb"import\b(?<!\wimport)[ \t]*(\((?:#.*|[^)#])*+\)|[^\n;#]*)")
 _BEFORE_IMPORT = re.compile(rb"(?:^|[:;])\s*(?:from\b\s*([^\s\\]+)[\s\\]*)?$")
 _BUILT_NAME = re.compile(rb"""import(?:_module|__)\((?!["'][\w][\w.]*["']\)|f["']\w+\.)|import lazy_loader""")
 _BUILT_IN_PACKAGE = re.compile(rb"""import(?:_module|__)\(f["'](\w+)\.""")
@@ -27,7 +28,7 @@ _QUOTED_NAME = re.compile(rb"""["']([\w.]+)["']""")
 def _imported_names(text: bytes, package: str) -> frozenset[str]:
     """Return all that the `import` statements name. Some of these names are not modules."""
     names = set()
-    text = text.removeprefix(b"\xef\xbb\xbf").replace(b"\\\n", b" ")
+    text = text.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\\\n", b" ")
     for match in _IMPORT.finditer(text):
         line_start = text.rfind(b"\n", 0, match.start()) + 1
         before = _BEFORE_IMPORT.search(text[line_start : match.start()])
