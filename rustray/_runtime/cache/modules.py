@@ -28,11 +28,18 @@ def find_spec(name: str) -> ModuleSpec | None:
     """Find a module without importing it or its parents."""
     if name in sys.modules:
         return getattr(sys.modules[name], "__spec__", None) if name != "__main__" else None
-    parent = name.rpartition(".")[0]
+    parent, _dot, child = name.rpartition(".")
     if not parent:
         return importlib.util.find_spec(name)
     folders = getattr(find_spec(parent), "submodule_search_locations", None)
-    return PathFinder.find_spec(name, folders) if folders else None
+    if not folders:
+        return None
+    try:
+        return PathFinder.find_spec(name, folders)
+    except KeyError:  # for a folder without __init__.py, Python needs the parent in `sys.modules`
+        spec = ModuleSpec(name, loader=None)
+        spec.submodule_search_locations = [os.path.join(folder, child) for folder in folders]
+        return spec
 
 
 def is_own(top: str) -> bool:

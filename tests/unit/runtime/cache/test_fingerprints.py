@@ -428,6 +428,23 @@ def test_an_edited_module_that_only_workers_have_imported() -> None:
     assert "only tasks import it" in describe("def f(x):\n import m")[0].doubt
 
 
+def test_a_folder_without_init_that_only_workers_import(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(modules, "STARTED", float("inf"))
+    program = """
+        def f(x):
+            import lab.models.linear
+    """
+    write({"lab/__init__.py": "", "lab/models/linear.py": "RATE = 1"})
+    before = digest_of(program)
+    write({"lab/models/linear.py": "RATE = 2"})
+    assert digest_of(program) != before
+
+
+def test_a_relative_import_that_cannot_work_is_left_out() -> None:
+    write({"lab/__init__.py": "def f(x): from .. import optional"})
+    assert not describe("from lab import f")[0].doubt
+
+
 def test_a_replaced_file_with_the_same_size_and_time() -> None:
     write({"n.txt": "1"})
     status = os.stat("n.txt")
