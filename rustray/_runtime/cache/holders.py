@@ -86,9 +86,7 @@ def _shape(roots: Iterable[object]) -> int:
         seen.add(id(value))
         if type(value).__dictoffset__:
             # Python creates this dict at the first call of `vars`, which would look like a change.
-            with contextlib.suppress(
-                Exception
-            ):  # a proxy's `__dict__` is a property, which may raise any error
+            with contextlib.suppress(Exception):  # it has no dict, or a proxy computes it
                 object.__getattribute__(value, "__dict__")
         parts = list(value.__closure__ or ()) if type(value) is FunctionType else gc.get_referents(value)
         # The order does not count, because an LRU cache changes it at each use.

@@ -278,9 +278,6 @@ class ValueHasher(ABC):
             self._add_items("values", list(value.values()))
         elif kind is set:
             self._add_items("set", sorted(value, key=stable_repr))
-        elif id(value) in self._streams:  # an element gets a new state, from only the seed and its index
-            self._write(name, type(getattr(value, "bit_generator", None)).__name__)
-            self._add_seed(self._streams[id(value)])
         elif (state := _stable_state(value, name)) is not None:
             self._add_items(name, (kind, *state))
         elif name in _WITHOUT_STATE:
@@ -297,9 +294,6 @@ class ValueHasher(ABC):
                 self._note_string(os.fsdecode(value))
             for strings in _hidden_strings(value, name):
                 self._add_items("strings", strings)
-
-    def _add_seed(self, seed: object) -> None:
-        self._write(ascii(seed))
 
     def _reduce(self, value: Any, kind: type) -> Any:
         reduced = self._pickler.reducer_override(value)

@@ -11,12 +11,12 @@ import pathspec
 import pytest
 
 from rustray._base.model.options import TaskOptions
-from rustray._runtime.cache.comparison import Ignore, differences
+from rustray._runtime.cache.comparison import Ignore, differences, fewest_names
 from rustray._runtime.cache.fingerprints import Fingerprint, Subject
 from rustray._runtime.cache.ignoring import changes_to_itself, check_names
 from rustray._runtime.cache.observer import FileReport, ImportedFiles
 from rustray._runtime.cache.run_files import RunFiles, look_now, present_state
-from rustray._runtime.cache.stamps import Paths, Use
+from rustray._runtime.cache.stamps import UNKNOWN, Paths, Use
 from rustray._runtime.cache.verdicts import SAME, Evidence, Judge, State
 from rustray.errors import OptionError
 from tests.unit.runtime.cache.programs import describe, version, write
@@ -181,6 +181,24 @@ def test_an_unknown_name_is_an_error(name: str, message: str) -> None:
     program = "args = {'resume': 1}\ndef f(x): return lab.lookup(args)"
     with pytest.raises(OptionError, match=message):
         check_names(fingerprint(program, ignore=[name]), "f")
+
+
+def test_many_members_are_ignored_by_the_name_of_their_variable() -> None:
+    assert fewest_names(["rate", *(f"args.option_{number}" for number in range(20))]) == ("args", "rate")
+
+
+def test_a_miss_without_a_change_names_the_new_and_the_unused_parts() -> None:
+    assert differences({"`old`": b""}, {"`new`": b""}) == ["`new` is new", "`old` is no longer used"]
+    assert differences({}, {"`lab.RATE`": b"", "the module lab": b""}) == ["the module lab is new"]
+
+
+def test_a_file_that_workers_have_seen_in_two_versions_matches_neither() -> None:
+    entry = Use.READ, "table.csv"
+    files = RunFiles((), is_declared=False)
+    for stamp in b"old", b"new":
+        files.add_report(FileReport(batch=stamp, since=0.0, own={}, loaded={entry: stamp}, refused={}))
+    look_now(files.update(is_last=True), Paths())
+    assert files.manifest.certain == {entry: UNKNOWN}
 
 
 def test_ignore_needs_names_and_not_values() -> None:
