@@ -27,6 +27,7 @@ from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from rustray._base.model.atoms import ATOMS
 from rustray._base.system.files import file_version, is_open_for_writing
 from rustray._base.system.modules import imported
 from rustray._pickling.integrations import class_name
@@ -41,7 +42,7 @@ from rustray._runtime.cache.bytecode import stable_repr
 from rustray._runtime.cache.comparison import NOT_HASHED, OUTSIDE, title_of
 from rustray._runtime.client.session import Session, current_or_none
 
-_ATOMS = frozenset({int, float, complex, str, bytes, bool, type(None), type(Ellipsis)})
+_MARSHALLED = ATOMS - {range}  # marshal cannot write a range
 _MARSHAL = 2  # later formats depend on reference counts
 _FEW_STRINGS = 20
 _MAX_PATH = 4096
@@ -65,13 +66,6 @@ _ARROW_STRINGS = frozenset({"pyarrow.lib.LargeStringArray", "pyarrow.lib.StringA
 _POLARS_STRINGS = frozenset({"Categorical", "Enum", "String"})
 _sessions: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
 """A random string for each session, because each new cluster uses the same ids for refs again."""
-
-
-class _StatePickler(ByValuePickler):
-    """Gives the state of a marker from a local module, and not its path."""
-
-    def _reduce_imported(self, value: object) -> None:
-        return None
 
 
 class _Link(NamedTuple):
@@ -104,7 +98,8 @@ class ValueHasher(ABC):
     def __init__(self, streams: Mapping[int, object]) -> None:
         self.identities: dict[bytes, bytes] = {}
         self._streams = streams
-        self._pickler = _StatePickler(BytesIO(), 5)
+        self._pickler = ByValuePickler(BytesIO(), 5)
+        self._pickler.uses_paths = False
         self._forget_values()
 
     def visited_generators(self) -> set[int]:
@@ -167,7 +162,7 @@ class ValueHasher(ABC):
 
     def _add(self, value: Any) -> None:
         kind = type(value)
-        if kind in _ATOMS:
+        if kind in _MARSHALLED:
             self._write(value)
             if kind is str:
                 self._note_string(value)
@@ -255,7 +250,7 @@ class ValueHasher(ABC):
 
     def _add_items(self, label: str, items: list[Any] | tuple[Any, ...]) -> None:
         kinds = set(map(type, items))
-        if kinds <= _ATOMS:
+        if kinds <= _MARSHALLED:
             self._write(label, items)
             if str in kinds:
                 self._note_strings(items, are_keys=label == "keys")
@@ -283,9 +278,6 @@ class ValueHasher(ABC):
             self._add_items("values", list(value.values()))
         elif kind is set:
             self._add_items("set", sorted(value, key=stable_repr))
-        elif id(value) in self._streams:  # an element gets a new state, from only the seed and its index
-            self._write(name, type(getattr(value, "bit_generator", None)).__name__)
-            self._add_seed(self._streams[id(value)])
         elif (state := _stable_state(value, name)) is not None:
             self._add_items(name, (kind, *state))
         elif name in _WITHOUT_STATE:
@@ -302,9 +294,6 @@ class ValueHasher(ABC):
                 self._note_string(os.fsdecode(value))
             for strings in _hidden_strings(value, name):
                 self._add_items("strings", strings)
-
-    def _add_seed(self, seed: object) -> None:
-        self._write(ascii(seed))
 
     def _reduce(self, value: Any, kind: type) -> Any:
         reduced = self._pickler.reducer_override(value)

@@ -6,30 +6,30 @@ An edit stays behind if it does not survive a pickle. So do the edits that belon
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable, Mapping, Sequence
 from io import BytesIO
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from rustray._base.model.atoms import ATOMS
 from rustray._pickling.integrations import NotSendable, class_name
 from rustray._pickling.serialization.global_names import code_names
 from rustray._pickling.serialization.hooks import collecting
-from rustray._pickling.serialization.local import homes
+from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.edits import Edit, ReplaceItems, SetAttribute
 from rustray._pickling.serialization.local.labels import describe_leaf
-from rustray._pickling.serialization.local.nodes import ATOMS, layout_of
+from rustray._pickling.serialization.local.nodes import layout_of
 from rustray._pickling.serialization.local.reach import Reach
 from rustray._pickling.serialization.local.scopes import Changes, Path, Scope
 from rustray._pickling.serialization.local.writers import (
     functions_around,
-    habits_of,
     is_lazy,
+    name_uses,
     with_callees,
     writers_of,
     written_with,
 )
-from rustray._pickling.serialization.pickler import ByValuePickler
+from rustray._pickling.serialization.pickler import ByValuePickler, NumberedUnpickler
 from rustray._pickling.serialization.unpicklable import find_unpicklable
 
 MAX_TRIAL_BYTES = 1 << 20
@@ -129,7 +129,7 @@ def _records_unseen_work(
     functions = functions_around(edit, scope)
     writers = writers_of(name, functions)
     if edit.value is True:
-        writers = [code for code in writers if name in habits_of(code).raised and is_lazy(code, functions)]
+        writers = [code for code in writers if name in name_uses(code).raised and is_lazy(code, functions)]
     else:
         writers = [code for code in writers if not handles.isdisjoint(code_names(code))]
     for writer in filter(may_call, writers):
@@ -163,23 +163,20 @@ def can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
     class Pickler(ByValuePickler):
         def persistent_id(self, value: object) -> int | None:
             cls = type(value)
-            is_imported = id(value) in homes.nodes and id(value) not in changes.replaced
+            is_imported = id(value) in origins.nodes and id(value) not in changes.replaced
             # When a copy is deleted, it may close or remove what the original uses.
             if is_imported or issubclass(cls, FunctionType | type | ModuleType) or hasattr(cls, "__del__"):
                 kept.append(value)
                 return len(kept) - 1
             return None
 
-    class Unpickler(pickle.Unpickler):
-        def persistent_load(self, number: int) -> object:
-            return kept[number]
-
     file = _TrialFile()
     pickler = Pickler(file, 5)
     try:
         with collecting():
             pickler.dump(edits)
-        unpickler = Unpickler(BytesIO(file.getvalue()))
+        unpickler = NumberedUnpickler(BytesIO(file.getvalue()))
+        unpickler.objects = kept
         unpickler.load()
         copies = unpickler.memo.copy()
         return all(_has_same_items(value, copies[number]) for number, value in pickler.memo.copy().values())
