@@ -11,13 +11,14 @@ import re
 import sys
 import warnings
 from hashlib import sha256
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import ModuleSpec
 from types import CodeType
 
 from rustray._pickling.integrations.autoreload import last_seen_source
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.class_states import method_code
 from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local.dependencies import find_submodule
 from rustray._runtime.cache import STARTED, Uncacheable
 from rustray._runtime.cache.bytecode import CodeFacts, read_code
 
@@ -28,18 +29,13 @@ def find_spec(name: str) -> ModuleSpec | None:
     """Find a module without importing it or its parents."""
     if name in sys.modules:
         return getattr(sys.modules[name], "__spec__", None) if name != "__main__" else None
-    parent, _dot, child = name.rpartition(".")
+    parent = name.rpartition(".")[0]
     if not parent:
         return importlib.util.find_spec(name)
     folders = getattr(find_spec(parent), "submodule_search_locations", None)
     if not folders:
         return None
-    try:
-        return PathFinder.find_spec(name, folders)
-    except KeyError:  # for a folder without __init__.py, Python needs the parent in `sys.modules`
-        spec = ModuleSpec(name, loader=None)
-        spec.submodule_search_locations = [os.path.join(folder, child) for folder in folders]
-        return spec
+    return find_submodule(name, folders)
 
 
 def is_own(top: str) -> bool:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib.util
+import os
 import re
 import sys
-from collections.abc import Collection, Iterable
-from importlib.machinery import PathFinder
+from collections.abc import Collection, Iterable, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from typing import Any
 
 from rustray._pickling.serialization import modules
@@ -58,9 +59,7 @@ def _find_spec(name: str) -> Any:
     if name in sys.modules:
         return modules.variables_of(sys.modules[name]).get("__spec__")
     parent, _dot, child = name.rpartition(".")
-    with contextlib.suppress(
-        ImportError, KeyError, ValueError
-    ):  # a folder without __init__.py needs its parent
+    with contextlib.suppress(ImportError, ValueError):
         if not parent:
             return None if name in sys.stdlib_module_names else importlib.util.find_spec(name)
         if child in modules.variables_of(sys.modules.get(parent)):
@@ -68,8 +67,19 @@ def _find_spec(name: str) -> Any:
         package = _find_spec(parent)
         if package is not None and (package.origin is None or modules.is_local_spec(parent, package)):
             if package.submodule_search_locations:
-                return PathFinder.find_spec(name, package.submodule_search_locations)
+                return find_submodule(name, package.submodule_search_locations)
     return None
+
+
+def find_submodule(name: str, folders: Sequence[str]) -> ModuleSpec | None:
+    """Find a module in the folders of its package, which need not be imported."""
+    try:
+        return PathFinder.find_spec(name, folders)
+    except KeyError:  # for a folder without __init__.py, Python needs the parent in `sys.modules`
+        child = name.rpartition(".")[2]
+        spec = ModuleSpec(name, loader=None)
+        spec.submodule_search_locations = [os.path.join(folder, child) for folder in folders]
+        return spec
 
 
 def unimported(name: str) -> Source | None:
