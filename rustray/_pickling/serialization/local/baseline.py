@@ -155,10 +155,11 @@ def add_modules(added: Sequence[LocalModule], leftovers: Mapping[str, Iterable[s
                 node = _without_large_data(node)
             nodes[id(local.module)] = node
             new += node, *_add_parts(node, local)
-        for group in _add_groups(new):
-            group.record()
         if any(local.source.reloads for local in added):
-            prune()
+            _remove_unreached()
+        else:
+            for group in _add_groups(new):
+                group.record()
 
 
 def _without_large_data(node: Node) -> Node:
@@ -314,24 +315,33 @@ def _add_groups(new: Sequence[Node]) -> list[NodeGroup]:
 
 
 def prune() -> None:
-    """Remove the objects that no import leads to any longer, such as the old functions of a reloaded module."""
+    """Remove the objects that no import leads to any longer, and let the next comparison read all others again."""
     with _changing():
-        reached: dict[int, Node] = {}
         groups.clear()
-        packages: dict[str, list[Node]] = {}
-        for local in modules.all_local():
-            if (root := nodes.get(id(local.module))) is None:
-                continue
-            reached[id(local.module)] = root
-            found = [root]
-            for parent in found:  # the list grows during the loop
-                parent.module = local.name
-                for node in filter(None, map(nodes.get, map(id, parent.state.parts()))):
-                    if node.kind is not Kind.MODULE and id(node.value) not in reached:
-                        reached[id(node.value)] = node
-                        found.append(node)
-            packages.setdefault(local.spec.parent or local.name, []).extend(found)
-        for key in nodes.keys() - reached.keys():
-            nodes.pop(key, None)  # an array is freed with its container
-        for members in packages.values():
-            _add_groups(members)
+        _remove_unreached()
+
+
+def _remove_unreached() -> None:
+    """Remove objects such as the old functions of a reloaded module. Each remaining node gets a group."""
+    reached: dict[int, Node] = {}
+    packages: dict[str, list[Node]] = {}
+    for local in modules.all_local():
+        if (root := nodes.get(id(local.module))) is None:
+            continue
+        reached[id(local.module)] = root
+        found = [root]
+        for parent in found:  # the list grows during the loop
+            parent.module = local.name
+            for node in filter(None, map(nodes.get, map(id, parent.state.parts()))):
+                if node.kind is not Kind.MODULE and id(node.value) not in reached:
+                    reached[id(node.value)] = node
+                    found.append(node)
+        packages.setdefault(local.spec.parent or local.name, []).extend(found)
+    for key in nodes.keys() - reached.keys():
+        nodes.pop(key, None)  # an array is freed with its container
+    # The first comparison of a new group is slow, so complete groups stay.
+    remaining = set(reached.values())
+    groups[:] = [group for group in groups if remaining.issuperset(group.nodes)]
+    grouped = {node for group in groups for node in group.nodes}
+    for members in packages.values():
+        _add_groups([node for node in members if node not in grouped])

@@ -12,7 +12,7 @@ import pytest
 
 from rustray._pickling.serialization import copies, deserialize
 from rustray._pickling.serialization.global_names import imported_modules
-from rustray._pickling.serialization.local import dependencies, importer, layers
+from rustray._pickling.serialization.local import baseline, dependencies, importer, layers
 from rustray._pickling.serialization.modules import Source
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._pickling.serialization.snapshot import take
@@ -176,3 +176,30 @@ def test_loaded_values_stay_until_a_setting_changes(load: Load) -> None:
     assert run(edited) is not loaded
     assert run(edited) == [2]
     assert run(unedited) == [1]
+
+
+def test_a_source_below_a_folder_without_init_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "study/models").mkdir(parents=True)
+    (tmp_path / "study/__init__.py").touch()
+    (tmp_path / "study/models/linear.py").write_text("RATE = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert dependencies.closure(["study.models.linear"]).keys() == {"study", "study.models.linear"}
+
+
+def test_a_reload_keeps_the_groups_and_edits_of_other_modules(load: Load) -> None:
+    other = load("""
+        TABLE = {}
+
+        def read():
+            return TABLE
+    """)
+    group = baseline.groups[-1]
+    other.TABLE["before"] = 1
+    importlib.reload(load("RATE = 1"))
+    other.TABLE["after"] = 2
+    assert group in baseline.groups
+    task = send(other.read)
+    become_worker(other)
+    assert run(task) == {"before": 1, "after": 2}

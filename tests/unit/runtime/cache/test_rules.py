@@ -21,7 +21,7 @@ from rustray._runtime.cache.verdicts import SAME, Evidence, Judge, State
 from rustray.errors import OptionError
 from tests.unit.runtime.cache.programs import describe, version, write
 
-IMPORTS = "import argparse, collections, dataclasses, decimal, functools, os, random, numpy, lab\n"
+IMPORTS = "import argparse, collections, dataclasses, decimal, functools, os, random, numpy\n"
 LAB = """
 import config
 RATE = 1
@@ -49,7 +49,9 @@ def settings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 def fingerprint(program: str, which: int = 1, ignore: object = None, lab: str = LAB) -> Fingerprint:
-    write({"lab.py": version(lab, which), "config.py": "SCALE = 1"})
+    if "lab" in program:  # each local import compares all modules of the tests, which is slow
+        write({"lab.py": version(lab, which), "config.py": "SCALE = 1"})
+        program = f"import lab\n{program}"
     return describe(IMPORTS + version(program, which), ignore)[0]
 
 
