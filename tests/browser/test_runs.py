@@ -137,15 +137,15 @@ def test_cards_of_a_dead_kernel_do_not_stay_running(lab: Lab, page: Page, cluste
 
 @pytest.mark.timeout(600)
 def test_a_failed_run_is_there_after_a_restart_of_everything(
-    page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    page: Page, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "data"))
 
     def new_lab(name: str) -> AbstractContextManager[Lab]:
-        (tmp_path / name).mkdir(mode=0o700)
+        folder = tmp_path_factory.mktemp(name)  # `tmp_path` is too long for the path of a socket
         for variable in "JUPYTER_RUNTIME_DIR", "RUSTRAY_RUNTIME_DIR":
-            monkeypatch.setenv(variable, str(tmp_path / name))
-        return running_lab(tmp_path / name)
+            monkeypatch.setenv(variable, str(folder))
+        return running_lab(folder)
 
     repair = (
         "for numbers in [0], [1]:\n    rustray.map(lambda n: 1 / n, numbers, name='repaired', errors='keep')"

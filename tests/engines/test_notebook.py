@@ -90,7 +90,7 @@ def test_the_overview_shows_a_run_that_nobody_has_watched(notebook: Notebook) ->
 
 def test_a_background_cell(notebook: Notebook) -> None:
     shown = notebook.run("%%remote -b --name back\ntime.sleep(2)\nprint('done')\n42")
-    assert "pending" in (shown.value or "")
+    assert shown.value is None and "back: done" not in shown.card
     assert notebook.run("rustray.get(rustray_cells['back'])").value == "42"
     notebook.wait_until(lambda: "back: done" in shown.card)
 

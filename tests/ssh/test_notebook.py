@@ -82,7 +82,7 @@ def test_a_model_stays_until_its_file_changes(hosts: Hosts, notebook: LaptopNote
     )
     first = notebook.ok("run()")
     assert first.startswith("(2, 'srv1', ")
-    assert notebook.ok("%%remote\nmodel()") == first == notebook.ok("run(cache=True)")
+    assert notebook.ok("%%remote --num-cpus 1\nmodel()") == first == notebook.ok("run(cache=True)")
     assert "4 from the cache" in notebook.run("run(cache=True)").card
     hosts.write(notebook.folder / "weights.txt", "3")
     assert notebook.ok("run(cache=True)").startswith("(3, 'srv1', ")
@@ -114,7 +114,7 @@ def test_the_cluster_is_listed_and_its_token_is_in_no_command_line(
 ) -> None:
     (row,) = json.loads(hosts("run", "laptop", f"{RUSTRAY} list --json"))
     assert (row["state"], row["address"].partition("?")[0]) == ("running", "ssh://srv1")
-    assert re.search(r"srv1 +alive", hosts("run", "laptop", f"{RUSTRAY} status ssh://srv1"))
+    assert re.search(r"srv1 +1 +alive", hosts("run", "laptop", f"{RUSTRAY} status ssh://srv1"))
     assert re.search(r"(?s)srv1.*Stops +after 1 h idle", notebook.ok("%rustray status"))
     token = hosts("run", "srv1", "cat /tmp/rustray-*/*/state/token").strip()
     assert len(token) == 64
