@@ -11,3 +11,8 @@ def store_folder() -> str:
     """Return the folder of the durable store. It does not exist before the first durable value is written."""
     data = config.DATA_DIR.get() or config.xdg_folder("XDG_DATA_HOME", "~/.local/share")
     return os.path.abspath(os.path.join(data, "durable-values"))
+
+
+def runs_folder() -> str:
+    """Return the folder of the saved runs. It does not exist before the first run is saved."""
+    return os.path.join(os.path.dirname(store_folder()), "runs")

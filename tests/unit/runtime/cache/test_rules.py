@@ -282,3 +282,14 @@ def test_a_pydantic_model_counts_by_its_definition() -> None:
     )
     edits = [(1, 1, 1), (2, 1, 1), (1, 2, 1), (1, 1, 2)]
     assert len({fingerprint(MODELS.format(*numbers)).digest for numbers in edits * 2}) == len(edits)
+
+
+def test_our_own_files_are_no_data(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", "scratch/rustray")
+    write({"scratch/input.csv": "1"})
+    entry = Use.TREE, "scratch"
+    before = Paths().stamp(entry).value
+    write({"scratch/rustray/runs/a/values": "", "scratch/rustray/durable-values/files/a": ""})
+    assert Paths().stamp(entry).value == before
+    write({"scratch/runs/first.csv": "2"})
+    assert Paths().stamp(entry).value != before
