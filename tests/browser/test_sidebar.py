@@ -14,6 +14,7 @@ from playwright.sync_api import FloatRect, Locator, Page, Route, WebSocket, expe
 
 from rustray import clusters
 from rustray.clusters import Cluster
+from tests.support import eventually
 
 from .lab import Lab
 from .notebook import cell_with, output_of, run_cell, write_notebook
@@ -212,7 +213,10 @@ def test_sidebar_can_be_used_with_the_keyboard(lab: Lab, page: Page, cluster: Cl
     shown = card(sidebar, "shown")
     expect(shown.get_by_role("button", name="Add a node")).to_be_visible()
     buttons = re.findall(r"- button\b(.*)", sidebar.aria_snapshot())
-    assert len(buttons) == 18 and all(BUTTON_NAME.match(button) for button in buttons), buttons
+    assert all(BUTTON_NAME.match(button) for button in buttons), buttons
+    # The saved runs of earlier tests have buttons too.
+    saved = sidebar.locator(".rr-Saved button")
+    eventually(lambda: sidebar.get_by_role("button").count() - saved.count() == 18)
     page.get_by_role("tab", name="Launcher").wait_for()
     # The launcher takes the focus once, after it was opened.
     expect(page.locator(".jp-Launcher :focus, .jp-Launcher:focus")).to_have_count(1)
