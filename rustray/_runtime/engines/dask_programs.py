@@ -12,7 +12,8 @@ def register(client: distributed.Client, program: str) -> None:
     name = _PREFIX + program
     client_id = client.id
 
-    class Cleanup(distributed.SchedulerPlugin):  # type: ignore[misc]  # defined here, so that its code is sent
+    # The class is defined here, so that its code is sent.
+    class Cleanup(distributed.SchedulerPlugin):  # type: ignore[misc, unused-ignore]
         def remove_client(self, scheduler: distributed.Scheduler, client: str) -> None:
             if client == client_id:
                 scheduler.remove_plugin(name)
