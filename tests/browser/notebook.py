@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-import nbformat
-from nbformat.v4 import new_code_cell, new_markdown_cell, new_notebook
 from playwright.sync_api import Locator, Page
 
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
@@ -14,6 +12,10 @@ COLOUR = re.compile(r"\x1b\[[\d;]*m")
 
 def write_notebook(path: Path, *codes: str, kernel_name: str = "python3") -> None:
     """Write a notebook with a heading and the given code cells."""
+    # This import takes seconds, and the workers of some tests import all helper modules. See CONTRIBUTING.md.
+    import nbformat
+    from nbformat.v4 import new_code_cell, new_markdown_cell, new_notebook
+
     kernel = {"name": kernel_name, "display_name": "Python 3", "language": "python"}
     cells = [new_markdown_cell("# A notebook"), *map(new_code_cell, codes)]
     nbformat.write(new_notebook(cells=cells, metadata={"kernelspec": kernel}), path)

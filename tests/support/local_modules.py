@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import itertools
+import pkgutil
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -35,7 +36,8 @@ def load(folder: Path) -> Load:
         name = f"own_{next(module_numbers)}"
         (folder / f"{name}.py").write_text(dedent(source))
         importlib.invalidate_caches()
-        return importlib.import_module(name)
+        # With `import_module`, workers would import all helper modules of the tests.
+        return pkgutil.resolve_name(name)
 
     return load
 

@@ -6,6 +6,7 @@ import contextlib
 import decimal
 import importlib
 import os
+import pkgutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -176,13 +177,13 @@ def test_a_new_folder_with_the_old_name_is_entered(tmp_path: Path) -> None:
 
 @rustray.remote
 def evaluate(library: str, code: str) -> Any:
-    return eval(code, {"m": importlib.import_module(library)})
+    return eval(code, {"m": pkgutil.resolve_name(library)})
 
 
 @rustray.remote(num_cpus=0)
 class Evaluator:
     def evaluate(self, library: str, code: str) -> Any:
-        return eval(code, {"m": importlib.import_module(library)})
+        return eval(code, {"m": pkgutil.resolve_name(library)})
 
 
 @pytest.mark.parametrize(

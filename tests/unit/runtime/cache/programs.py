@@ -35,8 +35,9 @@ def write(files: dict[str, str]) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         if not path.exists() or path.read_text() != text:
             path.write_text(text)
+    folder = str(Path.cwd())
     for name, module in list(sys.modules.items()):
-        if str(vars(module).get("__file__")).startswith(str(Path.cwd())):
+        if str(vars(module).get("__file__")).startswith(folder):
             del sys.modules[name]
     importlib.invalidate_caches()
 
