@@ -65,7 +65,7 @@ def for_map(shell: InteractiveShell, code: CellCode, own: Collection[str]) -> di
     """Return the variables of a cell with `--map`. Each element assigns the `own` variables itself."""
     reads = [name for name in code.reads if name not in own]
     mentions = _mentions(shell, code)
-    refuse_left_behind(shell, "--map", [*reads, *mentions], own)
+    refuse_left_behind(shell, "%%remote --map", [*reads, *mentions], own)
     return _collect(shell, reads, mentions)
 
 
@@ -75,7 +75,7 @@ def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -
     reads = [name for name in code.reads if name not in own]
     # The cell may not call these functions. So their variables need not allow a pickle, like those in strings.
     mentions = (_mentions(shell, code) | prepared.read) - own
-    refuse_left_behind(shell, "-w", [*reads, *(mentions - code.always_binds)], own)
+    refuse_left_behind(shell, "%%remote -w", [*reads, *(mentions - code.always_binds)], own)
     variables = _collect(shell, reads, mentions)
     # The snapshot has the notebook's version of a shared module. The workspace reloads its other modules itself.
     shared = list(filter(modules.find, prepared.modules))
@@ -86,11 +86,11 @@ def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -
 
 
 def refuse_left_behind(
-    shell: InteractiveShell, option: str, names: Collection[str], hidden: Collection[str] = ()
+    shell: InteractiveShell, command: str, names: Collection[str], hidden: Collection[str] = ()
 ) -> None:
     """Raise OptionError if code with these global names would miss a value that has stayed behind."""
     for name, group in left_behind(shell.user_ns).needed_by(names, hidden).items():
-        raise OptionError(f"%%remote {option} needs its variables in the notebook. {group.advice(name)}")
+        raise OptionError(f"{command} needs its variables in the notebook. {group.advice(name)}")
     _remind(shell, names, hidden)
 
 

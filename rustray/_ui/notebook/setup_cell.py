@@ -23,7 +23,7 @@ def run_setup_cell(shell: InteractiveShell, code: CellCode, number: int, options
     """Run the cell in the notebook, and register it for the workers."""
     if options.keys() - {"setup", "name"}:
         raise OptionError("%%remote: --setup can only be combined with --name. Remove the other options.")
-    refuse_left_behind(shell, "--setup", code.reads)
+    refuse_left_behind(shell, "%%remote --setup", code.reads)
     compiled = _compile(code.source, shell.compile.cache(code.source, number))
     variables = _variables(shell, code.reads)
 

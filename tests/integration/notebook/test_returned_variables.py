@@ -280,7 +280,7 @@ def test_the_variables_of_a_background_cell_wait_for_get(cells: Cells) -> None:
     eventually(lambda: cells.run("1") and "fit: done" in shown.card)
     assert shown.value is None and "--num-cpus" in shown.card
     assert "Variables: model, new, score. To fetch: %rustray get fit" in shown.card
-    for source in ("assert not model", "size()", "new", "%%remote\nassert not score"):
+    for source in ("assert not model", "size()", "new", "%%remote\nassert not score", "%rustray store model"):
         (line,) = cells.run(source).text["stderr"].splitlines()
         assert line.endswith("%rustray get fit")
     assert cells.value("%rustray get fit\nmodel, score, new, 'gone' in dir()") == "([1], 2, 2, False)"
@@ -344,6 +344,7 @@ def test_large_values_stay_behind_until_they_are_assigned(cells: Cells) -> None:
     assert cells.value("len(a), b, small") == "(50000000, None, [1])"
     assert cells.value("%%remote\nsize()") == "51000000"
     assert "%rustray get b" in cells.note("%%remote --map 'i in [1]'\nsize()")
+    assert "%rustray get b" in cells.note("%rustray store b")
     assert "%rustray get c" in cells.run("c").text["stderr"]
     assert cells.value("%rustray get c\nlen(c)") == "52000000"
     cells.value("a = b = c = None")
