@@ -182,6 +182,44 @@ def test_what_one_import_changes_in_another_module_arrives(load: Load) -> None:
     assert everywhere(core.run) == [["late"]] * 2
 
 
+def test_an_import_adds_to_containers_that_already_have_edits(load: Load) -> None:
+    registry = load("TABLE, ORDER = {'old': 0}, []")
+    del registry.TABLE["old"]
+    registry.TABLE["edited"] = 1
+    registry.ORDER.append("edited")
+    load(f"""
+        from {registry.__name__} import ORDER, TABLE
+
+        TABLE["plugin"] = 2
+        ORDER.append("plugin")
+    """)
+
+    def read(_: int) -> object:
+        return list(registry.TABLE.items()), registry.ORDER
+
+    assert everywhere(read) == [read(0)] * 2
+
+
+def test_deleted_attributes_a_new_class_and_the_sign_of_zero_arrive(load: Load) -> None:
+    module = load("""
+        class Solid:
+            __slots__ = ("mass",)
+
+        class Liquid:
+            __slots__ = ("mass",)
+
+        def read(_):
+            return type(SAMPLE).__name__, hasattr(SAMPLE, "mass"), hasattr(read, "unit"), repr(ZERO)
+
+        SAMPLE, ZERO = Solid(), 0.0
+        SAMPLE.mass, read.unit = 1, "kg"
+    """)
+    del module.SAMPLE.mass, module.read.unit
+    module.SAMPLE.__class__ = module.Liquid
+    module.ZERO = -0.0
+    assert everywhere(module.read) == [("Liquid", False, False, "-0.0")] * 2
+
+
 def test_an_import_keeps_the_value_that_it_has_read(load: Load) -> None:
     config = load("RATE = 1")
     source = f"from {config.__name__} import RATE\ndef run(x, rate=RATE): return RATE, rate"

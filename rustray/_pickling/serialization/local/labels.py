@@ -72,7 +72,11 @@ def label_of(node: Node) -> str:
         return f"class {node.value.__qualname__}"
     if node.kind in (Kind.HANDLE, Kind.MODULE):  # for example, `sys.stdout` has another class in a kernel
         return node.kind.name.lower()
-    return class_name(type(node.value))
+    # An edit may have assigned `__class__`. The other process still has the class of the import.
+    cls = node.state.attributes.get("__class__")
+    if not isinstance(cls, type):
+        cls = type(node.value)
+    return class_name(cls)
 
 
 def _describe_member(value: object, nodes: Mapping[int, Node], depth: int = 2) -> str:

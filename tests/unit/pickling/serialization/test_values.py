@@ -299,6 +299,12 @@ def test_the_path_to_the_part_that_cannot_be_pickled(connection: sqlite3.Connect
     def default(a: int, c: object = connection) -> object:
         return c
 
+    def keyword(*, c: object = connection) -> object:
+        return c
+
+    class Settings:
+        database = connection
+
     for value, path in [
         (connection, ""),
         ({"db": Point(connection)}, "['db'].x"),
@@ -306,6 +312,8 @@ def test_the_path_to_the_part_that_cannot_be_pickled(connection: sqlite3.Connect
         (slots, ".item"),
         ({"f": [closure]}, "['f'][0] closure variable 'connection' of closure()"),
         (default, "default of 'c' of default()"),
+        (keyword, "default of 'c' of keyword()"),
+        (Settings, ".database"),
         (functools.partial(print, 1, end=connection), ".keywords['end']"),
         (functools.partial(print, connection), ".args[0]"),
         (Point(connection).__init__, ".__self__.x"),
