@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engines.conftest import RAY_SETTINGS, START_S, Python, RayCluster, ray_head
+from tests.engines.conftest import RAY_SETTINGS, START_S, Python, ray_head
 from tests.support import run_program
 
 BORROWS = """
@@ -36,12 +36,14 @@ print("the end")
 
 @pytest.mark.parametrize("is_client", [True, False])
 def test_the_connection_outlives_rustray_and_its_tasks(
-    ray_cluster: RayCluster, is_client: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    python: Python, ray_token: None, is_client: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, value in RAY_SETTINGS.items():
         monkeypatch.setenv(name, value)
-    target = ray_cluster.address if is_client else ray_cluster.head
-    assert "the end" in run_program(BORROWS, target, folder=tmp_path, timeout=START_S)
+    # The shared cluster may require the user's token, which a plain `ray.init` does not send.
+    with ray_head(python, tmp_path / "log", cpus=4) as cluster:
+        target = cluster.address if is_client else cluster.head
+        assert "the end" in run_program(BORROWS, target, folder=tmp_path, timeout=START_S)
 
 
 def test_a_submitted_job_uses_its_cluster(python: Python, ray_token: None, tmp_path: Path) -> None:
