@@ -63,7 +63,10 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> Python:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder], check=True)
     # RustRay is installed with a .pth file. Python ignores these files in the folders of PYTHONPATH.
     packages = [place for place in sys.path if place.endswith("site-packages")]
-    return Python(folder / "bin/python", os.pathsep.join(packages))
+    # JupyterLab brings this package, which a cluster does not need. Each process of Ray would import it, for seconds.
+    hidden = tmp_path_factory.mktemp("hidden")
+    (hidden / "rfc3987_syntax.py").write_text("raise ImportError")
+    return Python(folder / "bin/python", os.pathsep.join([str(hidden), *packages]))
 
 
 class Python(NamedTuple):
