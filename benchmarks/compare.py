@@ -87,8 +87,8 @@ def commands_of(rows: list[Row], number: int, size: float) -> list[list[str]]:
     keys = defaultdict(list)
     for row in rows:
         sides = row.sides
-        if number > 0:
-            sides = [side for side in sides[:2] if side != "ray"]  # Ray starts too slowly
+        if number > 0 and not row.in_readme:
+            sides = sides[:2]
         for side in sides:
             keys[side].append(row.key)
     script = SCRIPTS.get(rows[0].group, "workloads.py")
@@ -179,6 +179,11 @@ def main() -> None:
     for library in ("dask", "ray", "frisky"):
         if any(library in row.sides for row in rows) and util.find_spec(library) is None:
             parser.error(f'{library} is not installed. Run: pip install -e ".[bench]"')
+    if options.size == 1 and any("ray" in row.sides for row in rows) and util.find_spec("rfc3987_syntax"):
+        parser.error(
+            "JupyterLab has installed rfc3987-syntax, which delays each process of Ray by seconds. "
+            'For a fair comparison, use a new environment: pip install -e ".[bench]"'
+        )
     compileall.compile_dir(HERE.parent / "rustray", quiet=2)  # so that it does not compile while it starts
 
     deadline = time.monotonic() + 60 * options.minutes

@@ -68,8 +68,10 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - Each system has two workers and runs in a new process. Libraries use one thread. [workloads.py](workloads.py) has
   the code, which checks the results.
 - RustRay and the first system under "others" run in turns, and the ratio is the median of these pairs. Further systems
-  run once, and so does Ray, which starts slowly. Short work is repeated for 0.6 s in each process.
+  run once, except in the rows of the README. Short work is repeated for 0.6 s in each process.
   All values are medians.
+- The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
+  [delays each process of Ray](../findings/ray-starts-slowly-beside-jupyter-server.sh).
 - "joblib" is its default backend, loky. For the look-ups, it has `batch_size=100`, which is faster than its default.
   `Pool` is `multiprocessing.Pool` with forks, in a script.
 - [shapes.py](shapes.py) has the maps. `Pool` has started before the clock runs, and has inherited the global data. Rows
