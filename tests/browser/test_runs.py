@@ -24,6 +24,7 @@ from .sidebar import open_sidebar
 pytestmark = pytest.mark.slow
 
 CONNECT = "%load_ext rustray\n%rustray init --name lab\nimport os, time, rustray"
+CLUSTER_RUNS = re.compile(r"/rustray/api/clusters/lab/runs(\?|$)")
 FIT = """\
 def fit(day):
     while day >= 15 and not os.path.exists("morning"):
@@ -91,11 +92,16 @@ def test_a_map_fails_while_its_page_is_closed(lab: Lab, page: Page, cluster: Clu
     whole = card.bounding_box()
     assert traceback and whole and traceback["width"] > 0.9 * whole["width"]
 
+    # The saved runs arrive first. They must make way for the cluster's list at once.
+    page.route(CLUSTER_RUNS, lambda route: route.fulfill(json=[]))
     rows = open_sidebar(page).get_by_role("listitem")
     fit = rows.filter(has_text="map · sweep.ipynb")
     train = rows.filter(has=page.get_by_text("train", exact=True))
     workspace = rows.filter(has_text="workspace · training.ipynb")
     expect(fit).to_contain_text("no <table> in the page")
+    page.unroute(CLUSTER_RUNS)
+    expect(workspace).to_be_visible()
+    assert fit.count() == 1
     expect(train).to_contain_text("running for")
     kernel_is_ready(page)
     run_cell(cell_with(page, "%rustray runs"))

@@ -1,6 +1,8 @@
 // The runs in the sidebar: the cells, maps, workspaces and actors of each cluster, and the saved runs.
 
+import { UseSignal } from '@jupyterlab/ui-components';
 import { Poll } from '@lumino/polling';
+import { Signal } from '@lumino/signaling';
 import * as React from 'react';
 import { hasElements, IRun, RustRayServer, SAVED } from './server';
 
@@ -25,6 +27,12 @@ interface IRunsProps {
 
 /** The runs that the card of each cluster has. The list of saved runs does not repeat them. */
 const runsInCards = new Map<string, IRun[]>();
+const cardsChanged = new Signal<unknown, void>(runsInCards);
+
+function isInCard(run: IRun): boolean {
+  const lists = Array.from(runsInCards.values());
+  return lists.some(listed => listed.some(other => other.id === run.id || replaces(other, run)));
+}
 
 /** Return the runs, and whether they are current. */
 function useRuns({ cluster, isWanted, server }: IRunsProps, interval: number): [IRun[], boolean] {
@@ -53,13 +61,12 @@ function useRuns({ cluster, isWanted, server }: IRunsProps, interval: number): [
 
 export function SavedRuns(props: Omit<IRunsProps, 'cluster'>): JSX.Element {
   const [runs, isCurrent] = useRuns({ ...props, cluster: SAVED }, SAVED_INTERVAL_MS);
-  const inCards = Array.from(runsInCards.values());
-  const others = runs.filter(
-    run => !inCards.some(listed => listed.some(other => other.id === run.id || replaces(other, run)))
-  );
+  const shared = { cluster: SAVED, actions: props.actions, isCurrent };
   return (
     <div className="rr-Saved">
-      <RunList title="Saved runs" runs={others} isCurrent={isCurrent} cluster={SAVED} actions={props.actions} />
+      <UseSignal signal={cardsChanged}>
+        {() => <RunList title="Saved runs" runs={runs.filter(run => !isInCard(run))} {...shared} />}
+      </UseSignal>
     </div>
   );
 }
@@ -67,9 +74,14 @@ export function SavedRuns(props: Omit<IRunsProps, 'cluster'>): JSX.Element {
 export function Runs(props: IRunsProps): JSX.Element {
   const { cluster, isWanted, actions } = props;
   const [runs, isCurrent] = useRuns(props, INTERVAL_MS);
-  React.useEffect(() => {
+  // A layout effect runs before the browser paints, so a run is never visible in both lists.
+  React.useLayoutEffect(() => {
     runsInCards.set(cluster, runs);
-    return () => void runsInCards.delete(cluster);
+    cardsChanged.emit();
+    return () => {
+      runsInCards.delete(cluster);
+      cardsChanged.emit();
+    };
   }, [cluster, runs]);
   const shared = { cluster, actions, isCurrent: isCurrent && isWanted };
   return (
