@@ -390,6 +390,9 @@ def test_classes_and_decorators_of_libraries(load: Load, package: str, source: s
     module = load(f"import {package}; RATE = 1" + dedent(source))
     for module.RATE in (2, 3):
         assert everywhere(module.run) == [2 * module.RATE] * 2
+    # A call in the program fills the caches of the library.
+    expected = module.run(0)
+    assert everywhere(module.run) == [expected] * 2
 
 
 def test_a_class_that_cannot_be_pickled_comes_from_the_import(load: Load) -> None:

@@ -45,6 +45,8 @@ _READABLE_BASES = frozenset({*_CONTAINERS, *ATOMS, object, defaultdict, SimpleNa
 _PICKLE_METHODS = "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__"
 _LEAVES = ATOMS | {CodeType, GetSetDescriptorType, MemberDescriptorType, type(str.join), type(int.__add__)}
 _COMPILED_CLASS = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
+_RECORD_NAMES = frozenset({"_abc_impl", "_sa_class_manager"})
+"""The columns of SQLAlchemy 2.1 fill caches when they are used, but its mappers do not accept copies of them."""
 _ORDINARY_NAMES = frozenset({"_", "__all__", "__getattr__", "__version__"})
 _FIXED_PARTS: dict[type, tuple[str, ...]] = {
     MethodType: ("__self__", "__func__"),
@@ -136,7 +138,7 @@ class Node:
 
 def is_internal(name: str) -> bool:
     """Return whether Python or a library keeps its own records under this name, such as `__spec__` or `_abc_impl`."""
-    return name == "_abc_impl" or (name[:1] == name[-1:] == "_" and name not in _ORDINARY_NAMES)
+    return name in _RECORD_NAMES or (name[:1] == name[-1:] == "_" and name not in _ORDINARY_NAMES)
 
 
 # -- kinds ---------------------------------------------------------------------------------------------------
