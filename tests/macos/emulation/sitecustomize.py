@@ -21,6 +21,7 @@ import errno
 import fcntl
 import mmap
 import os
+import posix
 import resource
 import select
 import signal
@@ -31,6 +32,7 @@ import types
 
 OURS = ("rustray", "rustray_jupyter")
 PASS_THROUGH = ("pathlib", "glob", "genericpath", "os", "contextlib", "ctypes", __name__)
+WRAPPERS = "rustray._pickling.integrations.file_events"  # it wraps `os.readlink` for all packages
 PAGE = 16384  # Apple silicon
 SOCKET_BUFFER = 8192  # the default of Unix sockets; Linux has about 200 KiB
 MAX_FILES = 10240  # kern.maxfilesperproc of older Macs
@@ -52,8 +54,9 @@ def called_by_us():
     frame = sys._getframe(1)
     while frame is not None:
         spec = frame.f_globals.get("__spec__")  # also names a module that runs as __main__
-        package = (getattr(spec, "name", None) or frame.f_globals.get("__name__") or "").partition(".")[0]
-        if package not in PASS_THROUGH:
+        module = getattr(spec, "name", None) or frame.f_globals.get("__name__") or ""
+        package = module.partition(".")[0]
+        if package not in PASS_THROUGH and module != WRAPPERS:
             return package in OURS
         frame = frame.f_back
     return False
@@ -93,7 +96,7 @@ def hide_proc(event, arguments):
 
 def readlink(path, **options):
     hide_proc("open", (path,))
-    return vars(os)["readlink"](path, **options)
+    return posix.readlink(path, **options)
 
 
 def sendfile(*_arguments):
@@ -134,7 +137,7 @@ def files_of(pid):
         # The hook for /proc ignores paths that are bytes.
         for entry in list(os.scandir(b"/proc/%d/fd" % pid)):
             with contextlib.suppress(OSError):
-                names.add(vars(os)["readlink"](entry.path).decode())
+                names.add(posix.readlink(entry.path).decode())
     return names
 
 
@@ -156,7 +159,7 @@ def emulate_passing():
                 0
             ]
             for fd in array.array("i", payload):
-                name = vars(os)["readlink"](f"/proc/self/fd/{fd}")
+                name = posix.readlink(f"/proc/self/fd/{fd}")
                 # One search can miss a socket that the sender duplicates and closes meanwhile. The duplicate stays.
                 if name.startswith("socket:") and name not in files_of(sender) | files_of(sender):
                     with socket.socket(fileno=os.dup(fd)) as lost, contextlib.suppress(OSError):
@@ -194,7 +197,7 @@ def emulate_fcntl():
 
     def call(fd, command, *argument):
         if command == f_getpath:
-            return os.fsencode(vars(os)["readlink"](f"/proc/self/fd/{fd}")).ljust(1024, b"\0")
+            return os.fsencode(posix.readlink(f"/proc/self/fd/{fd}")).ljust(1024, b"\0")
         if command == f_fullfsync:
             return vars(os)["fsync"](fd)
         if command == f_preallocate:
