@@ -346,9 +346,13 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
     notebook = Notebook()
     try:
         notebook.run("import numpy as np\n%load_ext rustray")
-        start("--idle", "3s")
+        start("--idle", "1h")
         notebook.run(opening)
         server = server_of(notebook)
+        # With a short limit from its start, the cluster could stop before the kernel has connected.
+        notebook.run("from rustray._base.wire.messages.queries import GetIdleState, SetIdleLimit")
+        assert notebook.run("current().requests.query(GetIdleState()).limit_s == 3600").value == "True"
+        assert not notebook.run("current().requests.query(SetIdleLimit(3.0))").error
         notebook.run("%%remote\n'delivered'")
         notebook.run("%%remote -b --name fit -o model\nprint('fitted')\nmodel = np.ones(100_000)\n42")
         notebook.run("%%remote -b --name night\nimport json\nlate = [3]")
