@@ -1,11 +1,13 @@
 from __future__ import annotations
 
-import importlib
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from rustray._pickling.serialization.local import baseline
+from tests.unit.runtime.cache.programs import forget_modules
 
 
 @pytest.fixture(autouse=True)
@@ -18,7 +20,11 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "data"))
     yield folder
-    for name, module in list(sys.modules.items()):
-        if str(vars(module).get("__file__")).startswith(str(folder)):
-            del sys.modules[name]
-    importlib.invalidate_caches()
+    forget_modules(str(folder))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def clean_baseline() -> Iterator[None]:
+    """Remove the objects of the forgotten modules. This would take too long after each test."""
+    yield
+    baseline.prune()

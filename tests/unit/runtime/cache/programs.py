@@ -13,6 +13,7 @@ from typing import Any
 
 from rustray._base.model.options import TaskOptions
 from rustray._pickling.integrations.settings.cell_settings import read_settings
+from rustray._pickling.serialization import modules
 from rustray._runtime.cache.comparison import Ignore
 from rustray._runtime.cache.fingerprints import Fingerprint, Key, Subject
 from rustray._runtime.cache.names import code_names
@@ -35,10 +36,14 @@ def write(files: dict[str, str]) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         if not path.exists() or path.read_text() != text:
             path.write_text(text)
-    folder = str(Path.cwd())
+    forget_modules(str(Path.cwd()))
+
+
+def forget_modules(folder: str) -> None:
     for name, module in list(sys.modules.items()):
         if str(vars(module).get("__file__")).startswith(folder):
             del sys.modules[name]
+            modules.recorded.pop(name, None)  # otherwise, the next import would count as a reload
     importlib.invalidate_caches()
 
 
