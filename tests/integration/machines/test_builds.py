@@ -38,6 +38,7 @@ def run(folder: Path, program: str) -> str:
     return ran.stdout
 
 
+@pytest.mark.slow
 def test_build_depends_only_on_the_content_of_modules(copy: Path) -> None:
     (copy / "rustray/.#kv.py").symlink_to("nowhere")
     (copy / "rustray/.ipynb_checkpoints").mkdir()

@@ -175,5 +175,6 @@ assert rustray.map(answer, [0], cache=True) == [2]
 """
 
 
+@pytest.mark.slow
 def test_an_upgraded_package_gets_new_workers(tmp_path: Path) -> None:
     run_program(UPGRADE, folder=tmp_path)

@@ -79,6 +79,7 @@ def test_a_bare_init_uses_the_connection(notebook: Notebook) -> None:
     assert notebook.run("rustray.init(num_cpus=1)").kind == "SessionError"
 
 
+@pytest.mark.slow
 def test_a_message_of_the_dashboard_does_not_close_figures(notebook: Notebook) -> None:
     shown = notebook.run("""
 import comm, matplotlib.pyplot as plt

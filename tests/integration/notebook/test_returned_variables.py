@@ -180,6 +180,7 @@ def test_a_failed_cell_does_not_move_a_generator_on(cells: Cells) -> None:
         ),
     ],
 )
+@pytest.mark.slow
 def test_the_notebook_keeps_its_widgets_and_figures(
     cells: Cells, before: str, cell: str, changed: str
 ) -> None:

@@ -170,6 +170,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         cluster.stop()
 
 
+@pytest.mark.slow
 def test_a_kernel_gives_back_what_the_user_has_dropped(lab: Lab, tmp_path: Path) -> None:
     lab.work(ROUND, rounds=2)
     before = lab.usage()

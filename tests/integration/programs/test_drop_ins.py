@@ -28,6 +28,7 @@ def run(request):
         yield function
 
 
+@pytest.mark.slow
 def test_a_worker_loads_a_large_function_once_and_again_after_a_change(run, tmp_path):
     class Loads:
         def __reduce__(self):

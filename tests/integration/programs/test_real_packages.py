@@ -14,7 +14,7 @@ import pytest
 from tests.support import run_program
 from tests.support.real_packages import PROGRAMS
 
-QUICK = {"dateutil", "jinja2", "mpmath", "pyparsing"}
+QUICK = {"dateutil", "jinja2"}
 EDITABLE = {"lark": "flat", "networkx": "flat", "requests": "src", "tomlkit": "strict"}
 """For these layouts, `pip install -e` adds a finder, an entry of `sys.path`, and a tree of links."""
 IMPORTED_FIRST = {"attr", "bs4", "mpmath", "pygments", "sympy", "toolz", "yaml"}

@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from tests.support import run_program
 from tests.support.notebook import Notebook
 
@@ -29,6 +31,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_map_runs_on_the_cluster_of_a_dask_client(tmp_path: Path) -> None:
     output = run_program(PROGRAM, folder=tmp_path)
     assert "the client still works: 1" in output

@@ -70,6 +70,7 @@ def test_an_edit_before_the_first_use_arrives(load: Load, source: str, edit: str
     assert everywhere(module.total) == [module.total(0)] * 2
 
 
+@pytest.mark.slow
 def test_unchanged_data_is_not_sent_and_a_later_edit_misses_the_cache(load: Load) -> None:
     module = load(HASHED)
     packed = snapshot.take(module.total, "total").packed
@@ -97,6 +98,7 @@ def test_a_later_import_may_have_read_an_edit(load: Load) -> None:
 
 
 @pytest.mark.linux
+@pytest.mark.slow
 def test_a_memory_map_is_never_read_but_its_file_counts(load: Load, tmp_path: Path) -> None:
     path = tmp_path / "images.npy"
     np.lib.format.open_memmap(path, "w+", "u1", (8 << 20,)).flush()

@@ -122,6 +122,7 @@ class TestWorkers:
             rustray.map(lambda n: n if n < 50 else model(), range(5000), errors="keep")
         assert len(caught.value.results.failed) == 1 and isinstance(caught.value.__cause__, ZeroDivisionError)
 
+    @pytest.mark.slow
     def test_loading_takes_no_random_numbers_from_an_element(self) -> None:
         model = rustray.per_worker(models.draw)
         assert rustray.map(lambda _n: model() + random.random(), [0], seed=1) == rustray.map(
