@@ -14,7 +14,7 @@ import pytest
 
 import rustray
 from rustray.errors import RustRayError, SerializationError
-from tests.support import local_modules, ticks
+from tests.support import local_modules, run_program, ticks
 from tests.support.local_modules import Load, everywhere, module_numbers
 from tests.unit.runtime.cache.programs import run
 
@@ -362,17 +362,6 @@ def test_numba_compiles_again_only_after_a_change(load: Load, is_module: bool) -
             """,
         ),
         (
-            "jax",
-            """
-            @jax.jit
-            def twice(x):
-                return 2 * x * RATE
-
-            def run(x):
-                return int(twice(1))
-            """,
-        ),
-        (
             "torch",
             """
             class Net(torch.nn.Module):
@@ -393,6 +382,39 @@ def test_classes_and_decorators_of_libraries(load: Load, package: str, source: s
     # A call in the program fills the caches of the library.
     expected = module.run(0)
     assert everywhere(module.run) == [expected] * 2
+
+
+@pytest.mark.slow
+def test_a_function_that_jax_compiles(tmp_path: Path) -> None:
+    pytest.importorskip("jax")
+    source = """
+        import jax
+
+        RATE = 1
+
+        @jax.jit
+        def twice(x):
+            return 2 * x * RATE
+
+        def run(x):
+            return int(twice(1))
+    """
+    (tmp_path / "model.py").write_text(dedent(source))
+    # This is a separate program, because the threads of JAX would make each later fork of pytest's process unsafe.
+    program = """
+        import model
+        import rustray
+
+        def everywhere():
+            return [*rustray.map(model.run, [0]), rustray.get(rustray.remote(model.run).remote(0))]
+
+        rustray.init(num_cpus=1)
+        for model.RATE in (2, 3):
+            assert everywhere() == [2 * model.RATE] * 2
+        expected = model.run(0)  # fills the caches of JAX
+        assert everywhere() == [expected] * 2
+    """
+    run_program(program, folder=tmp_path)
 
 
 def test_a_class_that_cannot_be_pickled_comes_from_the_import(load: Load) -> None:
