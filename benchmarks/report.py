@@ -61,7 +61,7 @@ METHOD = """\
 
 ```
 pip install -e ".[bench]"
-python benchmarks/compare.py                        # all rows, in about a quarter of an hour
+python benchmarks/compare.py                        # all rows, in about half an hour
 python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
 ```
 
