@@ -39,22 +39,21 @@ SLOW_LINKS = """\
 ## Slow links
 
 [slow_link.py](slow_link.py) sends 100 MB between hosts in network namespaces, without and with compression. The table
-is a DataFrame with repeated values, which shrinks to a seventh. This table comes from a separate, earlier run.
+is a DataFrame with repeated values, which shrinks to a seventh. This table comes from a separate run.
 
 | link | data | without | with | ratio | pairs |
 | --- | --- | ---: | ---: | ---: | ---: |
-| SSH, 100 Mbit/s | table | 9.2 s | 2.6 s | 3.7x | 3 |
-| SSH, 100 Mbit/s | random | 9.0 s | 9.1 s | 0.99x | 3 |
-| two nodes, 100 Mbit/s | table | 9.8 s | 2.2 s | 4.6x | 3 |
-| two nodes, 100 Mbit/s | random | 9.3 s | 9.4 s | 1.0x | 3 |
-| two nodes, no limit | table | 1.8 s | 2.3 s | 0.87x | 5 |
-| two nodes, no limit | random | 1.7 s | 1.7 s | 1.3x | 5 |
-| two nodes on one machine | table | 1.9 s | 1.6 s | 1.3x | 7 |
-| two nodes on one machine | random | 1.1 s | 1.5 s | 1.0x | 7 |
+| SSH, 100 Mbit/s | table | 8.7 s | 1.5 s | 5.7x | 3 |
+| SSH, 100 Mbit/s | random | 8.7 s | 8.7 s | 1.0x | 3 |
+| two nodes, 100 Mbit/s | table | 8.9 s | 2.0 s | 4.5x | 3 |
+| two nodes, 100 Mbit/s | random | 8.8 s | 8.7 s | 1.0x | 3 |
+| two nodes, no limit | table | 0.81 s | 0.93 s | 1.0x | 3 |
+| two nodes, no limit | random | 0.67 s | 0.65 s | 0.95x | 3 |
+| two nodes on one machine | table | 0.61 s | 0.63 s | 0.97x | 3 |
+| two nodes on one machine | random | 0.45 s | 0.52 s | 0.87x | 3 |
 
-Other programs kept both cores busy, with a load of 8 to 27. So the last four rows are uncertain by about 30 %. On one
-machine, both versions run the same code. A fast link between overloaded machines can look slow, and then compression
-costs time.
+On one machine, both versions run the same code, so these two rows show the noise of the measurement.
+A fast link between overloaded machines can look slow, and then compression costs time.
 """
 METHOD = """\
 ## Method
