@@ -74,7 +74,7 @@ class OpenFiles:
             _delete_resources(methods)
             if self._has_new_files():
                 gc.collect()
-        if has_dropped and is_alone and self._is_shared:
+        if is_alone and self._is_shared:
             self._wait_for_other_threads()
         if is_alone:
             self._of_others = open_files()
