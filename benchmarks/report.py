@@ -60,7 +60,7 @@ METHOD = """\
 
 ```
 pip install -e ".[bench]"
-python benchmarks/compare.py                        # all rows, in about half an hour
+python benchmarks/compare.py                        # all rows; the first round takes about 20 minutes
 python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
 ```
 
