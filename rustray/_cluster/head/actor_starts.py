@@ -95,16 +95,20 @@ class ActorStarts(Part):
         self.unreported.add(actor)
 
     def demand(self, actor: bytes) -> None:
-        """Request a lease for the actor, now and after each death.
-
-        A new actor waits if it would take the last slot that waiting tasks can use. It could keep that slot forever.
-        """
+        """Request a lease for the actor, now and after each death."""
         self.unreported.discard(actor)
-        if self._state.actors[actor].state == records.PENDING and self._status.takes_last_capacity(actor):
-            self._paused[actor] = end = self._now() + WAIT_FOR_TASKS_S
-            self._wake_at(end)
+        if self._must_wait_for_tasks(actor):
+            self._demand_later(actor, WAIT_FOR_TASKS_S)
             return
         self._step(events.DemandChanged(actor, HEAD_CLIENT, 1))
+
+    def _must_wait_for_tasks(self, actor: bytes) -> bool:
+        """A new actor must not take the last slot that waiting tasks can use, because it could keep it forever."""
+        return self._state.actors[actor].state == records.PENDING and self._status.takes_last_capacity(actor)
+
+    def _demand_later(self, actor: bytes, delay_s: float) -> None:
+        self._paused[actor] = end = self._now() + delay_s
+        self._wake_at(end)
 
     def on_not_running(self, actor: bytes) -> None:
         """No node runs this restored actor, so start it if its arguments are known."""
@@ -135,6 +139,12 @@ class ActorStarts(Part):
             # One command has ended several actors. `remove` will be called for this actor.
             self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
             self._step(events.LeaseReturned(grant.lease))
+            return True
+        if self._must_wait_for_tasks(actor):
+            # The scheduler does not see tasks that wait in a worker, until their lease is revoked for this actor.
+            self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
+            self._step(events.LeaseReturned(grant.lease))
+            self._demand_later(actor, WAIT_FOR_TASKS_S)
             return True
         start_time = self.backoff.start_time(actor)
         if self._now() < start_time:
@@ -174,8 +184,7 @@ class ActorStarts(Part):
     def pause(self, actor: bytes) -> None:
         """Release the resources of an actor that has not started. The task that creates its argument may need them."""
         self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
-        self._paused[actor] = end = self._now() + PAUSE_S
-        self._wake_at(end)
+        self._demand_later(actor, PAUSE_S)
 
     def on_evict(self, action: events.Evict) -> None:
         """The scheduler revokes a lease. Its node ends the worker, unless the start of the actor is postponed."""

@@ -8,7 +8,10 @@ from rustray._base.errors import ActorAlreadyExistsError, ActorNotFoundError, In
 from rustray._base.wire.messages import client_node, node_head
 from rustray._base.wire.messages.queries import FindActor, ListActors
 from rustray._cluster.head.actors import UNKNOWN_FOR_S
+from rustray._cluster.scheduler.events import Revoke
 from tests.support.head import DRIVER, HANDLE, OTHER, PACKED, Bench, dead_causes, to_clients
+
+KEY = b"k" * 16
 
 
 @pytest.fixture
@@ -109,8 +112,8 @@ def test_actors_end_with_their_creator_except_detached_ones(bench: Bench) -> Non
     assert stopped == [mortal]
     assert "%%actor --detached" in bench.head.state.actors[mortal].cause
     # The detached actor can still submit tasks and create actors.
-    bench.send(client_node.AddClass(b"k" * 16, {"name": "f", "resources": {"CPU": 1.0}}, 2, 0))
-    bench.send(client_node.NeedLeases(b"k" * 16, 1, client=2001))
+    bench.send(client_node.AddClass(KEY, {"name": "f", "resources": {"CPU": 1.0}}, 2, 0))
+    bench.send(client_node.NeedLeases(KEY, 1, client=2001))
     _job, grant = bench.received()
     assert isinstance(grant, node_head.Grant) and grant.client == 2001
     child, _lease = bench.alive(2002, client=2001, job=2)
@@ -121,6 +124,39 @@ def test_actors_end_with_their_creator_except_detached_ones(bench: Bench) -> Non
         child,
     }
     assert 2 not in bench.head.scheduler.ledger.jobs
+
+
+def request_leases(bench: Bench, count: int, **resources: float) -> list[int]:
+    """Request leases for the class `KEY`, and return those that are granted."""
+    bench.send(client_node.AddClass(KEY, {"name": "f", "resources": resources}, 1, 0))
+    bench.send(client_node.NeedLeases(KEY, count, client=DRIVER))
+    return [message.lease for message in bench.received() if isinstance(message, node_head.Grant)]
+
+
+def test_an_actor_leaves_the_last_slot_to_a_task_that_comes_back_from_a_worker(bench: Bench) -> None:
+    bench.alive(resources={"CPU": 1.0})
+    (lease,) = request_leases(bench, 1, CPU=1.0)
+    actor = bench.create(resources={"CPU": 1.0})
+    bench.now += 1
+    bench.head.tick()
+    assert bench.ops() == [Revoke]
+
+    bench.send(node_head.LeaseReturned(lease))  # the task has not started, so the demand remains
+    (grant,) = bench.received()
+    assert isinstance(grant, node_head.Grant)
+
+    bench.send(client_node.NeedLeases(KEY, 0, client=DRIVER))
+    bench.send(node_head.LeaseReturned(grant.lease))
+    bench.now += 1
+    bench.head.tick()
+    bench.up(actor, 2001)
+
+
+def test_an_actor_takes_a_free_cpu_while_tasks_wait_for_a_gpu() -> None:
+    bench = Bench(n1={"CPU": 2.0, "GPU": 1.0})
+    assert len(request_leases(bench, 3, CPU=1.0, GPU=1.0)) == 1
+    bench.create(resources={"CPU": 1.0})
+    assert bench.ops() == [node_head.StartActor]
 
 
 def test_an_infeasible_actor_fails_at_once(bench: Bench) -> None:
