@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from rustray._base.model.ids import NO_CLIENT, NO_JOB, JobNumber
+from rustray._base.model.ids import NO_CLIENT, NO_JOB, JobNumber, LeaseNumber
 from rustray._base.model.resources import Resources
 from rustray._base.wire.messages.node_head import ActorProcess, StartActor
 from rustray._base.wire.messages.specs import ActorSpec
@@ -68,6 +68,8 @@ class ActorStarts(Part):
         """Actors with a postponed grant that wait for the end of their restart delay."""
         self._paused: dict[bytes, float] = {}
         """Actors without a lease, and the times when they may request one."""
+        self._declined: list[LeaseNumber] = []
+        """Leases that `tick` returns. The next actor may decline them too, so returning them at once would recurse."""
 
     def add(self, actor: bytes, job: JobNumber, spec: ActorSpec) -> None:
         """Add an actor. It starts after `demand`."""
@@ -143,7 +145,8 @@ class ActorStarts(Part):
         if self._must_wait_for_tasks(actor):
             # The scheduler does not see tasks that wait in a worker, until their lease is revoked for this actor.
             self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
-            self._step(events.LeaseReturned(grant.lease))
+            self._declined.append(grant.lease)
+            self._wake_at(self._now())
             self._demand_later(actor, WAIT_FOR_TASKS_S)
             return True
         start_time = self.backoff.start_time(actor)
@@ -171,7 +174,9 @@ class ActorStarts(Part):
             self._step(events.LeaseReturned(grant.lease))
 
     def tick(self, now: float) -> None:
-        """Start the actors whose restart delay has ended."""
+        """Return the declined leases, and start the actors whose delay has ended."""
+        while self._declined:
+            self._step(events.LeaseReturned(self._declined.pop()))
         for actor in [actor for actor in self._delayed if now >= self.backoff.start_time(actor)]:
             self.start_postponed(actor)
         for actor in [actor for actor, end in self._paused.items() if now >= end]:

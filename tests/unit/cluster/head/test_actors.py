@@ -8,7 +8,7 @@ from rustray._base.errors import ActorAlreadyExistsError, ActorNotFoundError, In
 from rustray._base.wire.messages import client_node, node_head
 from rustray._base.wire.messages.queries import FindActor, ListActors
 from rustray._cluster.head.actors import UNKNOWN_FOR_S
-from rustray._cluster.scheduler.events import Revoke
+from rustray._cluster.scheduler.events import LeaseBlocked, Revoke
 from tests.support.head import DRIVER, HANDLE, OTHER, PACKED, Bench, dead_causes, to_clients
 
 KEY = b"k" * 16
@@ -142,6 +142,7 @@ def test_an_actor_leaves_the_last_slot_to_a_task_that_comes_back_from_a_worker(b
     assert bench.ops() == [Revoke]
 
     bench.send(node_head.LeaseReturned(lease))  # the task has not started, so the demand remains
+    bench.head.tick()
     (grant,) = bench.received()
     assert isinstance(grant, node_head.Grant)
 
@@ -157,6 +158,27 @@ def test_an_actor_takes_a_free_cpu_while_tasks_wait_for_a_gpu() -> None:
     assert len(request_leases(bench, 3, CPU=1.0, GPU=1.0)) == 1
     bench.create(resources={"CPU": 1.0})
     assert bench.ops() == [node_head.StartActor]
+
+
+def test_an_actor_starts_for_a_task_that_keeps_the_gpu_from_waiting_tasks() -> None:
+    bench = Bench(n1={"CPU": 2.0, "GPU": 1.0})
+    (lease,) = request_leases(bench, 2, CPU=2.0, GPU=1.0)
+    actor = bench.create(resources={"CPU": 1.0})
+    bench.send(LeaseBlocked(lease))
+    bench.now += 1
+    bench.head.tick()
+    bench.up(actor, 2000)
+
+
+def test_hundreds_of_queued_actors_leave_the_last_slot_to_a_task() -> None:
+    bench = Bench(n1={"CPU": 1.0})
+    actor, lease = bench.alive(resources={"CPU": 1.0})
+    for _ in range(400):
+        bench.create(resources={"CPU": 1.0})
+    assert request_leases(bench, 1, CPU=1.0) == []
+    bench.exited(actor, lease)
+    bench.head.tick()
+    assert node_head.Grant in bench.ops()
 
 
 def test_an_infeasible_actor_fails_at_once(bench: Bench) -> None:
