@@ -11,6 +11,8 @@ from typing import Any
 
 import rustray
 from rustray._runtime.client import imports
+from rustray._runtime.client.session import auto_init
+from rustray.experimental.queries import ListWorkers
 from tests.support import WAIT_S, eventually
 
 os.environ["RUSTRAY_WARM_WORKERS"] = "+" + ",".join(
@@ -37,6 +39,19 @@ def install(in_workers_only: bool = False, **sources: str) -> None:
 def in_new_worker(function: Callable[..., Any], *arguments: object, **options: Any) -> Any:
     """Run a task whose worker ends after it."""
     return rustray.get(rustray.remote(max_calls=1, **options)(function).remote(*arguments))
+
+
+def in_later_worker(function: Callable[[], Any]) -> Any:
+    """Return the first result from a worker that the node starts after this call.
+
+    If a worker ends before its client has lowered the demand, the node replaces it at once. `in_new_worker` may get
+    that replacement, which keeps the modules that it was forked with.
+    """
+    earlier = {row["worker"] for row in auto_init().requests.query(ListWorkers())}
+    while True:
+        worker, result = in_new_worker(lambda: (auto_init().link.client, function()))
+        if worker not in earlier:
+            return result
 
 
 def preloaded(*names: str, **options: Any) -> list[str]:

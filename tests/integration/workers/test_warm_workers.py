@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.linux, pytest.mark.timeout(10 * WAIT_S)]
 START = """
 import os, sys, rustray
 from tests.support import eventually
-from tests.support.warm import SITE, in_new_worker, install, preloaded, wait_until_preloaded
+from tests.support.warm import SITE, in_later_worker, in_new_worker, install, preloaded, wait_until_preloaded
 """
 Run = Callable[[str], str]
 
@@ -142,7 +142,7 @@ def test_upgraded_and_shadowed_packages_are_not_stale(run: Run) -> None:
 
         wait_until_preloaded("optional")
         install(library="VERSION = 20")
-        assert in_new_worker(versions) == (20, False)
+        assert in_later_worker(versions) == (20, False)
         wait_until_preloaded("optional")
         rustray.get(rustray.remote(lambda: 1).remote())  # leaves an idle warm worker
         install(extra="")
@@ -152,7 +152,7 @@ def test_upgraded_and_shadowed_packages_are_not_stale(run: Run) -> None:
         open("sent/library.py", "w").write("VERSION = 'sent'")
         assert in_new_worker(versions, runtime_env={"py_modules": ["sent/library.py"]}) == ("sent", True)
         open("library.py", "w").write("VERSION = 'own'")
-        assert in_new_worker(versions) == ("own", True)
+        assert in_later_worker(versions) == ("own", True)
         os.remove("library.py")
         install(last="")
         import last
