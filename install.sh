@@ -235,7 +235,8 @@ case "$*" in
         add_servers
         failed=0
         # The soak tests have a time limit of 3,600 s.
-        run_tests --need-packages -o faulthandler_timeout=3660 || failed=$?
+        run_tests --need-packages -m "not serial" -o faulthandler_timeout=3660 || failed=$?
+        "$venv/bin/python" -m pytest --need-packages -m serial || failed=$?
         "$venv/bin/python" -m tests.dask_types || failed=$?
         "$venv/bin/python" -m pytest "${in_parallel[@]}" -p tests.support.jumping_clock -m "not slow" tests/unit || failed=$?
         # pytest runs the following tests only if their folders are named. Those of Slurm mostly wait for time limits.

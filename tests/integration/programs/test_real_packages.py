@@ -14,7 +14,8 @@ import pytest
 from tests.support import run_program
 from tests.support.real_packages import PROGRAMS
 
-QUICK = {"dateutil", "jinja2"}
+MARKS = {"dateutil": [], "jinja2": [], "sympy": [pytest.mark.slow, pytest.mark.serial]}
+"""The other packages are `slow`. The program for SymPy needs almost a minute of CPU time."""
 EDITABLE = {"lark": "flat", "networkx": "flat", "requests": "src", "tomlkit": "strict"}
 """For these layouts, `pip install -e` adds a finder, an entry of `sys.path`, and a tree of links."""
 IMPORTED_FIRST = {"attr", "bs4", "mpmath", "pygments", "sympy", "toolz", "yaml"}
@@ -84,7 +85,7 @@ def install_editable(source: Path, layout: str, top: Path) -> Path:
 
 
 @pytest.mark.parametrize(
-    "package", [pytest.param(name, marks=() if name in QUICK else pytest.mark.slow) for name in PROGRAMS]
+    "package", [pytest.param(name, marks=MARKS.get(name, pytest.mark.slow)) for name in PROGRAMS]
 )
 def test_a_local_package_gives_the_values_of_a_loop(
     package: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
