@@ -35,6 +35,7 @@ def cluster(lab: Lab) -> Iterator[Cluster]:
     cluster.stop()
 
 
+@pytest.mark.serial
 def test_a_later_view_shows_the_failed_run_and_restarts_dead_heads(
     lab: Lab, page: Page, cluster: Cluster
 ) -> None:

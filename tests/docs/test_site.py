@@ -90,6 +90,7 @@ def build(project: Path, site: Path) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.serial
 def test_the_site_shows_each_public_name_and_loads_nothing_from_other_servers(
     tmp_path: Path, public: dict[str, object]
 ) -> None:

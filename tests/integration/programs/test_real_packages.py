@@ -15,7 +15,8 @@ from tests.support import run_program
 from tests.support.real_packages import PROGRAMS
 
 MARKS = {"dateutil": [], "jinja2": [], "sympy": [pytest.mark.slow, pytest.mark.serial]}
-"""The other packages are `slow`. The program for SymPy needs almost a minute of CPU time."""
+"""The other packages are `slow`. Each test with SymPy needs about a minute of CPU time."""
+PACKAGES = [pytest.param(name, marks=MARKS.get(name, pytest.mark.slow)) for name in PROGRAMS]
 EDITABLE = {"lark": "flat", "networkx": "flat", "requests": "src", "tomlkit": "strict"}
 """For these layouts, `pip install -e` adds a finder, an entry of `sys.path`, and a tree of links."""
 IMPORTED_FIRST = {"attr", "bs4", "mpmath", "pygments", "sympy", "toolz", "yaml"}
@@ -84,9 +85,7 @@ def install_editable(source: Path, layout: str, top: Path) -> Path:
     return python
 
 
-@pytest.mark.parametrize(
-    "package", [pytest.param(name, marks=MARKS.get(name, pytest.mark.slow)) for name in PROGRAMS]
-)
+@pytest.mark.parametrize("package", PACKAGES)
 def test_a_local_package_gives_the_values_of_a_loop(
     package: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -109,7 +108,7 @@ def test_a_local_package_gives_the_values_of_a_loop(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("package", PROGRAMS)
+@pytest.mark.parametrize("package", PACKAGES)
 def test_the_cache_hits_after_a_local_call_or_its_message_says_how(
     package: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
