@@ -71,6 +71,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   All values are medians.
 - The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
   [delays each process of Ray](../findings/ray-starts-slowly-beside-jupyter-server.sh).
+- The environment does not have PyArrow, so pandas keeps each string as a Python object. With PyArrow, the 300 tasks
+  that read a DataFrame took 0.3 s instead of 8.5 s, in a separate run of three pairs.
 - "joblib" is its default backend, loky. For the look-ups, it has `batch_size=100`, which is faster than its default.
   `Pool` is `multiprocessing.Pool` with forks, in a script.
 - [shapes.py](shapes.py) has the maps. `Pool` has started before the clock runs, and has inherited the global data. Rows
