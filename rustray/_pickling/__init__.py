@@ -1,5 +1,5 @@
-"""How values and code become bytes. This group builds on `_base`.
+"""How values and code become bytes. This group builds on `_integrations`.
 
 - `serialization`: pickles values, functions and classes, with the variables that they read.
-- `integrations`: the reducers, settings and patches for other libraries, one file for each.
+- `integrations`: the former name of `_integrations`, for values that earlier versions have stored.
 """

@@ -4,6 +4,7 @@
 - `client`: tasks, leases, objects and actors, as their owner sees them.
 - `worker`: runs tasks and hosts actors.
 - `maps`, `cache`: `rustray.map`, and the keys of its cache and resume.
+- `cells`: the cell server of a notebook, and the worker's side of `%%remote`.
 - `pools`: what `Pool`, `Executor` and the joblib backend share.
 - `workspaces`: processes that keep their variables.
 - `project`: syncs modules and files to other machines.

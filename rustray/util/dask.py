@@ -28,7 +28,7 @@ from dask.utils import key_split
 
 from rustray._base.advice import advise
 from rustray._base.errors import UnsupportedError
-from rustray._pickling.integrations.dask import Annotations, ChangingWindow, separate_writes
+from rustray._integrations.dask import Annotations, ChangingWindow, separate_writes
 from rustray._runtime.api import core
 from rustray._runtime.api.functions import RemoteFunction
 from rustray._runtime.client.capacity import max_cpus

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from rustray._base.model.options import ActorOptions, TaskOptions
-from rustray._pickling.integrations.settings import call_settings
+from rustray._integrations.settings import call_settings
 from rustray._runtime.client.session import is_connected
 from rustray._runtime.pools.batches import BatchedMap
 from rustray._runtime.pools.call_queue import CallQueue

@@ -33,7 +33,7 @@ from joblib.parallel import (
 )
 
 from rustray._base.system.modules import imported
-from rustray._pickling.integrations.settings import call_settings
+from rustray._integrations.settings import call_settings
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.api.core import get, put
 from rustray._runtime.client.capacity import max_cpus

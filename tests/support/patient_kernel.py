@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import rustray
+from rustray._runtime.cells import cell_client, map_owner
 from rustray._runtime.client import cancellation
 from rustray._runtime.client.session import current
-from rustray._ui.notebook import cell_client, commands, map_owner, workspace_completion
+from rustray._ui.notebook import commands, workspace_completion
 from tests.support import WAIT_S, Gate
 
 

@@ -11,7 +11,7 @@ import grimp
 import pytest
 
 import rustray
-from rustray._pickling.integrations import registry
+from rustray._integrations import registry
 
 PACKAGE = Path(__file__).resolve().parents[2] / "rustray"
 
@@ -28,7 +28,8 @@ BY_NAME = {
     ],
     "rustray": [f"rustray.{name}" for name in rustray._LOADED_ON_USE],
     "rustray.stable": [],  # only an unpickler causes its imports, as for any other name in a pickle
-    "rustray._pickling.integrations.registry": [
+    "rustray._pickling.integrations": [],  # the same
+    "rustray._integrations.registry": [
         registry.integration_name(name)
         for name in (
             *registry.WITH_REDUCERS,

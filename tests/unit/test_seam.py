@@ -51,7 +51,7 @@ WORKER = """
 import pickle, sys
 
 sys.modules.update(dict.fromkeys(("msgspec", "setproctitle", "pathspec", "platformdirs", "psutil", "grpc", "xxhash")))
-import rustray._ui.notebook.worker_cell, rustray._runtime.worker.coroutines
+import rustray._runtime.cells.worker_cell, rustray._runtime.worker.coroutines
 from rustray._runtime.engines.worker import run_task
 
 class Engine:

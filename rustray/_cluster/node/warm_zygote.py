@@ -41,8 +41,8 @@ from rustray._base.system.processes import held_resources, private_memory, set_p
 from rustray._base.wire.frames import Connection, ConnectionClosed
 from rustray._base.wire.messages.node_zygote import Fork, Imported, Importing, NodeToZygote, Preload
 from rustray._cluster.node import zygote
-from rustray._pickling.integrations.random_seeds import renew_after_fork
-from rustray._pickling.integrations.settings.task_settings import task_settings
+from rustray._integrations.random_seeds import renew_after_fork
+from rustray._integrations.settings.task_settings import task_settings
 from rustray._pickling.serialization.modules import has_packages, is_installed
 from rustray._runtime.client.process_context import Changes, ProcessContext, working_directory
 from rustray._runtime.worker import process

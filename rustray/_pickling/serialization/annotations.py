@@ -22,8 +22,8 @@ from collections.abc import Callable, Iterable, Mapping
 from keyword import iskeyword
 from typing import Any, NamedTuple
 
-from rustray._pickling.integrations import Reduced, Reducer
-from rustray._pickling.integrations.cloudpickle import SUBMODULES, identity_of, is_importable, track
+from rustray._integrations import Reduced, Reducer
+from rustray._integrations.cloudpickle import SUBMODULES, identity_of, is_importable, track
 from rustray.stable import stable_name
 
 if sys.version_info >= (3, 14):

@@ -19,8 +19,8 @@ from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
+from rustray._integrations import class_name
+from rustray._integrations.cloudpickle import is_pickled_by_name
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.classes import is_pickled_by_value
 from rustray._pickling.serialization.global_names import (

@@ -17,9 +17,9 @@ from typing import Any, TypeGuard
 
 from rustray._base.model.atoms import ATOMS
 from rustray._base.system.files import file_version
-from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.functools import MEMOISED
-from rustray._pickling.integrations.random_numbers import is_generator, state_of
+from rustray._integrations import class_name
+from rustray._integrations.functools import MEMOISED
+from rustray._integrations.random_numbers import is_generator, state_of
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import ABSENT, Bindings, Variable, is_code
 from rustray._pickling.serialization.hashing import fast_hash

@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Any
 
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
+from rustray._integrations.cloudpickle import is_pickled_by_name
 from rustray._pickling.serialization.annotations import CLASS_ANNOTATIONS, identify_annotations
 from rustray._pickling.serialization.global_names import global_names, with_inner
 

@@ -30,8 +30,8 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from rustray._pickling.integrations import Reduced
-from rustray._pickling.integrations.cloudpickle import (
+from rustray._integrations import Reduced
+from rustray._integrations.cloudpickle import (
     by_identity,
     class_arguments,
     class_attributes,
@@ -41,7 +41,7 @@ from rustray._pickling.integrations.cloudpickle import (
     set_class_attributes,
     track,
 )
-from rustray._pickling.integrations.registry import check_class, integration
+from rustray._integrations.registry import check_class, integration
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.annotations import add_class_annotations
 from rustray._pickling.serialization.class_states import (

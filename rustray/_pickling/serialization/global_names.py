@@ -22,7 +22,7 @@ from types import CodeType, FunctionType
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
-from rustray._pickling.integrations.cloudpickle import names_in_instructions
+from rustray._integrations.cloudpickle import names_in_instructions
 
 MAX_TEXT = 10_000
 """Texts with more characters are not searched for names."""

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable
 from types import ModuleType
 
-from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
+from rustray._integrations.cloudpickle import is_pickled_by_name
 from rustray.stable import stable_name
 
 _MIN_LIMIT = 1000

@@ -23,7 +23,7 @@ import cloudpickle
 from rustray._base.errors import sources
 from rustray._base.system.files import file_version
 from rustray._base.system.modules import is_importing
-from rustray._pickling.integrations.cloudpickle import is_pickled_by_name
+from rustray._integrations.cloudpickle import is_pickled_by_name
 
 DISPATCHER = functools.singledispatch(lambda _value: None).__code__  # type: ignore[attr-defined]
 """The code of all functions that `functools.singledispatch` makes."""

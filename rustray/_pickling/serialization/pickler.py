@@ -24,8 +24,8 @@ import cloudpickle
 
 from rustray._base.errors.exception_state import create_exception, read_state
 from rustray._base.errors.file_names import cell_names, short_file
-from rustray._pickling.integrations import Reduced, Reducer, class_name, pickles_like, set_attributes
-from rustray._pickling.integrations.cloudpickle import (
+from rustray._integrations import Reduced, Reducer, class_name, pickles_like, set_attributes
+from rustray._integrations.cloudpickle import (
     REDUCERS,
     function_slots,
     identity_of,
@@ -34,8 +34,8 @@ from rustray._pickling.integrations.cloudpickle import (
     reduce_function,
     with_cells,
 )
-from rustray._pickling.integrations.functools import MEMOISED
-from rustray._pickling.integrations.registry import find_reducer, integration
+from rustray._integrations.functools import MEMOISED
+from rustray._integrations.registry import find_reducer, integration
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.annotations import (
     LAZY_REDUCERS,
@@ -133,12 +133,12 @@ def _reduce_method(method: MethodType) -> Reduced:
     return MethodType, (method.__func__, method.__self__)
 
 
-_SHELLS = ("ipykernel.", "IPython.", "rustray._pickling.integrations.ipython")
+_SHELLS = ("ipykernel.", "IPython.", "rustray._integrations.ipython")
 
 
 @stable_name("shell_getter")
 def _shell_of_receiver() -> object:
-    from rustray._pickling.integrations.worker_setup import get_ipython
+    from rustray._integrations.worker_setup import get_ipython
 
     return get_ipython
 

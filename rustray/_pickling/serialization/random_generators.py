@@ -12,8 +12,8 @@ from contextvars import ContextVar
 from types import ModuleType
 
 from rustray._base.system.modules import imported
-from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.random_numbers import is_generator
+from rustray._integrations import class_name
+from rustray._integrations.random_numbers import is_generator
 from rustray.stable import stable_name
 
 GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {

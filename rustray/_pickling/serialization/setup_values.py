@@ -9,7 +9,7 @@ import contextlib
 from collections.abc import Iterator, Mapping
 
 from rustray._base.errors import DeserializationError
-from rustray._pickling.integrations import Reduced
+from rustray._integrations import Reduced
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.pickler import can_be_pickled
 

@@ -17,7 +17,7 @@ from rustray._base.errors import SerializationError
 from rustray._base.errors.short_values import short
 from rustray._base.errors.task_error import without_rustray
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling.integrations import NotSendable
+from rustray._integrations import NotSendable
 from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.pickler import dumps

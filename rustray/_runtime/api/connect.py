@@ -26,9 +26,9 @@ from rustray._base.wire.messages.queries import ReadLine, StopReading
 from rustray._base.wire.messages.specs import JobOptions, JobSpec
 from rustray._cluster.deploy import discovery, processes, registry
 from rustray._cluster.deploy.registry import socket_path
+from rustray._integrations.ipykernel import kernel_shell
+from rustray._integrations.logging import LoggingConfig
 from rustray._pickling import serialization
-from rustray._pickling.integrations.ipykernel import kernel_shell
-from rustray._pickling.integrations.logging import LoggingConfig
 from rustray._runtime.api import debug, engine_addresses
 from rustray._runtime.api.functions import driver_environment
 from rustray._runtime.api.setup import use_hook

@@ -20,7 +20,7 @@ from rustray._base.system.processes import file_system_view, variables_at_start
 from rustray._base.wire.builds import INSTALLATION
 from rustray._base.wire.messages.specs import Environment, JobSpec
 from rustray._base.wire.security import TOKEN_VARIABLE
-from rustray._pickling.integrations.settings import call_settings
+from rustray._integrations.settings import call_settings
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client import process_context

@@ -18,7 +18,7 @@ from rustray._runtime.client.session import Session, serialize_with_objects
 
 MAX_INLINE = 4 << 10
 """The largest pickled value that the heads store themselves, in bytes. Larger values are in the object store."""
-_MEMORY_MAP = b"rustray._pickling.integrations.numpy_memmap"
+_MEMORY_MAP = b"rustray._integrations.numpy_memmap"
 """The module that a pickle names if it contains a place in a file instead of the values."""
 
 

@@ -6,7 +6,7 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.console.output import output_of
 from rustray._runtime.console.profiles import Profile

@@ -14,7 +14,7 @@ from rustray._base.errors.error_packing import read_summary
 from rustray._base.model.option_checks import type_text
 from rustray._base.text import duration, pace_left, rate_text, short_duration, time_left
 from rustray._base.wire.messages.queries import ExpectedRunTimes
-from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.api.core import wait
 from rustray._runtime.client.inputs import input_of
 from rustray._runtime.client.objects import ObjectRef, error_of, is_ready, task_of

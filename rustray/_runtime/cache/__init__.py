@@ -29,7 +29,7 @@ STARTED = time.time()
 LIVE_VALUES = {
     "_load_ref": "an ObjectRef",
     "_load_handle": "an actor handle",
-    "rustray._pickling.integrations.numpy_memmap": "a writable memory map",
+    "rustray._integrations.numpy_memmap": "a writable memory map",
 }
 """Values whose pickles do not contain their state, by the function that restores them or by its module."""
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from rustray._base import patches
 from rustray._base.system.files import is_virtual
-from rustray._pickling.integrations.file_events import report_file_events
+from rustray._integrations.file_events import report_file_events
 from rustray._runtime.cache.names import words
 from rustray._runtime.cache.stamps import MATCHING, Use
 
@@ -53,7 +53,7 @@ _STANDARD = os.path.dirname(os.__file__) + os.sep
 _IMPORT_SYSTEM = importlib.__import__.__globals__
 _READERS_OF_CODE = frozenset({"inspect", "traceback", "warnings", "_py_warnings", "zipimport"})
 _CALLERS_OF_USER_CODE = (
-    "rustray._pickling.integrations.",
+    "rustray._integrations.",
     f"{__package__}.loading",
     "rustray._runtime.maps.",
     "rustray._runtime.worker.time_limits",

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from rustray._base import runtime_env
 from rustray._base.model.atoms import NUMBERS
 from rustray._base.model.options import TaskOptions
-from rustray._pickling.integrations import Settings, class_name
+from rustray._integrations import Settings, class_name
 from rustray._runtime.cache.comparison import (
     MAPPED,
     NOTHING,

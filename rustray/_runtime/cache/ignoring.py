@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from rustray._base.errors import OptionError
 from rustray._base.model.option_checks import suggestion
-from rustray._pickling.integrations.settings.cell_settings import setting_names
+from rustray._integrations.settings.cell_settings import setting_names
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import ABSENT, is_code
 from rustray._pickling.serialization.local import dependencies

@@ -14,7 +14,7 @@ from hashlib import sha256
 from importlib.machinery import ModuleSpec
 from types import CodeType
 
-from rustray._pickling.integrations.autoreload import last_seen_source
+from rustray._integrations.autoreload import last_seen_source
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.class_states import method_code
 from rustray._pickling.serialization.local import baseline

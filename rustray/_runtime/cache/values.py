@@ -30,8 +30,8 @@ from weakref import WeakKeyDictionary
 from rustray._base.model.atoms import ATOMS
 from rustray._base.system.files import file_version, is_open_for_writing
 from rustray._base.system.modules import imported
-from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.registry import integration
+from rustray._integrations import class_name
+from rustray._integrations.registry import integration
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.local import memory_maps
 from rustray._pickling.serialization.local.nodes import dict_of, layout_of

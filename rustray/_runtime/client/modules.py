@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 
 from rustray._base.system.files import module_path
-from rustray._pickling.integrations.cython import magic_folders
+from rustray._integrations.cython import magic_folders
 
 
 class ModuleChanges:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from rustray._base.advice import advise
-from rustray._pickling.integrations.ipykernel import kernel_shell
-from rustray._pickling.integrations.jupyter_sessions import open_notebooks
+from rustray._integrations.ipykernel import kernel_shell
+from rustray._integrations.jupyter_sessions import open_notebooks
 from rustray._storage.durable import notebooks
 from rustray._storage.durable.notebooks import NotebookRecord
 

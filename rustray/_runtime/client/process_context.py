@@ -17,7 +17,7 @@ from collections.abc import Callable
 from rustray._base import patches
 from rustray._base.wire.messages.specs import Changes as Changes
 from rustray._base.wire.security import TOKEN_VARIABLE
-from rustray._pickling.integrations.file_events import inherit_support
+from rustray._integrations.file_events import inherit_support
 
 revision = 0
 """Increases whenever the directory or a variable of this process may have changed."""

@@ -11,8 +11,8 @@ from rustray._base.model.options import ActorOptions, TaskOptions
 from rustray._base.model.strategies import PlacementGroupSchedulingStrategy, constraint_of
 from rustray._base.system.files import module_path
 from rustray._base.wire.messages.specs import ClassSpec, InGroup, PlacingSpec
+from rustray._integrations.settings import call_settings
 from rustray._pickling import serialization
-from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.modules import installation_state
 from rustray._runtime.client import process_context
 from rustray._runtime.client.functions import Code

@@ -20,9 +20,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from rustray._base.errors import RuntimeEnvSetupError
+from rustray._integrations.settings import cell_settings
+from rustray._integrations.settings.task_settings import task_settings
 from rustray._pickling import serialization
-from rustray._pickling.integrations.settings import cell_settings
-from rustray._pickling.integrations.settings.task_settings import task_settings
 from rustray._pickling.serialization import Packed, copies, setup_values
 from rustray._pickling.serialization.local import layers
 from rustray._pickling.serialization.pickler import OnArrival

@@ -21,10 +21,10 @@ from typing import Any, NamedTuple, Protocol
 from weakref import WeakSet, ref
 
 from rustray._base.advice import advise
+from rustray._integrations.logging import LoggerSettings, read_loggers, use_loggers
+from rustray._integrations.random_numbers import Seed, start_stream, take_seed
+from rustray._integrations.settings.cell_settings import with_own_changes
 from rustray._pickling import serialization
-from rustray._pickling.integrations.logging import LoggerSettings, read_loggers, use_loggers
-from rustray._pickling.integrations.random_numbers import Seed, start_stream, take_seed
-from rustray._pickling.integrations.settings.cell_settings import with_own_changes
 from rustray._pickling.serialization import Packed, copies, snapshot
 from rustray._pickling.serialization.changes import NarrowWatch, Watch
 from rustray._pickling.serialization.copies import Copy

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from rustray._base.errors import SessionError
 from rustray._base.model.ids import is_internal_code
 from rustray._base.wire.messages.tasks import Notice, Printed
-from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray._runtime.client.notebook_identity import this_notebook
 from rustray._runtime.client.records import Task

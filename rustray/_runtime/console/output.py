@@ -23,7 +23,7 @@ from rustray._base.wire.messages.tasks import (
     Samples,
     size_of,
 )
-from rustray._pickling.integrations.logging import handle_record
+from rustray._integrations.logging import handle_record
 from rustray._runtime.client.records import Sink, Task
 from rustray._runtime.console import bars
 from rustray._runtime.console.transcript import STREAMS, UNENDED, Shown, Transcript, counted, source_of

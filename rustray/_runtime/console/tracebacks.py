@@ -45,7 +45,7 @@ def install() -> None:
     # A handler of the user has precedence.
     if shell is not None and getattr(shell, "custom_exceptions", None) == ():
         shell.set_custom_exc((KeyboardInterrupt, *_RAISED), _show)
-        from rustray._pickling.integrations.ipython import show_notes
+        from rustray._integrations.ipython import show_notes
 
         show_notes(shell.InteractiveTB)
 

@@ -24,7 +24,7 @@ from distributed.worker_state_machine import SecedeEvent
 from rustray._base import errors
 from rustray._base.runtime_env.versions import installed
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
-from rustray._pickling.integrations import dask_random
+from rustray._integrations import dask_random
 from rustray._runtime.engines import dask_programs, dask_values, package, unsupported
 from rustray._runtime.engines.dask_graphs import COLLECT_S, GraphSender
 from rustray._runtime.engines.dask_values import DaskValue

@@ -22,8 +22,8 @@ from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env.variables import OF_MACHINE, for_other_machines
 from rustray._base.system.processes import variables_at_start
 from rustray._base.wire.messages.specs import Changes, ClassSpec
-from rustray._pickling.integrations.settings import call_settings
-from rustray._pickling.integrations.settings.task_settings import task_settings
+from rustray._integrations.settings import call_settings
+from rustray._integrations.settings.task_settings import task_settings
 from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client.process_context import folder_number, working_directory
 from rustray._runtime.engines.records import Environment

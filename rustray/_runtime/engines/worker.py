@@ -25,9 +25,9 @@ from rustray._base.wire.clock_file import ClockFile
 from rustray._base.wire.messages.queries import ReadLine
 from rustray._base.wire.messages.specs import Position
 from rustray._base.wire.messages.tasks import Failure, InStore, TaskAnswer
+from rustray._integrations import host
+from rustray._integrations.logging import save_loggers
 from rustray._pickling import serialization
-from rustray._pickling.integrations import host
-from rustray._pickling.integrations.logging import save_loggers
 from rustray._pickling.serialization import copies
 from rustray._pickling.serialization.local import importer, layers
 from rustray._pickling.serialization.local.turns import Turn

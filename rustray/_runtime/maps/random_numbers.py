@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from rustray._pickling.integrations.random_numbers import (
+from rustray._integrations.random_numbers import (
     Seed,
     dump_state,
     load_state,

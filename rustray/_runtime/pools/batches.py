@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 from rustray._base.errors import SessionError, TaskCancelledError
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.wire.messages.tasks import Notice, Stall
-from rustray._pickling.integrations.settings import call_settings
+from rustray._integrations.settings import call_settings
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.console.output import output_of

@@ -14,7 +14,7 @@ from time import perf_counter, thread_time
 from typing import Any, NamedTuple
 
 from rustray._base.errors import DeserializationError
-from rustray._pickling.integrations.multiprocessing import name_process
+from rustray._integrations.multiprocessing import name_process
 from rustray._pickling.serialization import Packed
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.namespaces import Receiver

@@ -16,9 +16,9 @@ from weakref import WeakValueDictionary
 from rustray._base.errors import SerializationError
 from rustray._base.model.options import TaskOptions
 from rustray._base.system.modules import imported
+from rustray._integrations.registry import integration
+from rustray._integrations.settings import call_settings
 from rustray._pickling import serialization
-from rustray._pickling.integrations.registry import integration
-from rustray._pickling.integrations.settings import call_settings
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.hooks import noted_code
 from rustray._pickling.serialization.namespaces import SharingPickler

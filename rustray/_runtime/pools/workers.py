@@ -14,7 +14,7 @@ from typing import Any
 
 from rustray._base import errors
 from rustray._base.model.options import TaskOptions
-from rustray._pickling.integrations.settings import call_settings
+from rustray._integrations.settings import call_settings
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.api.core import cancel, get, kill, remote
 from rustray._runtime.client.objects import ObjectRef

@@ -16,7 +16,7 @@ from weakref import WeakSet
 
 from rustray._base.system.files import count_descriptors, is_writable, open_files
 from rustray._base.system.modules import imported
-from rustray._pickling.integrations import class_name
+from rustray._integrations import class_name
 from rustray._pickling.serialization import copies
 from rustray._pickling.serialization.bindings import ABSENT
 from rustray._pickling.serialization.changes import is_constant

@@ -21,7 +21,7 @@ from rustray._base import patches
 from rustray._base.system.files import path_of, unbuffer_c_output
 from rustray._base.system.modules import imported
 from rustray._base.wire.messages.tasks import Logged, Notice, Printed
-from rustray._pickling.integrations import worker_setup
+from rustray._integrations import worker_setup
 from rustray._runtime.client.records import OutputChannel, Running, Task
 from rustray._runtime.console.transcript import UNENDED, RateLimit, counted
 from rustray._runtime.worker import displays
@@ -299,7 +299,7 @@ class TaskOutput:
         task.channel.flush()
 
     def show_figures(self, task: Running) -> None:
-        plots = imported("rustray._pickling.integrations.matplotlib_backend")
+        plots = imported("rustray._integrations.matplotlib_backend")
         if plots is None:
             return  # the task has not used matplotlib
         try:
@@ -311,7 +311,7 @@ class TaskOutput:
         if self._had_displays:  # otherwise the lock is not needed
             self._send_updates()
         self._send_log(task)
-        if "rustray._pickling.integrations.matplotlib_backend" in sys.modules:
+        if "rustray._integrations.matplotlib_backend" in sys.modules:
             self.show_figures(task)
         out, err = self._streams
         if out.tasks or err.tasks:

@@ -20,9 +20,9 @@ from typing import NamedTuple
 from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env import PreparedEnv, forget_shown_warnings
-from rustray._pickling.integrations.asyncio import forget_closed_loop
-from rustray._pickling.integrations.random_seeds import RandomSeeds
-from rustray._pickling.integrations.settings.task_settings import task_settings
+from rustray._integrations.asyncio import forget_closed_loop
+from rustray._integrations.random_seeds import RandomSeeds
+from rustray._integrations.settings.task_settings import task_settings
 from rustray._runtime.client import process_context
 from rustray._runtime.client.process_context import Changes, ProcessContext, counted, working_directory
 from rustray._runtime.client.setup_steps import worker_steps

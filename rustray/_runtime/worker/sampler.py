@@ -24,7 +24,7 @@ from rustray._base.errors.sources import as_imported
 from rustray._base.errors.task_error import Frame, is_own_file, is_rustray_file, is_standard_file
 from rustray._base.model.ids import is_internal_code
 from rustray._base.wire.messages.tasks import Samples
-from rustray._pickling.integrations.py_spy import Recording, Stack
+from rustray._integrations.py_spy import Recording, Stack
 from rustray._runtime.client.records import DEBUGGER, Running
 from rustray._runtime.worker.time_limits import frame_of
 

@@ -18,10 +18,10 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from rustray import kv
+from rustray._integrations.settings.cell_settings import keeping_changes
+from rustray._integrations.settings.task_settings import task_settings
+from rustray._integrations.torch_store import listen_on_loopback
 from rustray._pickling import serialization
-from rustray._pickling.integrations.settings.cell_settings import keeping_changes
-from rustray._pickling.integrations.settings.task_settings import task_settings
-from rustray._pickling.integrations.torch_store import listen_on_loopback
 from rustray._pickling.serialization import Packed, modules
 from rustray._pickling.serialization.copies import keep_changes, workspace_globals
 from rustray._pickling.serialization.global_names import global_names

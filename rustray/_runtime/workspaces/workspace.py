@@ -35,8 +35,8 @@ from rustray._base.model.strategies import PlacementGroupSchedulingStrategy
 from rustray._base.text import amounts, close_text
 from rustray._base.text.launches import too_large_text
 from rustray._base.wire.messages.queries import FindGroup, ListGroups, ListLaunches, ListNodes
-from rustray._pickling.integrations.cython import magic_folders
-from rustray._pickling.integrations.settings.cell_settings import read_settings
+from rustray._integrations.cython import magic_folders
+from rustray._integrations.settings.cell_settings import read_settings
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.cache.fingerprints import Subject

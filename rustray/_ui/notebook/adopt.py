@@ -9,6 +9,7 @@ from rustray._base.errors import DurableStoreError, OptionError
 from rustray._base.model.ids import is_internal_code
 from rustray._cluster.deploy import discovery, registry
 from rustray._runtime.api.connect import is_initialized
+from rustray._runtime.cells.cell_client import known_clients
 from rustray._runtime.client.cancellation import unfinished_tasks
 from rustray._runtime.client.notebook_identity import notebook_id, take_id, this_notebook
 from rustray._runtime.client.session import Session, current
@@ -16,7 +17,6 @@ from rustray._runtime.maps.records import Status
 from rustray._runtime.workspaces import workspace
 from rustray._storage.durable import notebooks
 from rustray._ui.notebook import connect, ssh
-from rustray._ui.notebook.cell_client import known_clients
 
 
 def adopt(notebook: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterable, Iterator
 
-from rustray._ui.notebook.variables.records import Import
+from rustray._runtime.cells.variables.records import Import
 
 
 def top_level(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:

@@ -15,8 +15,17 @@ from rustray._base.errors import RustRayError
 from rustray._base.model.ids import CELL_SERVER_PREFIX
 from rustray._base.wire.messages.queries import ListActorNames
 from rustray._cluster.deploy.discovery import find_remaining_server
-from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.api import core
+from rustray._runtime.cells.cell_client import (
+    CellClient,
+    earlier_clients,
+    restoring_client,
+    result_of,
+)
+from rustray._runtime.cells.cell_records import CellState
+from rustray._runtime.cells.map_owner import ServerOwner, saved_runs_of
+from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
 from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id
 from rustray._runtime.client.program_identity import PROCESS_ID
 from rustray._runtime.maps.driver.card import MapCard
@@ -27,20 +36,11 @@ from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook import connect
 from rustray._ui.notebook.cell_card import CellCard
-from rustray._ui.notebook.cell_client import (
-    CellClient,
-    earlier_clients,
-    restoring_client,
-    result_of,
-)
-from rustray._ui.notebook.cell_records import CellState
 from rustray._ui.notebook.connect import notebook_session
-from rustray._ui.notebook.map_owner import ServerOwner, saved_runs_of
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import left_behind
-from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

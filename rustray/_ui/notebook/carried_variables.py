@@ -12,8 +12,8 @@ import re
 from collections.abc import Iterable, Iterator
 
 from rustray._base.errors import OptionError
+from rustray._runtime.cells.worker_cell import CARRIED
 from rustray._ui.notebook.cell_source import names_of, with_magic_code
-from rustray._ui.notebook.worker_cell import CARRIED
 
 _IS_NONE = re.compile(r"(?<![\w.])(\w+) is None")
 _LOOKED_UP = re.compile(r"'(\w+)' not in (?:globals|locals|vars|dir)\(\)")

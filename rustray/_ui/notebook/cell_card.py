@@ -11,6 +11,7 @@ from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.text import clock, short_duration, time_left
 from rustray._runtime.api import core
+from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.console.bars import laid_out
@@ -18,7 +19,6 @@ from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.records import Status
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook.variables.background import waiting_names
-from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
 
 CARD_S = 2.0
 """A cell without output for this many seconds gets a card. A card would disturb the output of other cells."""

@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING
 
 from rustray._base.errors import OptionError
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling.integrations.autoreload import autoreloaded
+from rustray._integrations.autoreload import autoreloaded
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.global_names import names_in_text
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
+from rustray._runtime.cells.variables.parts import parts_of
+from rustray._runtime.cells.variables.records import FORWARDED_NAME
+from rustray._runtime.cells.worker_cell import GLOBALS_NAME
+from rustray._runtime.cells.workspace_cell import AUTORELOAD_NAME
 from rustray._runtime.workspaces.workspace import Prepared
 from rustray._ui.notebook.cell_source import CellCode
 from rustray._ui.notebook.variables.arrival import NEAR_PARTS, user_variables
 from rustray._ui.notebook.variables.left_behind import left_behind
-from rustray._ui.notebook.variables.parts import parts_of
-from rustray._ui.notebook.variables.records import FORWARDED_NAME
-from rustray._ui.notebook.worker_cell import GLOBALS_NAME
-from rustray._ui.notebook.workspace_cell import AUTORELOAD_NAME
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

@@ -21,8 +21,8 @@ from types import CodeType
 from IPython.core.inputtransformer2 import TransformerManager
 
 from rustray._pickling.serialization.global_names import names_in_expression, names_in_text
+from rustray._runtime.cells.variables.records import Import, Targets
 from rustray._ui.notebook.assigned_names import deleted_names, edited_paths, imports, top_level
-from rustray._ui.notebook.variables.records import Import, Targets
 
 _LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
 """A call that finds variables by their names as texts."""

@@ -16,7 +16,7 @@ from rustray._base.text import counted
 from rustray._base.text.table import Table
 from rustray._base.wire.messages.queries import ListActorNames
 from rustray._cluster.deploy.cluster import Cluster
-from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorClass, ActorHandle
 from rustray._runtime.api.connect import is_initialized
@@ -27,6 +27,7 @@ from rustray._runtime.api.functions import RemoteFunction
 from rustray._runtime.api.named_values import alias, list_names
 from rustray._runtime.api.status import TIMELINE_FILE
 from rustray._runtime.api.status import timeline as write_timeline
+from rustray._runtime.cells.cell_client import known_clients
 from rustray._runtime.client.cancellation import unfinished_tasks
 from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id, this_notebook
 from rustray._runtime.client.objects import ObjectRef
@@ -38,7 +39,6 @@ from rustray._runtime.maps.records import Status
 from rustray._runtime.workspaces import workspace
 from rustray._storage.durable.notebooks import present_paths
 from rustray._ui import dashboard as live_panels
-from rustray._ui.notebook.cell_client import known_clients
 from rustray._ui.notebook.cell_inputs import refuse_left_behind
 from rustray._ui.notebook.connect import connected_cluster, has_own_cluster, notebook_session
 from rustray._ui.notebook.named_cells import CELLS

@@ -20,12 +20,13 @@ from rustray._base.wire.builds import changed_files
 from rustray._cluster.deploy import discovery, registry
 from rustray._cluster.deploy.cluster import Cluster, stop_on_server
 from rustray._cluster.deploy.registry import MAX_NAME
-from rustray._pickling.integrations.ipykernel import is_restarting, kernel_shell
-from rustray._pickling.integrations.jupyter_sessions import dashboard_path
+from rustray._integrations.ipykernel import is_restarting, kernel_shell
+from rustray._integrations.jupyter_sessions import dashboard_path
 from rustray._runtime.api import core, engine_addresses
 from rustray._runtime.api.connect import init as connect_process
 from rustray._runtime.api.connect import init_again, is_initialized
 from rustray._runtime.api.connect import shutdown as disconnect_process
+from rustray._runtime.cells.cell_client import grace_s
 from rustray._runtime.client.notebook_identity import kernel_connection_file, notebook_id, this_notebook
 from rustray._runtime.client.session import Session, auto_init, current, current_or_none, forbid_auto_init
 from rustray._ui.notebook import ssh
@@ -322,8 +323,3 @@ def name_of(notebook: str) -> str:
     path = PurePath(notebook)
     words = re.sub(r"[^a-z0-9]+", "-", path.stem.lower()) if path.suffix == ".ipynb" else ""
     return words.strip("-")[: MAX_NAME - 4].strip("-") or DEFAULT_NAME
-
-
-def grace_s() -> float:
-    """Return how long cells are kept without a kernel, in seconds."""
-    return max(1.0, config.KERNEL_GRACE_S.get())

@@ -19,6 +19,13 @@ from typing import TYPE_CHECKING, Any
 from rustray._base.errors import GetTimeoutError, RustRayError, TaskCancelledError
 from rustray._base.model.options import TaskOptions
 from rustray._runtime.api import core
+from rustray._runtime.cells import map_owner
+from rustray._runtime.cells.cell_client import ANSWER_S, cell_client, result_of
+from rustray._runtime.cells.cell_server import CellEnd
+from rustray._runtime.cells.variables.random_states import STATES_NAME, read_states
+from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS, IMPORTED_NAME, OUTPUTS
+from rustray._runtime.cells.worker_cell import PlainCell, ReturningCell
+from rustray._runtime.cells.workspace_cell import WorkspaceCell
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session
@@ -30,19 +37,12 @@ from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Ranks, Report, Status, decode
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import stop_patiently
-from rustray._ui.notebook import map_owner
 from rustray._ui.notebook.cell_card import CellCard
-from rustray._ui.notebook.cell_client import ANSWER_S, cell_client, result_of
-from rustray._ui.notebook.cell_server import CellEnd
 from rustray._ui.notebook.map_cell import Cell, CellOptions
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import left_behind
-from rustray._ui.notebook.variables.random_states import STATES_NAME, read_states
-from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS, IMPORTED_NAME, OUTPUTS
-from rustray._ui.notebook.worker_cell import PlainCell, ReturningCell
-from rustray._ui.notebook.workspace_cell import WorkspaceCell
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

@@ -12,6 +12,8 @@ from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.model.runs import Failure, Run, RunDetails
 from rustray._base.wire.messages.queries import DescribeRuns, ListRuns
+from rustray._runtime.cells.cell_client import known_clients
+from rustray._runtime.cells.map_owner import saved_runs_of
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.history.loading import LoadedRun, load_run
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
@@ -20,8 +22,6 @@ from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
 from rustray._ui.dashboard.runs import RunView, state_text, summary
-from rustray._ui.notebook.cell_client import known_clients
-from rustray._ui.notebook.map_owner import saved_runs_of
 
 ID_DIGITS = 6
 

@@ -9,7 +9,7 @@ from types import CodeType, FunctionType
 from typing import TYPE_CHECKING
 
 from rustray._base.errors import OptionError
-from rustray._pickling.integrations import worker_setup
+from rustray._integrations import worker_setup
 from rustray._runtime.api.setup import add_step
 from rustray._ui.notebook.cell_inputs import refuse_left_behind
 from rustray._ui.notebook.cell_source import CellCode

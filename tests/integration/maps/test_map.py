@@ -410,7 +410,7 @@ def test_a_map_in_a_task() -> None:
 
 def test_an_import_of_a_library_without_settings_prints_nothing() -> None:
     def notes(_item: int) -> str:
-        from rustray._pickling.integrations import worker_setup
+        from rustray._integrations import worker_setup
 
         with contextlib.redirect_stderr(io.StringIO()) as printed:
             importlib.import_module("joblib.parallel")

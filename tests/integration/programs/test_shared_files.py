@@ -40,7 +40,7 @@ def test_dask_stores_all_blocks(tmp_path: Path) -> None:
     zarr = pytest.importorskip("zarr")
     import dask.array
 
-    from rustray._pickling.integrations.dask import separate_writes
+    from rustray._integrations.dask import separate_writes
     from rustray.util.dask import get
 
     expected = np.arange(24.0).reshape(6, 4) + 1

@@ -32,7 +32,7 @@ import types
 
 OURS = ("rustray", "rustray_jupyter")
 PASS_THROUGH = ("pathlib", "glob", "genericpath", "os", "contextlib", "ctypes", __name__)
-WRAPPERS = "rustray._pickling.integrations.file_events"  # it wraps `os.readlink` for all packages
+WRAPPERS = "rustray._integrations.file_events"  # it wraps `os.readlink` for all packages
 PAGE = 16384  # Apple silicon
 SOCKET_BUFFER = 8192  # the default of Unix sockets; Linux has about 200 KiB
 MAX_FILES = 10240  # kern.maxfilesperproc of older Macs

@@ -16,8 +16,8 @@ from typing import Any
 
 from rustray._base.model.atoms import ATOMS
 from rustray._base.system.memory import without_garbage_collection
-from rustray._pickling.integrations import host
-from rustray._pickling.integrations.functools import MEMOISED, report_clearing
+from rustray._integrations import host
+from rustray._integrations.functools import MEMOISED, report_clearing
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.identities import Identities
 from rustray._pickling.serialization.local.contents import is_plain_data, read_contents

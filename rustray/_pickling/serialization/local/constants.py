@@ -17,7 +17,7 @@ from typing import Any
 
 from rustray._base.model.atoms import ATOMS
 from rustray._base.wire.messages.tasks import ModuleNote
-from rustray._pickling.integrations import class_name
+from rustray._integrations import class_name
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.local import baseline, notes, origins

@@ -8,7 +8,7 @@ from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from rustray._base.system.memory import without_garbage_collection
-from rustray._pickling.integrations import class_name
+from rustray._integrations import class_name
 from rustray._pickling.serialization.hashing import Hash, fast_hash
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.local import memory_maps

@@ -27,7 +27,7 @@ from rustray._base import patches
 from rustray._base.advice import advise
 from rustray._base.errors import SerializationError
 from rustray._base.system.memory import without_garbage_collection
-from rustray._pickling.integrations import class_name, host
+from rustray._integrations import class_name, host
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local import baseline, dependencies, importer, inputs, origins
 from rustray._pickling.serialization.local.contents import read_contents

@@ -10,7 +10,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling.integrations import class_name
+from rustray._integrations import class_name
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local.nodes import Kind, Node
 from rustray.stable import stable_name

@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 
 from rustray._base.errors import DeserializationError
 from rustray._base.system.memory import without_garbage_collection
+from rustray._integrations import class_name
+from rustray._integrations.functools import MEMOISED
+from rustray._integrations.random_numbers import is_generator
 from rustray._pickling import serialization
-from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.functools import MEMOISED
-from rustray._pickling.integrations.random_numbers import is_generator
 from rustray._pickling.serialization import classes, modules
 from rustray._pickling.serialization.local import baseline, dependencies, importer, origins
 from rustray._pickling.serialization.local.arrays import EditedArrays

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from rustray._base.system.mapped_files import is_mapped_at
-from rustray._pickling.integrations import class_name
+from rustray._integrations import class_name
 from rustray._pickling.serialization.hooks import with_bases
 
 _inodes: WeakKeyDictionary[mmap.mmap, int] = WeakKeyDictionary()

@@ -26,8 +26,8 @@ from types import (
 from typing import Any, Generic, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.cloudpickle import is_importable
+from rustray._integrations import class_name
+from rustray._integrations.cloudpickle import is_importable
 from rustray._pickling.serialization import modules
 
 UNCHANGING = frozenset(

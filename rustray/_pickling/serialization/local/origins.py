@@ -8,8 +8,8 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from rustray._base.system.modules import imported
-from rustray._pickling.integrations import Reduced
-from rustray._pickling.integrations.cloudpickle import is_importable
+from rustray._integrations import Reduced
+from rustray._integrations.cloudpickle import is_importable
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local.nodes import CODE_KINDS, Kind, Node
 from rustray._pickling.serialization.modules import LocalModule

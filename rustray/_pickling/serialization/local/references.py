@@ -11,9 +11,9 @@ from typing import Any
 from rustray._base.errors import DeserializationError, SerializationError
 from rustray._base.model.atoms import ATOMS
 from rustray._base.system.buffers import pickle_buffer
+from rustray._integrations import Reduced
+from rustray._integrations.cloudpickle import is_importable
 from rustray._pickling import serialization
-from rustray._pickling.integrations import Reduced
-from rustray._pickling.integrations.cloudpickle import is_importable
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.hashing import portable_hash
 from rustray._pickling.serialization.hooks import noted_code

@@ -12,7 +12,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling.integrations import NotSendable, class_name
+from rustray._integrations import NotSendable, class_name
 from rustray._pickling.serialization.global_names import code_names
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.local import origins

@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 from collections.abc import Collection, Sequence
 
-from rustray._pickling.integrations.autoreload import OldDefinitions
+from rustray._integrations.autoreload import OldDefinitions
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.changes import content_hash

@@ -14,7 +14,7 @@ from rustray._base.model.launches import Launch
 from rustray._base.system.modules import imported
 from rustray._base.text import clock, colours, launch_lines
 from rustray._base.wire.messages.queries import ListLaunches
-from rustray._pickling.integrations.ipykernel import kernel_shell
+from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.api.progress import EVERY_S, Screen
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.console import cells, output

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from rustray._base.errors import OptionError
 from rustray._base.model import option_checks as check
 from rustray._base.model.options import TaskOptions
-from rustray._pickling.integrations.ipykernel import kernel_shell
-from rustray._pickling.integrations.settings.cell_settings import read_settings
+from rustray._integrations.ipykernel import kernel_shell
+from rustray._integrations.settings.cell_settings import read_settings
 from rustray._runtime.api.functions import RemoteFunction, code_hash
 from rustray._runtime.cache.dependencies import DependsOn
 from rustray._runtime.cache.fingerprints import Subject
@@ -216,7 +216,7 @@ def map(  # noqa: A001
     keep = None
     saved_runs: StoreAccess = in_local_store
     if kernel_shell() is not None and not session.is_worker:
-        from rustray._ui.notebook.map_owner import saved_runs_of, start_in_server, uploader
+        from rustray._runtime.cells.map_owner import saved_runs_of, start_in_server, uploader
 
         start_owner = start_in_server
         keep = uploader(session)

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 from rustray._base.errors import OptionError, RustRayError
 from rustray._base.model.option_checks import type_text
 from rustray._base.system.modules import imported
-from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.registry import integration
+from rustray._integrations import class_name
+from rustray._integrations.registry import integration
 from rustray._pickling.serialization import Packed, serialize
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.client.objects import ObjectRef
@@ -115,7 +115,7 @@ def _has_rows(iterable: Any) -> bool:
 
 
 class _Groups(list[tuple[object, object]]):
-    """The pairs of key and `integrations.pandas.Group` from one groupby."""
+    """The pairs of key and `_integrations.pandas.Group` from one groupby."""
 
 
 def _length(iterable: Any) -> int | None:

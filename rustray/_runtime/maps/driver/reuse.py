@@ -17,7 +17,7 @@ from typing import Any
 
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
-from rustray._pickling.integrations.ipykernel import is_interactive
+from rustray._integrations.ipykernel import is_interactive
 from rustray._runtime.cache.comparison import differences, fewest_names, group_of, listed
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject

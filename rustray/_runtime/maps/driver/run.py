@@ -24,8 +24,8 @@ from rustray._base.system.memory import return_free_memory
 from rustray._base.system.signals import signal_handlers
 from rustray._base.text import counted
 from rustray._base.wire.messages.tasks import Notice, Printed
-from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.ipykernel import is_restart, kernel_shell
+from rustray._integrations import class_name
+from rustray._integrations.ipykernel import is_restart, kernel_shell
 from rustray._pickling.serialization import serialize_code
 from rustray._pickling.serialization.hooks import noted_code
 from rustray._pickling.serialization.snapshot import PackedSnapshot

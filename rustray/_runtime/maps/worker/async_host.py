@@ -18,7 +18,7 @@ from rustray._base.errors.error_packing import pack_error
 from rustray._base.errors.task_error import Frame, user_stack
 from rustray._base.text.code import line_of
 from rustray._base.wire.messages.tasks import CallBegun, Stall
-from rustray._pickling.integrations.settings.cell_settings import use_settings
+from rustray._integrations.settings.cell_settings import use_settings
 from rustray._pickling.serialization import Packed, deserialize
 from rustray._runtime.cache.observer import BatchFiles
 from rustray._runtime.client.objects import ObjectRef

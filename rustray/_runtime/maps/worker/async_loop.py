@@ -14,7 +14,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from rustray._pickling.integrations.event_loop import report_wakeups
+from rustray._integrations.event_loop import report_wakeups
 
 T = TypeVar("T")
 

@@ -25,9 +25,9 @@ from rustray._base.model.atoms import NUMBERS
 from rustray._base.system.modules import imported
 from rustray._base.text.code import line_of
 from rustray._base.wire.messages.tasks import CallBegun, Stall
-from rustray._pickling.integrations import Settings
-from rustray._pickling.integrations.random_numbers import global_seeder
-from rustray._pickling.integrations.settings.cell_settings import use_settings
+from rustray._integrations import Settings
+from rustray._integrations.random_numbers import global_seeder
+from rustray._integrations.settings.cell_settings import use_settings
 from rustray._pickling.serialization.copies import Copy, add_cache
 from rustray._runtime.cache.imported import WorkerModules
 from rustray._runtime.cache.observer import BatchFiles, Observer
@@ -63,7 +63,7 @@ TINY_S = 2e-5
 GROUP = 256
 """Reading the clock takes longer than a tiny call. If the first `GROUP` elements of a batch take less than `TINY_S`
 seconds on average, later ones are timed in groups of this size."""
-_PLOTS = "rustray._pickling.integrations.matplotlib_backend"
+_PLOTS = "rustray._integrations.matplotlib_backend"
 
 
 class FunctionCaller:

@@ -10,7 +10,7 @@ from typing import Any
 
 from rustray._base.model.option_checks import type_text
 from rustray._base.text import counted
-from rustray._pickling.integrations import class_name
+from rustray._integrations import class_name
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.maps.records import decode
 

@@ -7,7 +7,7 @@ from time import perf_counter, thread_time
 from types import CodeType
 from typing import Any
 
-from rustray._pickling.integrations.random_numbers import Seed, dump_state, start_stream, state_of
+from rustray._integrations.random_numbers import Seed, dump_state, start_stream, state_of
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.copies import Copy
 from rustray._runtime.cache.holders import memo_of

@@ -10,6 +10,5 @@
 5. The kernel loads all values first, and then updates the notebook in one step (`arrival`).
 6. For a background cell, this arrival waits until `%rustray get` (`background`).
 
-Only `arrival`, `background` and `left_behind` run in the kernel alone. Workers import the others, which must not import
-IPython.
+This package has the kernel's side. `_runtime/cells/variables/` has the modules that workers import.
 """

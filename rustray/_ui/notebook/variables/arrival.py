@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Any
 
 from rustray._base.errors import DeserializationError
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling.integrations import class_name
-from rustray._pickling.integrations.settings.cell_settings import receive_changes
+from rustray._integrations import class_name
+from rustray._integrations.settings.cell_settings import receive_changes
 from rustray._pickling.serialization import classes
 from rustray._runtime.api import core
+from rustray._runtime.cells.variables import pickles
+from rustray._runtime.cells.variables.parts import MAX_PARTS, parts_of
+from rustray._runtime.cells.variables.random_states import write_states
+from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, Stayed
 from rustray._runtime.maps.records import encode
 from rustray._ui.notebook.named_cells import CELLS
-from rustray._ui.notebook.variables import pickles
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import Group, left_behind
-from rustray._ui.notebook.variables.parts import MAX_PARTS, parts_of
-from rustray._ui.notebook.variables.random_states import write_states
-from rustray._ui.notebook.variables.records import Bundle, Reason, Returned, Stayed
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

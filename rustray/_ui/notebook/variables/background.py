@@ -8,11 +8,11 @@ from threading import Thread
 from types import ModuleType
 
 from rustray._base.model.atoms import ATOMS
+from rustray._runtime.cells.variables.digests import digest
+from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.state import MapState
-from rustray._ui.notebook.variables.digests import digest
-from rustray._ui.notebook.variables.records import BACKGROUND_OUTPUTS
 
 _MISSING = object()
 

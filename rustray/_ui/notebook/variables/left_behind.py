@@ -11,12 +11,12 @@ from typing import Any
 
 from rustray._base.errors import OptionError, TaskError
 from rustray._runtime.api import core
+from rustray._runtime.cells.variables.pickles import names_read_by
+from rustray._runtime.cells.variables.records import Bundle, Forwarded, Reason, Stayed
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.records import decode
 from rustray._ui.notebook.variables.background import BackgroundCell
-from rustray._ui.notebook.variables.pickles import names_read_by
-from rustray._ui.notebook.variables.records import Bundle, Forwarded, Reason, Stayed
 
 TABLE_NAME = "__rustray_left_behind__"
 """The table is a variable of the notebook, so that `%reset` frees its values."""

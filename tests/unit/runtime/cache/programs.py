@@ -12,7 +12,7 @@ from textwrap import dedent
 from typing import Any
 
 from rustray._base.model.options import TaskOptions
-from rustray._pickling.integrations.settings.cell_settings import read_settings
+from rustray._integrations.settings.cell_settings import read_settings
 from rustray._pickling.serialization import modules
 from rustray._runtime.cache.comparison import Ignore
 from rustray._runtime.cache.fingerprints import Fingerprint, Key, Subject

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from rustray._base.wire.messages.tasks import Printed
-from rustray._pickling.integrations.worker_setup import AfterImport
+from rustray._integrations.worker_setup import AfterImport
 from rustray._runtime.console.cells import MAX_CELLS, SPARE, CellTable
 from rustray._runtime.console.output import ALL_CHARS, TASK_CHARS, TaskLogs, plain_text
 from rustray._runtime.console.transcript import (

@@ -14,12 +14,12 @@ import rustray
 from rustray._base.wire.messages.tasks import Plain, Printed, TaskAnswer, TaskNotice
 from rustray._pickling import serialization
 from rustray._runtime.api.connect import _attach
+from rustray._runtime.cells.cell_client import earlier_clients
 from rustray._runtime.client.session import Session, current, set_current
 from rustray._runtime.engines.backend import EngineBackend
 from rustray._runtime.engines.calls import SENT_ALONE
 from rustray._runtime.engines.environment import Environments
 from rustray._runtime.engines.records import EngineJob, Request, Status
-from rustray._ui.notebook.cell_client import earlier_clients
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
 from rustray.util import state
 from tests.support import NEVER_S

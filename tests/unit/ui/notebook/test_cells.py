@@ -11,12 +11,12 @@ import pytest
 from rustray._base.errors.error_packing import pack_error
 from rustray._base.text import clock
 from rustray._base.text.command_line import parse_line
+from rustray._runtime.cells import worker_cell
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.losses import grouped_failures
 from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Layout, Report, RunningElement, Status
 from rustray._runtime.maps.state import MapState
-from rustray._ui.notebook import worker_cell
 from rustray._ui.notebook.attach import labels
 from rustray._ui.notebook.carried_variables import element_variables
 from rustray._ui.notebook.cell_card import CellCard

@@ -9,9 +9,9 @@ from typing import Any
 import numpy as np
 import pytest
 
+from rustray._integrations.matplotlib_backend import is_drawing
 from rustray._pickling import serialization
-from rustray._pickling.integrations.matplotlib_backend import is_drawing
-from rustray._ui.notebook import worker_cell
+from rustray._runtime.cells import worker_cell
 
 pytest.importorskip("matplotlib")
 from matplotlib.figure import Figure

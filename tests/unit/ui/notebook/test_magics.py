@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from rustray._runtime.cells import worker_cell
 from rustray._runtime.console.cells import CellTable
-from rustray._ui.notebook import worker_cell
 from rustray._ui.notebook.cell_inputs import captured
 from rustray._ui.notebook.cell_source import read_cell
 from rustray.errors import OptionError

@@ -1,0 +1,123 @@
+"""IPython: workers have a minimal shell for displays, and a larger one for the magics of a cell."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+from IPython import version_info
+from IPython.core import page
+from IPython.core.displaypub import DisplayPublisher
+from IPython.core.events import EventManager, available_events
+from IPython.core.formatters import DisplayFormatter
+from IPython.core.interactiveshell import InteractiveShell
+from IPython.utils import process
+from IPython.utils.ipstruct import Struct
+from traitlets.config import SingletonConfigurable
+
+from rustray._base import patches
+from rustray._integrations import host
+
+WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
+
+
+def set_up_worker() -> None:
+    """Create the shell that `get_ipython()` and `display()` use."""
+    shell: Any = TaskShell()
+    for kind in (TaskShell, InteractiveShell):
+        patches.replace(kind, "_instance", shell)
+
+
+def show_notes(formatter: Any) -> None:
+    """Add the notes of exceptions to tracebacks, as IPython does since 8.14. The result of a stop is such a note."""
+    plain = formatter.structured_traceback
+
+    def with_notes(kind: type, error: object, *rest: Any, **options: Any) -> list[str]:
+        return [*plain(kind, error, *rest, **options), *getattr(error, "__notes__", ())]
+
+    if version_info < (8, 14):
+        formatter.structured_traceback = with_notes
+
+
+class TaskPublisher(DisplayPublisher):
+    def publish(
+        self,
+        data: dict[str, Any],
+        metadata: dict[str, Any] | None = None,
+        *_source: Any,
+        transient: dict[str, Any] | None = None,
+        update: bool = False,
+        **_others: Any,
+    ) -> None:
+        # The page cannot reach a widget of a worker, and would show an error instead of its text.
+        data = {kind: value for kind, value in data.items() if kind != WIDGET_VIEW}
+        content = {"data": data, "metadata": metadata or {}, "transient": transient or {}}
+        host.publish("update_display_data" if update else "display_data", content)
+
+    def clear_output(self, wait: bool = False) -> None:
+        host.publish("clear_output", {"wait": wait})
+
+
+class TaskShell(InteractiveShell):
+    """A shell with formatters and a publisher, but without history and magics."""
+
+    def __init__(self) -> None:
+        SingletonConfigurable.__init__(self)
+        self.user_ns: dict[str, Any] = {}
+        self.hooks = Struct(show_in_pager=page.display_page)  # for %prun and `name?`
+        self.events = EventManager(self, available_events)
+        self.display_formatter = DisplayFormatter(parent=self)
+        self.display_pub = TaskPublisher()  # type: ignore[no-untyped-call]
+        self.display_formatter.mimebundle_formatter.for_type_by_name("matplotlib.figure", "Figure", _image)
+
+    def enable_gui(self, gui: str | None = None) -> None:
+        """Do nothing, because a worker has no user interface."""
+
+
+class CellShell(TaskShell):
+    """Runs the magics and shell commands of a `%%remote` cell or of a function, with its global variables."""
+
+    def __init__(self, space: dict[str, Any]) -> None:
+        before = space.copy()
+        InteractiveShell.__init__(self, user_ns=space)
+        # A new shell empties the last outputs. They would count as assignments of the cell, and reach the notebook.
+        for name in "_", "__", "___":
+            space.pop(name, None)
+            if name in before:
+                space[name] = before[name]
+        space["_dh"] = [os.getcwd()]  # %cd needs this list of folders
+
+    @property
+    def system(self) -> Callable[[str], None]:  # type: ignore[override]
+        """Runs `!command`. In a map, a failure raises CalledProcessError, or its element would count as done."""
+        return self._checked_system if host.is_in_map() else self.system_piped
+
+    def _checked_system(self, cmd: str) -> None:
+        command = self.var_expand(cmd, depth=1)  # type: ignore[no-untyped-call]
+        status = self.user_ns["_exit_code"] = process.system(command)  # type: ignore[attr-defined]
+        if status:
+            raise subprocess.CalledProcessError(status, command)
+
+    def enable_matplotlib(self, gui: str | None = None) -> tuple[str | None, str]:
+        """Do nothing, because the notebook shows figures in any case."""
+        return gui, "inline"
+
+    def _nothing(self, *_arguments: Any) -> None:
+        """Do nothing. This replaces parts of a shell that change the process, or that only a prompt needs."""
+
+    save_sys_module_state = init_sys_modules = init_history = init_user_ns = init_completer = _nothing
+    init_pdb = init_logstart = atexit_operations = _nothing
+    init_traceback_handlers: Any = _nothing
+    if version_info < (9,):
+        # A new shell sets the colours of these formatters, and warns if they are missing.
+        InteractiveTB: Any = SimpleNamespace(set_colors=lambda **_scheme: None)
+        SyntaxTB: Any = InteractiveTB
+
+
+def _image(figure: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+    from rustray._integrations.matplotlib_backend import image
+
+    return image(figure)

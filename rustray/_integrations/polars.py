@@ -1,0 +1,62 @@
+"""Polars: readers share the data of large data frames and series. The cache finds the files of a lazy frame."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from typing import TYPE_CHECKING
+
+import polars
+
+from rustray._integrations import SMALL_BYTES, Reduced, Reducer
+from rustray.stable import stable_name
+
+if TYPE_CHECKING:
+    import pyarrow
+
+_PATH_LIST = b"\xa7sources\x81\xa5Paths"
+_PATH = re.compile(rb"\x81\xa5(?:inner|Local)(?:([\xa0-\xbf])|\xd9(.)|\xda(..))", re.DOTALL)
+"""A plan is in MessagePack. This matches the key of a path, and the three forms of the length of a string."""
+
+
+def scanned_paths(frame: polars.LazyFrame) -> list[str]:
+    """Return the files, folders and patterns in the plan. `explain` would shorten their list, and open the files."""
+    plan = frame.serialize()
+    paths = []
+    for match in _PATH.finditer(plan):
+        if match[1]:
+            length = match[1][0] - 0xA0
+        else:
+            length = int.from_bytes(match[2] or match[3])
+        paths.append(
+            plan[match.end() : match.end() + length].decode(errors="replace").removeprefix("file://")
+        )
+    if _PATH_LIST in plan and not paths:
+        raise ValueError(f"RustRay cannot find the files of a LazyFrame in Polars {polars.__version__}")
+    return paths
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    return _reduce_polars if kind in (polars.DataFrame, polars.Series) else None
+
+
+def _reduce_polars(frame: polars.DataFrame | polars.Series) -> Reduced:
+    """Reduce a large Polars data frame or series to an Arrow table with the same memory. Polars would copy the data."""
+    if frame.estimated_size() > SMALL_BYTES:
+        with contextlib.suppress(Exception):  # pyarrow is missing, or has no such type
+            columns = frame if isinstance(frame, polars.DataFrame) else frame.to_frame()
+            table = columns.to_arrow(compat_level=polars.CompatLevel.newest())
+            if _polars(table, is_series=False, flags={}).schema == columns.schema:
+                return _polars, (table, columns is not frame, columns.flags)
+    return frame.__reduce_ex__(5)
+
+
+@stable_name("polars_table")
+def _polars(
+    table: pyarrow.Table, is_series: bool, flags: dict[str, dict[str, bool]]
+) -> polars.DataFrame | polars.Series:
+    frame = polars.from_arrow(table, rechunk=False)
+    for name, known in flags.items():
+        if known["SORTED_ASC"] or known["SORTED_DESC"]:
+            frame = frame.with_columns(frame[name].set_sorted(descending=known["SORTED_DESC"]))
+    return frame.to_series() if is_series else frame

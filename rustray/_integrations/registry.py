@@ -1,0 +1,96 @@
+"""Lists the libraries that have a file in this package, and imports these files.
+
+| listed in | the file defines | purpose |
+|---|---|---|
+| `WITH_REDUCERS` | `find_reducer(kind) -> Reducer or None` | pickles values better than their library does |
+| `WITH_CLASS_CHECKS` | `check_class(cls)` | raises `NotSendable` for a class that cannot be sent with its code |
+| `WITH_SETTINGS` | `SETTINGS`, a `SettingsAccess` | lets maps and cells use the settings of the program |
+| `WITH_WORKER_SETUP` | `set_up_worker()` | adapts the library after a worker has imported it |
+"""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Iterator
+from types import ModuleType
+
+from rustray._integrations import Reducer
+
+WITH_REDUCERS = frozenset(
+    {
+        *(
+            "accelerate",
+            "anndata",
+            "astropy",
+            "bokeh",
+            "cvxpy",
+            "h5py",
+            "ipywidgets",
+            "jaxlib",
+            "loguru",
+            "numpy",
+        ),
+        *("pint", "polars", "pyarrow", "rdkit", "scipy", "sqlalchemy", "sympy", "torch", "traitlets"),
+    }
+)
+"""The packages of the classes. A file is also asked about subclasses from other packages."""
+WITH_CLASS_CHECKS = frozenset({"_ctypes", "msgspec", "numba", "sqlalchemy"})
+"""The packages of the base classes or metaclasses."""
+WITH_SETTINGS = (
+    *("altair", "bokeh.io.state", "logging", "matplotlib", "numpy", "pandas", "plotly.io"),
+    *("rdkit.Chem", "warnings", "xarray"),
+)
+"""The modules that have the settings."""
+SETTINGS_CLASSES = frozenset(
+    {
+        "matplotlib.RcParams",
+        "mpmath.ctx_mp.MPContext",
+        "pandas._config.config.DictWrapper",
+        "plotly.io._renderers.RenderersConfig",
+        "plotly.io._templates.TemplatesConfig",
+    }
+)
+"""An assignment inside such an object changes a setting. So a cell prints no note that its module has changed."""
+WITH_WORKER_SETUP = ("IPython", "cvxpy", "duckdb", "joblib.parallel", "loguru", "matplotlib", "tqdm.notebook")
+"""The modules after whose import the setup runs."""
+
+_FILES = {"IPython": "ipython", "_ctypes": "ctypes", "jaxlib": "jax"}
+"""The files whose name differs from the name of the package."""
+
+
+_loaded: dict[str, ModuleType] = {}
+
+
+def integration(module: str) -> ModuleType:
+    """Return the file for a module of a library, such as "rdkit.Chem"."""
+    loaded = _loaded.get(module)
+    if loaded is None:
+        loaded = _loaded[module] = importlib.import_module(integration_name(module))
+    return loaded
+
+
+def integration_name(module: str) -> str:
+    package = module.partition(".")[0]
+    return f"rustray._integrations.{_FILES.get(package, package)}"
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    """Return the reducer for instances of a class, or None if the class's own `__reduce__` is used."""
+    for package in _packages(kind.__mro__[:-1], WITH_REDUCERS):
+        reducer: Reducer | None = integration(package).find_reducer(kind)
+        if reducer is not None:
+            return reducer
+    return None
+
+
+def check_class(cls: type) -> None:
+    """Raise NotSendable if a copy of the attributes of a class would not give the same class."""
+    for package in _packages((type(cls), *cls.__mro__[:-1]), WITH_CLASS_CHECKS):
+        integration(package).check_class(cls)
+
+
+def _packages(classes: tuple[type, ...], listed: frozenset[str]) -> Iterator[str]:
+    for cls in classes:
+        package = str(cls.__module__).partition(".")[0]
+        if package in listed:
+            yield package

@@ -1,0 +1,82 @@
+"""PyTorch: readers share the data of tensors, and tensors keep their gradients."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import torch
+
+from rustray._integrations import SMALL_BYTES, Reduced, Reducer
+from rustray.stable import stable_name
+
+if TYPE_CHECKING:
+    import numpy as np
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    return _reduce_with_gradient if kind in (torch.Tensor, torch.nn.Parameter) else None
+
+
+def _reduce_with_gradient(tensor: torch.Tensor) -> Reduced:
+    """Reduce a tensor or parameter of PyTorch with its `grad`, which PyTorch's own pickle methods leave out."""
+    is_tensor = type(tensor).__name__ == "Tensor"
+    reduced = _reduce_tensor(tensor) if is_tensor else tensor.__reduce_ex__(5)
+    if not tensor.is_leaf or tensor.grad is None:
+        return reduced
+    return _with_gradient, (*reduced[:2], tensor.grad)
+
+
+@stable_name("tensor_with_gradient")
+def _with_gradient(
+    make: Callable[..., torch.Tensor], arguments: tuple[object, ...], gradient: torch.Tensor
+) -> torch.Tensor:
+    tensor = make(*arguments)
+    tensor.grad = gradient
+    return tensor
+
+
+def _reduce_tensor(tensor: torch.Tensor) -> Reduced:
+    plain = (
+        tensor.device.type == "cpu"
+        and tensor.layout is torch.strided
+        and tensor.is_leaf
+        and not (
+            tensor.__dict__ or tensor.is_quantized or tensor.is_nested or tensor.is_conj() or tensor.is_neg()
+        )
+        and not any(getattr(tensor, "names", ()))
+        and not getattr(tensor, "_backward_hooks", None)  # PyTorch's own method warns that they are lost
+    )
+    if not plain:
+        return tensor.__reduce_ex__(5)
+    # Send the axes in the order of the memory, so that layouts such as `channels_last` stay.
+    axes = sorted(range(tensor.ndim), key=tensor.stride, reverse=True) if not tensor.is_contiguous() else None
+    values = tensor.detach() if axes is None else tensor.detach().permute(axes)
+    is_bfloat16 = tensor.dtype is torch.bfloat16  # NumPy does not have it
+    try:
+        array = _as_array(values.view(torch.int16) if is_bfloat16 else values)
+    except (ImportError, BufferError, RuntimeError, TypeError):  # NumPy is missing, or has no such type
+        return tensor.__reduce_ex__(5)
+    return _tensor, (array, axes, is_bfloat16, tensor.requires_grad)
+
+
+def _as_array(values: torch.Tensor) -> object:
+    """Return an array with the same memory. After `values.numpy()`, the sender could no longer resize its tensor."""
+    import numpy as np
+
+    array = np.from_dlpack(values)
+    return array if array.flags.writeable else values.numpy()  # old versions of NumPy make it read-only
+
+
+@stable_name("tensor")
+def _tensor(
+    array: np.ndarray, axes: list[int] | None, is_bfloat16: bool, requires_grad: bool
+) -> torch.Tensor:
+    tensor = torch.from_numpy(array)
+    if array.nbytes <= SMALL_BYTES:
+        tensor = tensor.clone()  # only a tensor with its own memory can grow, as `out=` needs
+    if is_bfloat16:
+        tensor = tensor.view(torch.bfloat16)
+    if axes is not None:
+        tensor = tensor.permute([axes.index(axis) for axis in range(len(axes))])
+    return tensor.detach().requires_grad_(requires_grad)

@@ -1,0 +1,311 @@
+"""The kernel's connection to the cell server: it runs cells there, and shows their output."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import shlex
+import threading
+import time
+import uuid
+import weakref
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from rustray._base import config
+from rustray._base.errors import ActorError, RustRayError, TaskError, UnsupportedError
+from rustray._base.model import ids
+from rustray._base.model.ids import CELL_SERVER_PREFIX, is_internal_name
+from rustray._base.wire.messages.queries import ListActorNames, ListNodes
+from rustray._base.wire.messages.tasks import Notice, Printed
+from rustray._integrations.ipykernel import is_restarting, kernel_shell
+from rustray._pickling.serialization import Packed
+from rustray._runtime.api import core
+from rustray._runtime.api.actors import ActorHandle
+from rustray._runtime.cells.cell_records import CellState
+from rustray._runtime.cells.cell_server import CellEnd, CellServer
+from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.notebook_identity import notebook_id
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.records import Task
+from rustray._runtime.client.session import Session
+from rustray._runtime.console import cells, output
+from rustray._runtime.console.output import TaskLog
+from rustray._runtime.console.transcript import source_of
+from rustray._runtime.maps.records import Chunk, Item, MapRequest, Status
+from rustray._storage.durable.runs import RunStore
+from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+if TYPE_CHECKING:
+    from rustray._runtime.api.signatures import ActorKeywords
+    from rustray._runtime.maps.driver.card import MapCard
+    from rustray._runtime.maps.state import MapState
+
+T = TypeVar("T")
+
+ANSWER_S = 10.0
+"""How long to wait for an answer of the cell server, in seconds. Stopping a cell takes up to two seconds."""
+
+KEEP_ALIVE_S = 30.0
+
+Show = Callable[[Printed], None]
+
+
+class CellClient:
+    """The connection to one cell server."""
+
+    def __init__(self, session: Session, server: ActorHandle) -> None:
+        self.session = session
+        self.server = server
+        self._outputs = _outputs_of(session)
+        session.objects.delegated_tasks.append(self)
+        self.cards: weakref.WeakSet[MapCard] = weakref.WeakSet()
+        """The cards that show a last state when the session ends."""
+        threading.Thread(target=self._keep_alive, name="rustray-cell-server", daemon=True).start()
+
+    def _keep_alive(self) -> None:
+        """Show the cell server regularly that this kernel is running."""
+        while self.is_open(self.session) and self.session.ended is None:
+            # With a timeout, the calls would pile up while the cluster is out of reach.
+            with contextlib.suppress(RustRayError):
+                core.get(self.server.keep_alive.remote())
+            time.sleep(min(KEEP_ALIVE_S, grace_s() / 4))
+
+    def is_open(self, session: Session) -> bool:
+        """Return whether this client belongs to `session`, and its cell server is probably running."""
+        return self.session is session and self.server._channel.dead is None
+
+    # -- cells -----------------------------------------------------------------------------------------
+
+    def run(
+        self, request: MapRequest, chunk: Chunk, timeout: float | None, on_output: Callable[[], None]
+    ) -> ObjectRef[CellEnd]:
+        """Run a cell and show its output. Return the ref of the result of `CellServer.run_cell`.
+
+        The method `on_output` is called for each output, in any thread, as long as its object exists.
+        """
+        show = output_here(request.layout.name, None)
+        find_method = weakref.WeakMethod(on_output)
+
+        def write(printed: Printed) -> None:
+            if (method := find_method()) is not None:
+                method()
+            show(printed)
+
+        return self._outputs.call(write, lambda: self.server.run_cell.remote(request, chunk, timeout))
+
+    def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
+        """Start a background cell, and return the refs of its value and of the variables of `-o`."""
+        refs: list[ObjectRef] = result_of(self.server.submit.remote(request, chunk, timeout))
+        return refs
+
+    def follow(self, cell: str, name: str, state: MapState | None) -> ObjectRef:
+        """Show the output of a submitted cell in the current notebook cell. `output_here` describes `state`.
+
+        The returned ref is ready after the last output.
+        """
+        return self._outputs.call(output_here(name, state), lambda: self.server.follow_cell.remote(cell))
+
+    def cells(self) -> list[CellState]:
+        """Return the states of all cells, the oldest first."""
+        states: list[CellState] = core.get(self.server.states.remote(), timeout=ANSWER_S)
+        return states
+
+    def report_runs(self) -> None:
+        """Wait until the head has the present state of all cells."""
+        core.get(self.server.report_runs.remote(), timeout=ANSWER_S)
+
+    def results(self, cell: str) -> list[ObjectRef]:
+        """Return the refs of a cell, or [] if they are no longer available."""
+        refs: list[ObjectRef] = core.get(self.server.results.remote(cell), timeout=ANSWER_S)
+        return refs
+
+    def log_of_cell(self, cell: str) -> TaskLog:
+        """Return the output of a cell, or the last part of a long output."""
+        log: TaskLog = core.get(self.server.log.remote(cell), timeout=ANSWER_S)
+        return log
+
+    def keep(self, packed: Packed) -> ObjectRef:
+        """Store a pickled value as an object of the cell server. Workers can read it without this kernel."""
+        refs: list[ObjectRef] = result_of(self.server.keep.remote(Item(*packed)))
+        return refs[0]
+
+    def in_store(self, function: Callable[[RunStore], T], /) -> T:
+        """Call a function with the saved runs on the machine of the cell server."""
+        answer: T = result_of(self.server.in_store.remote(function))
+        return answer
+
+    def stop(self, cell: str) -> Stopped:
+        """Stop the tasks of a cell. Raises GetTimeoutError if the cell server does not answer in time."""
+        stopping: ObjectRef[Stopped] = self.server.stop.remote(cell)
+        # Users often press the stop button twice.
+        with contextlib.suppress(KeyboardInterrupt):
+            return core.get(stopping, timeout=ANSWER_S)
+        return core.get(stopping, timeout=ANSWER_S)
+
+    # -- the methods of `client.objects.DelegatedTasks` ------------------------------------------------
+
+    def submitted(self, ref: ObjectRef) -> bool:
+        return bool(self.server._channel.worker == ids.owner_of(ref.binary()))
+
+    def cancel(self, ref: ObjectRef, force: bool, recursive: bool) -> None:
+        self.server.cancel.remote(ref.binary(), force, recursive)
+
+    def log(self, ref: ObjectRef) -> TaskLog:
+        log: TaskLog = core.get(self.server.log_of_object.remote(ref.binary()), timeout=ANSWER_S)
+        return log
+
+
+def grace_s() -> float:
+    """Return how long cells are kept without a kernel, in seconds."""
+    return max(1.0, config.KERNEL_GRACE_S.get())
+
+
+def result_of(ref: ObjectRef[T]) -> T:
+    """Wait for the result of a call of the cell server. If the call failed, raise the original error."""
+    try:
+        return core.get(ref)
+    except TaskError as error:
+        raise (error.cause or error) from None
+
+
+def output_here(name: str, state: MapState | None) -> Show:
+    """Return a function that shows the output of a cell in the current notebook cell.
+
+    With a `state`, each line starts with the name of the cell, and its input or pid. Lines of several tasks need this.
+    """
+    shell = kernel_shell()
+    logs = f"%rustray logs {shlex.quote(name)}"
+    cell = None if shell is None else cells.CellOutput(shell, shell.get_parent(), logs)
+
+    # The table of outputs keeps `show` for thousands of cells, and the state has all inputs and results.
+    find_state = state and weakref.ref(state)
+
+    def show(printed: Printed) -> None:
+        source = ""
+        if find_state and printed.pid:
+            source = name
+            if (present := find_state()) is not None:
+                source = present.add_output(printed)
+        if cell is None:
+            output.terminal.take(printed, source, None)
+        else:
+            cell.take(printed.kind, printed.text, source_of(printed, source))
+
+    return show
+
+
+class CallOutputs:
+    """Calls cell servers, and passes the output of each call to the function that shows it."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self._lock = threading.Lock()
+        self._table = cells.CellTable[Show]()
+
+    def call(self, show: Show, call: Callable[[], ObjectRef]) -> ObjectRef:
+        """Make a call, and let `show` receive its output."""
+        with self._lock:  # other subshells also make such calls; this call gets the next number
+            self._table.begin(self.session.link.next_number(), show)
+            return call()
+
+    def take(self, notice: Notice, _name: str, task: Task | None) -> None:
+        show = None if task is None else self._table.cell_of(task.number)
+        if show is not None and isinstance(notice, Printed):
+            show(notice)
+
+
+_outputs: CallOutputs | None = None
+
+
+def _outputs_of(session: Session) -> CallOutputs:
+    global _outputs
+    if _outputs is None or _outputs.session is not session:
+        _outputs = CallOutputs(session)
+        output.output_of(session).internal_sink = _outputs.take
+    return _outputs
+
+
+# -- the clients of this notebook --------------------------------------------------------------------------
+
+_own: CellClient | None = None
+_earlier: list[CellClient] = []
+_creating = threading.Lock()
+
+
+def cell_client(session: Session) -> CellClient:
+    """Return the client for the cells of this kernel. Its cell server is created if necessary."""
+    global _own
+    with _creating:  # several subshells can run cells at the same time
+        if _own is None or not _own.is_open(session):
+            _own = _new_client(session)
+        return _own
+
+
+def _new_client(session: Session) -> CellClient:
+    options: ActorKeywords = {
+        "name": CELL_SERVER_PREFIX + uuid.uuid4().hex[:12],
+        "namespace": notebook_id() or None,
+        "lifetime": "detached",
+        "num_cpus": 0,
+        # Each running cell occupies one of these calls, and the stop button always needs a free one.
+        "max_concurrency": 100_000,
+        "scheduling_strategy": NodeAffinitySchedulingStrategy(_home_node(session), soft=True),
+    }
+    if not session.backend.is_native:
+        from rustray._runtime.engines import local_actor
+
+        server = local_actor.start(session, CellServer, math.inf)
+    else:
+        server = core.remote(**options)(CellServer).remote(grace_s())
+    client = CellClient(session, server)
+    session.on_leave.append(lambda: _leave(client))
+    return client
+
+
+def _home_node(session: Session) -> str:
+    """Return the kernel's node. A gateway cannot host actors, so use the oldest node, which scaling stops last."""
+    if session.info.get("on_gateway") and (nodes := session.requests.query(ListNodes())):
+        return nodes[0]["name"]
+    return session.info["node"]
+
+
+def _leave(client: CellClient) -> None:
+    """Handle the end of the session: stop the cells of this kernel, unless the kernel restarts."""
+    restarts = is_restarting()
+    for card in list(client.cards):
+        if not card.state.has_ended:
+            card.close(Status.LEFT if restarts else Status.STOPPED)
+    if not restarts:
+        client.server._channel.kill(no_restart=True)
+
+
+def known_clients(session: Session) -> list[CellClient]:
+    """Return the clients of attached earlier kernels, then the client of this kernel."""
+    return [client for client in (*_earlier, _own) if client is not None and client.is_open(session)]
+
+
+def earlier_clients(session: Session) -> list[CellClient]:
+    """Attach the earlier kernels of this notebook, and return the clients for their cells."""
+    by_server = {client.server: client for client in known_clients(session)}
+    clients = []
+    namespace = notebook_id() or session.info["namespace"]
+    try:
+        names = session.requests.query(ListActorNames(namespace))
+    except UnsupportedError:  # on Ray and Dask, cells stop with their kernel
+        return [client for client in _earlier if client.is_open(session)]
+    for _namespace, name in names:
+        if is_internal_name(name):
+            with contextlib.suppress(ActorError):  # the cell server has just stopped
+                server = core.get_actor(name, namespace)
+                client = by_server.get(server) or CellClient(session, server)
+                if client is not _own:
+                    clients.append(client)
+    _earlier[:] = clients
+    return clients
+
+
+def restoring_client(session: Session) -> CellClient:
+    """Start a cell server for runs from the disk. It counts as the server of an earlier kernel."""
+    _earlier.append(_new_client(session))
+    return _earlier[-1]

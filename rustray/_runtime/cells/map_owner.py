@@ -1,0 +1,108 @@
+"""In a kernel, the cell server owns the tasks of a map. So the map continues through a restart of the kernel."""
+
+from __future__ import annotations
+
+import math
+
+from rustray._runtime.api import core
+from rustray._runtime.cells.cell_client import CellClient, cell_client, result_of
+from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.repeated_parts import Keep
+from rustray._runtime.client.session import Session
+from rustray._runtime.console.cells import CellOutput
+from rustray._runtime.maps.driver.run import Owner
+from rustray._runtime.maps.history.messages import Description, Saved
+from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
+from rustray._runtime.maps.job.tracker import Conclusion
+from rustray._runtime.maps.records import Chunk, MapRequest, Report, Status
+from rustray._runtime.maps.state import MapState
+
+OUTPUT_S = 2.0
+"""Maximum number of seconds to wait for the last output of a map."""
+
+
+class ServerOwner:
+    """The proxy of a `MapJob` in a cell server. It shows the output of the map in the present notebook cell.
+
+    With a `request`, the map starts with its first chunk.
+    """
+
+    def __init__(
+        self, client: CellClient, id: str, state: MapState, request: MapRequest | None = None
+    ) -> None:
+        self._state = state
+        self._client = client
+        self._id = id
+        self._request = request
+        self.is_attached = False
+        self._output: list[ObjectRef] = []
+
+    def show_output(self) -> None:
+        self._output = [self._client.follow(self._id, self._state.layout.name, self._state)]
+
+    def add(self, chunk: Chunk) -> None:
+        # Each call waits for its answer, because a later call could overtake a large one.
+        server = self._client.server
+        if (request := self._request) is None:
+            result_of(server.add_inputs.remote(self._id, chunk))
+            return
+        result_of(server.start_map.remote(request, chunk))
+        self._request = None  # it has the variables
+        self.show_output()
+
+    def report(self, received: int, timeout: float) -> Report:
+        if self._request is not None:
+            return Report()
+        report: Report = result_of(self._client.server.report.remote(self._id, received, timeout))
+        if report.status is not Status.RUNNING:
+            core.wait(self._output, timeout=OUTPUT_S)
+            CellOutput.show_due(math.inf)  # report suppressed output above the value
+        return report
+
+    def stop(self) -> Stopped:
+        return self._client.stop(self._id)
+
+    def conclude(self, conclusion: Conclusion) -> None:
+        self._client.server.conclude.remote(self._id, conclusion)
+
+    def describe(self, description: Description) -> bool:
+        if self._request is not None:
+            return False
+        return bool(result_of(self._client.server.describe.remote(self._id, description)))
+
+    def settle(self, is_success: bool) -> Saved:
+        if self._request is not None or not self._is_connected:
+            return Saved()
+        is_quick = is_success and not self._state.report.uses_disk
+        # `drop_results` follows for a blocking run, and one call is enough.
+        if is_quick and not (self._state.keeps_stored or self.is_attached):
+            return Saved()
+        saved: Saved = result_of(self._client.server.settle.remote(self._id, is_success))
+        return saved
+
+    def drop_results(self) -> None:
+        if self._is_connected:
+            self._client.server.delivered.remote(self._id)
+
+    @property
+    def _is_connected(self) -> bool:
+        return self._client.is_open(self._client.session) and self._client.session.ended is None
+
+
+def saved_runs_of(session: Session) -> StoreAccess:
+    """Behind a gateway, the cell server saves the runs on its own machine."""
+    if session.info.get("on_gateway"):
+        return cell_client(session).in_store
+    return in_local_store
+
+
+def uploader(session: Session) -> Keep | None:
+    """Return the function that stores the large variables of cells, or None if the kernel's own node keeps them."""
+    if session.info.get("on_gateway"):
+        return cell_client(session).keep
+    return None
+
+
+def start_in_server(session: Session, request: MapRequest, state: MapState) -> Owner:
+    return ServerOwner(cell_client(session), request.id, state, request)

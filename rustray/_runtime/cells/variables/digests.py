@@ -1,0 +1,109 @@
+"""Hashes a variable before and after a cell, to see whether a call has changed it."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import operator
+from types import FunctionType
+from typing import Any
+
+from rustray._integrations import class_name
+from rustray._integrations.random_numbers import is_generator
+from rustray._integrations.read_caches import IGNORED_CLASSES, cache_attributes
+from rustray._pickling.serialization.changes import is_large_container
+from rustray._pickling.serialization.hashing import fast_hash
+from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.pickler import DigestPickler
+
+MAX_BUILTIN_BYTES = 64 << 20
+"""Without a memo, a shared part is hashed again for each use. So that way ends after this many bytes."""
+
+
+class _Hasher(DigestPickler):
+    def reducer_override(self, value: Any) -> object:
+        if self.fast:
+            raise ValueError("not built-in data")
+        kind: type = type(value)
+        if kind is FunctionType:  # its global variables have their own hashes
+            return int, (id(value.__code__),)
+        # A cell moves the notebook's generator on, so that change is not lost.
+        if is_generator(value) or class_name(kind) in IGNORED_CLASSES:
+            return int, (id(value),)
+        reduced: Any = super().reducer_override(value)
+        if reduced is NotImplemented and (caches := cache_attributes(kind)):
+            try:
+                reduced = self.dispatch_table[kind](value)
+            except KeyError:
+                reduced = value.__reduce_ex__(5)
+            if isinstance(reduced, tuple) and len(reduced) > 2:
+                make, arguments, state, *rest = reduced
+                return make, arguments, _without(state, caches), *rest
+        return reduced
+
+
+def _without(state: object, names: frozenset[str]) -> object:
+    """Remove attributes from the state of a pickle. An empty dict of attributes may also be None, or missing."""
+    if type(state) is tuple:
+        parts = enumerate(_without(part, names) for part in state)
+        return {position: part for position, part in parts if part is not None}
+    if type(state) is dict:
+        return {name: part for name, part in state.items() if name not in names} or None
+    return state
+
+
+class _BuiltinDigest:
+    """The digest of built-in containers, numbers and strings. Raises ValueError for other data, and for a cycle.
+
+    It is hashed without pickle's memo, which takes most of the time. Such a hash does not show which parts are the same
+    object. So the parts are also compared by identity.
+    """
+
+    def __init__(self, value: object) -> None:
+        self._hash = fast_hash()
+        self._size = 0
+        hasher = _Hasher(self)
+        hasher.fast = True
+        hasher.dump(value)
+        self._levels = [[value]]
+        while parts := gc.get_referents(*self._levels[-1]):
+            self._levels.append(parts)
+
+    def update(self, data: bytes | memoryview, /) -> None:
+        self._hash.update(data)
+        self._size += len(data)
+        if self._size > MAX_BUILTIN_BYTES:
+            raise ValueError("too large")
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, _BuiltinDigest) or self._hash.digest() != other._hash.digest():
+            return False
+        levels = zip(self._levels, other._levels, strict=True)
+        return all(all(map(operator.is_, ours, theirs)) for ours, theirs in levels)
+
+
+def digest(value: object) -> object | None:
+    """Return what stays equal until this object changes, or None if it cannot be pickled."""
+    if is_large_container(value):
+        with contextlib.suppress(ValueError, RuntimeError):  # RuntimeError: too deep, or a thread changes it
+            return _BuiltinDigest(value)
+    result = fast_hash()
+    try:
+        with collecting():
+            _Hasher(result).dump(_state(value))
+    except Exception:  # the class of the value may raise any error
+        return None
+    return result.digest()
+
+
+def _state(value: Any) -> object:
+    """Return what a call can change in a value. For a function or a class of the notebook, this is not its code."""
+    if not issubclass(type(value), type | FunctionType) or value.__module__ != "__main__":
+        return value
+    state = [item for item in vars(value).items() if not item[0].startswith("_")]
+    if type(value) is FunctionType:
+        state.append(value.__defaults__)
+        for cell in value.__closure__ or ():
+            with contextlib.suppress(ValueError):  # the variable has no value yet
+                state.append(cell.cell_contents)
+    return state

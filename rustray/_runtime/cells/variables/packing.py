@@ -1,0 +1,276 @@
+"""In the worker of a cell: decides which variables go back to the notebook, and pickles them."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from types import ModuleType
+from typing import Any
+
+from rustray._base.model.atoms import ATOMS
+from rustray._base.system.modules import imported
+from rustray._base.text import byte_size
+from rustray._integrations import class_name
+from rustray._integrations.registry import SETTINGS_CLASSES
+from rustray._pickling import serialization
+from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.pickler import OnArrival
+from rustray._runtime.cells.variables.digests import digest
+from rustray._runtime.cells.variables.parts import Part, connected, parts_of
+from rustray._runtime.cells.variables.pickles import Writer
+from rustray._runtime.cells.variables.process_changes import ProcessWatch
+from rustray._runtime.cells.variables.records import Bundle, Import, Reason, Returned, Stayed, Targets
+from rustray._runtime.maps.records import Item
+from rustray.stable import stable_name
+
+MAX_BYTES = 100_000_000
+"""The most that a cell sends to the notebook without being asked."""
+_MISSING = object()
+
+
+class Packer:
+    """Records the variables before a cell runs, and packs what has changed afterwards.
+
+    Parameters
+    ----------
+    space
+        The global variables of the cell.
+    forwarded
+        The variables that an earlier cell has left behind. The notebook does not have their values.
+
+    Attributes
+    ----------
+    stored
+        After `pack`, the bundles that stay behind.
+    """
+
+    def __init__(self, space: dict[str, Any], targets: Targets, forwarded: Collection[str]) -> None:
+        self._space = space
+        self._targets = targets
+        self._forwarded = set(forwarded)
+        self._before = _variables(space)
+        only_edited = targets.edited - targets.bound  # they go back in any case
+        self._digests = {
+            name: digest(value)
+            for name, value in self._before.items()
+            if type(value) not in ATOMS and not _is_module(value) and name not in only_edited
+        }
+        self._process = ProcessWatch(self._before)
+        self._writer = Writer(space)
+        self._returned = Returned(received=set(self._before))
+        self._not_compared: set[str] = set()
+        self.stored: list[Bundle] = []
+
+    def pack(self, value: object) -> Returned:
+        """Call this once, after the cell has ended with this value."""
+        returned = self._returned
+        after = _variables(self._space)
+        returned.deleted = self._before.keys() - after.keys()
+        rebound = {name for name in after if after[name] is not self._before.get(name, _MISSING)}
+        returned.changed = self._changed()
+        returned.in_place = returned.changed - rebound - returned.deleted
+        imports = self._pack_imports(after)
+
+        fixed = {name for name in returned.in_place if issubclass(type(after[name]), type | ModuleType)}
+        fixed |= imports & self._targets.edited
+        if lost := (fixed - self._used_for_settings(fixed)) | self._process.changes():
+            returned.stayed.append(Stayed(tuple(sorted(lost)), Reason.NEVER_REPLACED, ""))
+        assigned = rebound | returned.in_place
+        self._pack_values(assigned - imports - fixed)
+
+        for cls in self._writer.classes:
+            classes.hand_over(cls)
+        returned.value_name = next((name for name in assigned if after[name] is value), "")
+        return returned
+
+    def _changed(self) -> set[str]:
+        edited = {id(self._space[name]) for name in self._targets.edited if name in self._space}
+        changed = set()
+        for name, old in self._before.items():
+            if type(old) in ATOMS:
+                continue
+            if id(old) in edited:
+                changed.add(name)
+            elif name in self._digests:
+                before = self._digests[name]
+                if before is None and issubclass(type(old), type):
+                    continue  # some descriptors can only be pickled with their class
+                if before is None or (after := digest(old)) is None:
+                    self._not_compared.add(name)
+                elif after != before:
+                    changed.add(name)
+        return changed | self._not_compared
+
+    def _used_for_settings(self, names: set[str]) -> set[str]:
+        """Return the variables through which the cell assigns only settings, as in `plt.rcParams[key] = 1`."""
+        paths = {path for path in self._targets.edited_paths if path[0] in names}
+        with_settings = {path for path in paths if _leads_to_settings(path, self._space)}
+        objects = {id(self._space[path[0]]) for path in with_settings}
+        objects -= {id(self._space[path[0]]) for path in paths - with_settings}
+        return {name for name in names if id(self._space[name]) in objects}
+
+    def _pack_imports(self, variables: dict[str, object]) -> set[str]:
+        """Let the notebook repeat the imports, so that it gets its own modules and their objects. Return the names."""
+        by_package: dict[str, list[Import]] = defaultdict(list)
+        for entry in _without_stars(self._targets.imports):
+            if entry.name in variables and _has_given(entry, variables[entry.name]):
+                by_package[entry.module.partition(".")[0]].append(entry)
+        imports: set[str] = set()
+        for entries in by_package.values():
+            names = tuple(dict.fromkeys(entry.name for entry in entries))
+            source = "\n".join(entry.statement for entry in entries)
+            item = Item(*serialization.serialize(OnArrival(_run_imports, source)))
+            self._returned.bundles.append(Bundle(names, item))
+            imports.update(names)
+        return imports
+
+    def _pack_values(self, assigned: set[str]) -> None:
+        if not assigned:
+            return
+        names = assigned | (self._forwarded - self._returned.deleted)
+        parts = {name: parts_of({name: self._space[name]}) for name in sorted(names)}
+        for name in self._store_kept(parts):
+            del parts[name]
+        originals = self._originals(set().union(*parts.values()))
+        groups = connected({name: found.keys() - originals.keys() for name, found in parts.items()})
+        wanted = [group for group in groups if not assigned.isdisjoint(group)]
+
+        def bundles_of(names: list[str]) -> list[Bundle]:
+            # Numbers and strings are apart, so that they arrive even if the kernel cannot load the other values.
+            simple = [name for name in names if type(self._space[name]) in ATOMS]
+            others = [name for name in names if name not in simple]
+            used = {key: originals[key] for name in others for key in parts[name].keys() & originals.keys()}
+            bundles = []
+            if simple:
+                bundles.append(self._writer.bundle(simple, allows_gpu=False))
+            if others:
+                bundles.append(self._writer.bundle(others, list(used.values()), allows_gpu=False))
+            return bundles
+
+        with contextlib.suppress(Exception):  # `_select` finds the variable that has caused it
+            bundles = bundles_of([name for group in wanted for name in group])
+            if sum(bundle.size for bundle in bundles) <= MAX_BYTES:
+                self._returned.bundles += bundles
+                return
+            del bundles
+        self._returned.bundles += bundles_of(self._select(wanted))
+
+    def _store_kept(self, parts: dict[str, dict[int, Part]]) -> list[str]:
+        """Store the changed variables for which a copy must not replace the notebook's object. Return their names."""
+        by_text = defaultdict(list)
+        for name in sorted((parts.keys() & self._returned.in_place) - self._forwarded):
+            if _has_widget(parts[name].values()):
+                by_text["the notebook keeps its own widgets"].append(name)
+            elif _is_figure(self._space[name]):
+                by_text["the notebook keeps its own figures"].append(name)
+            elif name in self._not_compared and name not in self._targets.bound:
+                by_text["it could not be compared with its old value"].append(name)
+        for text, names in by_text.items():
+            for bundle in self._picklable(names, Reason.KEPT):
+                self._store(bundle, Reason.KEPT, text)
+        return [name for names in by_text.values() for name in names]
+
+    def _originals(self, ids: set[int]) -> dict[int, Part]:
+        """Return those of these parts that belong to unchanged variables of the notebook."""
+        if not ids:
+            return {}
+        unchanged = self._digests.keys() - self._returned.changed - self._forwarded
+        parts = parts_of({name: self._before[name] for name in sorted(unchanged)})
+        return {key: parts[key] for key in parts.keys() & ids}
+
+    def _select(self, groups: list[list[str]]) -> list[str]:
+        """Return the variables that go to the notebook, and store the others. The smallest values go first."""
+        bundles = [bundle for group in groups for bundle in self._picklable(group, Reason.NOT_PICKLED)]
+        names: list[str] = []
+        free = MAX_BYTES
+        for bundle in sorted(bundles, key=lambda bundle: bundle.size):
+            if bundle.is_on_gpu:
+                self._store(bundle, Reason.ON_GPU, "on a GPU")
+            elif bundle.size > free:
+                self._store(bundle, Reason.LARGE, byte_size(bundle.size))
+            else:
+                free -= bundle.size
+                names += bundle.names
+        return names
+
+    def _picklable(self, names: Sequence[str], reason: Reason) -> list[Bundle]:
+        """Return one bundle with the variables that can be pickled, or no bundle. The others get this `reason`."""
+        try:
+            return [self._writer.bundle(names, allows_gpu=True)]
+        except Exception as error:  # the class of a value may raise any error
+            message = str(error).partition("\n")[0].rstrip(".")
+        if len(names) > 1:
+            good = [name for name in names if self._picklable([name], reason)]
+            if not good:
+                return []
+            if len(good) < len(names):
+                return self._picklable(good, reason)
+        self._returned.stayed.append(Stayed(tuple(names), reason, message))
+        return []
+
+    def _store(self, bundle: Bundle, reason: Reason, text: str) -> None:
+        self._returned.stayed.append(Stayed(bundle.names, reason, text, len(self.stored), bundle.reads))
+        self.stored.append(bundle)
+
+
+def _variables(space: dict[str, object]) -> dict[str, object]:
+    """Return the user's variables, without those of Python, IPython and RustRay."""
+    return {
+        name: value
+        for name, value in space.copy().items()
+        if not (name.startswith("__") and name.endswith("__")) and name not in ("get_ipython", "_dh")
+    }
+
+
+def _is_module(value: object) -> bool:
+    return issubclass(type(value), ModuleType)
+
+
+def _has_widget(parts: Iterable[Part]) -> bool:
+    widgets = imported("ipywidgets")
+    return widgets is not None and any(issubclass(type(part.value), widgets.Widget) for part in parts)
+
+
+def _is_figure(value: object) -> bool:
+    if not imported("matplotlib.figure"):
+        return False
+    from rustray._integrations.matplotlib_backend import is_drawing
+
+    return is_drawing(value)
+
+
+def _leads_to_settings(path: tuple[str, ...], space: dict[str, object]) -> bool:
+    value = space[path[0]]
+    for attribute in path[1:]:
+        if _is_module(value):
+            value = getattr(value, attribute, None)
+    return class_name(type(value)) in SETTINGS_CLASSES
+
+
+def _without_stars(imports: Iterable[Import]) -> Iterable[Import]:
+    for entry in imports:
+        if entry.name != "*":
+            yield entry
+        elif (module := sys.modules.get(entry.module)) is not None:
+            public = [name for name in vars(module) if not name.startswith("_")]
+            for name in getattr(module, "__all__", public):
+                yield Import(name, entry.module, name, f"from {entry.module} import {name}")
+
+
+def _has_given(entry: Import, value: object) -> bool:
+    """Return whether an import gives this value. The cell may have skipped it, or assigned the name again."""
+    module = sys.modules.get(entry.module)
+    if module is None or type(value) in ATOMS:
+        return False
+    if entry.member:
+        return getattr(module, entry.member, _MISSING) is value
+    return value is module or value is sys.modules.get(entry.module.partition(".")[0])
+
+
+@stable_name("cell_imports")
+def _run_imports(source: str) -> dict[str, object]:
+    variables: dict[str, object] = {}
+    exec(source, {}, variables)
+    return variables

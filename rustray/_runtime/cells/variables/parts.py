@@ -1,0 +1,158 @@
+"""Finds the mutable objects inside variables, to see which variables share an object.
+
+The search enters lists, tuples, dicts and the attributes of instances. It does not enter arrays and tables, which share
+their indexes and data types without any effect for the user. Its length is limited.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+from collections import deque
+from collections.abc import Iterable, Mapping
+from enum import Enum, auto
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple
+
+from rustray._base.model.atoms import ATOMS
+from rustray._integrations import class_name
+from rustray.stable import stable_name
+
+MAX_PARTS = 20_000
+MAX_ITEMS = 10_000
+"""The search does not enter a longer container."""
+
+Path = tuple[Any, ...]
+"""The name of a variable, followed by keys, indexes and the names of attributes."""
+
+
+class Part(NamedTuple):
+    value: object
+    path: Path
+
+
+@stable_name("Place")
+class Place(NamedTuple):
+    """Where another process finds a part, and the name of the part's class."""
+
+    path: Path
+    kind: str
+
+
+class _Role(Enum):
+    IGNORED = auto()
+    CLOSED = auto()  # a part that is not entered
+    OPEN = auto()
+    TRANSPARENT = auto()  # it is immutable, but may contain parts
+
+
+@functools.lru_cache(maxsize=1000)
+def _role(kind: Any) -> _Role:
+    package = str(kind.__module__).partition(".")[0]
+    if issubclass(kind, tuple | MethodType):
+        return _Role.TRANSPARENT
+    if issubclass(kind, type | ModuleType | FunctionType | BuiltinFunctionType | Enum | logging.Logger):
+        return _Role.IGNORED
+    if kind in ATOMS or kind is object or package in ("rustray", "IPython", "ipykernel"):
+        return _Role.IGNORED
+    if hasattr(kind, "__array__") and hasattr(kind, "__len__"):
+        return _Role.CLOSED
+    # The class of a library has its own hash if its instances are immutable, such as paths and formulas.
+    if package != "__main__" and kind.__hash__ not in (None, object.__hash__):
+        return _Role.IGNORED
+    return _Role.OPEN
+
+
+def _contents(value: Any) -> Any:
+    """Return a dict, list, tuple or deque with the direct contents of a value."""
+    kind = type(value)
+    if kind in (dict, list, tuple, deque):
+        return value
+    if issubclass(kind, dict):
+        return dict(dict.items(value))
+    for base in (list, tuple):
+        if issubclass(kind, base):
+            return list(base.__iter__(value))
+    if kind is MethodType:
+        return (value.__self__,)
+    try:
+        return object.__getattribute__(value, "__dict__")
+    except Exception:  # usually AttributeError, but a proxy may define `__dict__` as a property
+        return ()
+
+
+def _children(value: object) -> Iterable[tuple[object, object]]:
+    contents = _contents(value)
+    if len(contents) > MAX_ITEMS:
+        return ()
+    if isinstance(contents, dict):
+        if ATOMS.issuperset(map(type, contents.values())):
+            return ()
+        return list(contents.items())
+    if ATOMS.issuperset(map(type, contents)):
+        return ()
+    return list(enumerate(contents))
+
+
+def parts_of(variables: Mapping[str, object], limit: int = MAX_PARTS) -> dict[int, Part]:
+    """Return the values of the variables and the mutable objects in them, by id. The nearest ones are found first."""
+    waiting = deque(
+        Part(value, (name,))
+        for name, value in variables.items()
+        if type(value) not in ATOMS and not issubclass(type(value), type | ModuleType)
+    )
+    parts = {id(part.value): part for part in waiting}
+    seen = set(parts)
+    while waiting and len(seen) < limit:
+        value, path = waiting.popleft()
+        kind: Any = type(value)
+        if _role(kind) in (_Role.IGNORED, _Role.CLOSED):
+            continue
+        for key, child in _children(value):
+            child_kind: Any = type(child)
+            role = _role(child_kind)
+            if role is _Role.IGNORED or id(child) in seen:
+                continue
+            seen.add(id(child))
+            waiting.append(Part(child, (*path, key)))
+            if role is not _Role.TRANSPARENT:
+                parts[id(child)] = waiting[-1]
+    return parts
+
+
+def place_of(part: Part) -> Place | None:
+    """Return None if a key on the way to the part would not be equal in another process."""
+    if not ATOMS.issuperset(map(type, part.path)):
+        return None
+    return Place(part.path, class_name(type(part.value)))
+
+
+def find(place: Place, variables: Mapping[str, object]) -> object:
+    """Return the object at a place. Raises LookupError if there is none of that class."""
+    name, *keys = place.path
+    value = variables[name]
+    try:
+        for key in keys:
+            value = _contents(value)[key]
+    except TypeError:  # a list in place of a dict
+        raise LookupError(place) from None
+    if class_name(type(value)) != place.kind:
+        raise LookupError(place)
+    return value
+
+
+def connected(parts: Mapping[str, set[int]]) -> list[list[str]]:
+    """Group the variables that share parts, directly or through other variables."""
+    groups: list[tuple[list[str], set[int]]] = []
+    for name, own_ids in parts.items():
+        names = [name]
+        ids = set(own_ids)
+        separate = []
+        for other_names, other_ids in groups:
+            if own_ids.isdisjoint(other_ids):
+                separate.append((other_names, other_ids))
+            else:
+                names += other_names
+                ids |= other_ids
+        groups = [*separate, (names, ids)]
+    return [sorted(names) for names, _ids in groups]

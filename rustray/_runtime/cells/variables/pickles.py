@@ -1,0 +1,157 @@
+"""Pickles variables so that their functions use the global variables of the receiver."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import pickle
+import sys
+from collections.abc import Collection, Mapping, Sequence
+from contextvars import ContextVar
+from types import FunctionType, SimpleNamespace
+from typing import Any
+
+from rustray._base.model.atoms import ATOMS
+from rustray._integrations import class_name
+from rustray._integrations.devices import is_on_gpu
+from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.global_names import global_names
+from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.pickler import ByValuePickler, NumberedUnpickler, OnArrival
+from rustray._runtime.cells.variables.parts import Part, find, place_of
+from rustray._runtime.cells.variables.records import Bundle
+from rustray._runtime.maps.records import Item, decode
+from rustray.stable import stable_name
+
+_receiver: ContextVar[dict[str, Any]] = ContextVar("receiver")
+
+
+@stable_name("globals_of_receiver")
+def _globals_of_receiver() -> dict[str, Any]:
+    return _receiver.get()
+
+
+class OnGpu(Exception):
+    """A value is on a GPU, and the caller does not want to copy it yet."""
+
+
+class _Pickler(ByValuePickler):
+    """Leaves out the global variables of the functions that belong to `space`, and collects their names in `reads`."""
+
+    def __init__(self, file: Any, space: dict[str, Any], *, allows_gpu: bool) -> None:
+        self.buffers: list[pickle.PickleBuffer] = []
+        pickle.Pickler.__init__(self, file, 5, buffer_callback=self.buffers.append)
+        self.globals_ref: dict[int, Any] = {id(space): OnArrival(_globals_of_receiver)}
+        self._cells = {}
+        self._space = space
+        self._allows_gpu = allows_gpu
+        self.reads: set[str] = set()
+        self.classes: list[type] = []
+        self.is_on_gpu = False
+
+    def reducer_override(self, value: Any) -> object:
+        kind = type(value)
+        if issubclass(kind, type) and value.__module__ == "__main__":
+            self.classes.append(value)
+            self.reads.add(value.__name__)  # a later cell needs the notebook's present version
+            # In the last pickle of a class, the methods have their own global variables.
+            return classes.reduce_class(value, complete=True)
+        if value is os.environ:
+            return getattr, (os, "environ")
+        if kind is io.TextIOWrapper and value not in (sys.stdout, sys.stderr):
+            raise TypeError("it contains a file")  # cloudpickle would read it into a StringIO
+        if class_name(kind) == "tempfile.TemporaryDirectory":
+            raise TypeError("it contains a temporary directory, which is deleted after the cell")
+        if is_on_gpu(value):
+            if not self._allows_gpu:
+                raise OnGpu
+            self.is_on_gpu = True
+        return super().reducer_override(value)
+
+    def _add_globals(self, function: FunctionType, sent: dict[str, object]) -> None:
+        if function.__globals__ is self._space:
+            self.reads.update(*global_names(function))
+            sent.clear()
+        else:
+            super()._add_globals(function, sent)
+
+
+class _ReferringPickler(_Pickler):
+    """Writes a number in place of some objects. It is slower, because it looks at each object."""
+
+    candidates: Collection[int]
+    numbers: dict[int, int]
+    """The number of each of the `candidates` that the pickle refers to. Both have the ids of objects."""
+
+    def persistent_id(self, value: object) -> int | None:
+        if id(value) not in self.candidates:
+            return None
+        return self.numbers.setdefault(id(value), len(self.numbers))
+
+
+class Writer:
+    """Pickles the variables of `space`. `classes` collects the classes of the notebook and of the cell in them."""
+
+    def __init__(self, space: dict[str, Any]) -> None:
+        self._space = space
+        self.classes: set[type] = set()
+
+    def bundle(self, names: Sequence[str], originals: Sequence[Part] = (), *, allows_gpu: bool) -> Bundle:
+        """Pickle variables together. The notebook has the `originals`. Raises OnGpu, or any error of pickle."""
+        by_id = {id(part.value): part for part in originals if place_of(part)}
+        item, pickler = self._dump({name: self._space[name] for name in names}, by_id, allows_gpu)
+        bundle = Bundle(tuple(names), item, frozenset(pickler.reads), is_on_gpu=pickler.is_on_gpu)
+        if not isinstance(pickler, _ReferringPickler):
+            return bundle
+        # The notebook need not find the parts inside these. It may lack some, such as the cached views of a graph.
+        used = [by_id[key] for key in pickler.numbers]
+        copies, pickler = self._dump([part.value for part in used], [], allows_gpu)
+        places = list(filter(None, map(place_of, used)))
+        return bundle._replace(places=places, copies=copies, reads=bundle.reads | pickler.reads)
+
+    def _dump(self, value: object, referred: Collection[int], allows_gpu: bool) -> tuple[Item, _Pickler]:
+        file = io.BytesIO()
+        pickler: _Pickler
+        if referred:
+            pickler = _ReferringPickler(file, self._space, allows_gpu=allows_gpu)
+            pickler.candidates = referred
+            pickler.numbers = {}
+        else:
+            pickler = _Pickler(file, self._space, allows_gpu=allows_gpu)
+        with collecting() as refs:
+            pickler.dump(value)
+        self.classes.update(pickler.classes)
+        return Item(file.getvalue(), [buffer.raw() for buffer in pickler.buffers], refs), pickler
+
+
+def load(bundle: Bundle, space: dict[str, Any], originals: Mapping[str, object]) -> dict[str, object]:
+    """Return the variables of a bundle. Their functions use the global variables `space`, which do not change.
+
+    `originals` are the variables that the cell has received, if this process still has them.
+    """
+    builtins = space.get("__builtins__")
+    token = _receiver.set(space)
+    try:
+        if bundle.copies is None:
+            return dict(decode(bundle.item))
+        unpickler = NumberedUnpickler(io.BytesIO(bundle.item.pickle), buffers=bundle.item.buffers)
+        try:
+            unpickler.objects = [find(place, originals) for place in bundle.places]
+        except LookupError:
+            unpickler.objects = decode(bundle.copies)
+        return dict(unpickler.load())
+    finally:
+        _receiver.reset(token)
+        if builtins is not None:
+            space["__builtins__"] = builtins  # cloudpickle replaces the module by its dict
+
+
+def names_read_by(value: object, space: dict[str, Any]) -> set[str]:
+    """Return the names in `space` that the functions and classes inside a value use."""
+    if type(value) in ATOMS:
+        return set()
+    pickler = _Pickler(SimpleNamespace(write=id), space, allows_gpu=True)
+    with collecting(), contextlib.suppress(Exception):  # the snapshot of the cell reports this error
+        pickler.dump(value)
+    return pickler.reads

@@ -1,0 +1,330 @@
+"""Runs the code of a cell in a worker. Workers import this module, so it does not import IPython."""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import contextlib
+import functools
+import importlib
+import inspect
+import linecache
+import traceback
+from collections.abc import Iterator, Mapping, Sequence
+from types import CodeType, ModuleType
+from typing import Any
+
+from rustray._base.errors import OptionError, SerializationError
+from rustray._base.errors.frames import ENDED_GLOBALS
+from rustray._base.system.modules import imported
+from rustray._integrations import host
+from rustray._integrations.settings.cell_settings import recording_changes
+from rustray._integrations.worker_setup import import_ipython
+from rustray._pickling.serialization.pickler import OnArrival
+from rustray._runtime.cells.variables import pickles
+from rustray._runtime.cells.variables.packing import Packer
+from rustray._runtime.cells.variables.random_states import STATES_NAME, continued
+from rustray._runtime.cells.variables.records import FORWARDED_NAME, IMPORTED_NAME, Targets
+from rustray._runtime.cells.workspace_value import Output, format_value
+from rustray._runtime.client.inputs import input_text
+from rustray._runtime.maps.records import decode, encode
+from rustray._runtime.worker.channel import running
+from rustray._runtime.worker.process_state import after_task
+
+VALUE_NAME = "__cell_value__"
+ELEMENTS_NAME = "__cell_elements__"
+FINISHED_NAME = "__cell_finished__"
+GLOBALS_NAME = "__cell_globals__"
+"""The variable with a function. The cell uses the global variables of this function."""
+CARRIED = (
+    "The cell reads `{0}` before it assigns it, but elements run in parallel and cannot pass a variable on. Make each "
+    "element's part the value of the cell, and combine the parts afterwards, for example with sum(). For a value of "
+    "one element, assign `{0}` first or use another name. To load it once in each worker, write `if {0} is None:`."
+)
+
+
+class PlainCell:
+    """The `maps.worker.shared.Build` of a cell without `--map`.
+
+    If a notebook has `waited_for` the cell, its value does not contain parts of figures, see `show_figures`.
+
+    Attributes
+    ----------
+    results
+        The value and the `wanted` variables, by their positions among the results of the task.
+    """
+
+    def __init__(
+        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
+    ) -> None:
+        self._source = source
+        self._file = file
+        self._wanted = wanted
+        self._waited_for = waited_for
+        self._variables = variables
+        self._forwarded: set[str] = set()
+        self.results: dict[int, object] = {}
+
+    def __call__(self, _element: object) -> tuple[object, ...]:
+        """Run the cell. Return, for each result, the first result that is the same object. The kernel loads it once."""
+        value = None
+        with self._namespace() as space:
+            try:
+                value, variables = run(self._source, self._file, self._wanted, space)
+            except BaseException:
+                # As in a local cell, the notebook gets what the cell has assigned before the error.
+                self.results = {at: space[name] for at, name in enumerate(self._wanted, 2) if name in space}
+                raise
+            finally:
+                is_drawing = show_figures(value)
+        if self._waited_for and is_drawing:
+            value = None
+        results = [value, *(variables[name] for name in self._wanted)]
+        self.results = dict(enumerate(results, 1))
+        ids = list(map(id, results))
+        return tuple(map(ids.index, ids))
+
+    @contextlib.contextmanager
+    def _namespace(self) -> Iterator[dict[str, Any]]:
+        """Provide the global variables of the cell, and clean them up afterwards."""
+        variables = self._variables
+        if (task := running.get()) is not None:
+            task.input = input_text(
+                (), {name: value for name, value in variables.items() if _is_data(name, value)}
+            )
+        space = getattr(variables.get(GLOBALS_NAME), "__globals__", {})
+        # Classes of the notebook stay in this process, and their methods use `space`. Later tasks must not see what the
+        # cell assigns. Functions in the result need the assigned values until the result is pickled.
+        before = space.copy()
+        after_task.append(lambda: space.update(before))
+        used = space.keys() | _names_in_functions(compiled(self._source, self._file))
+        space.update(variables)
+        space.pop(GLOBALS_NAME, None)
+        for forwarded in space.pop(FORWARDED_NAME, ()):
+            bundle = decode(forwarded.bundles)[forwarded.position]
+            values = pickles.load(bundle, space, {})
+            space |= {name: values[name] for name in forwarded.names}
+            self._forwarded.update(forwarded.names)
+            used |= bundle.reads | self._forwarded
+
+        def drop_unused() -> None:
+            # Functions keep `space` until the next garbage collection, and these values may be large.
+            for name in space.keys() - used:
+                del space[name]
+
+        try:
+            yield space
+        except BaseException:
+            after_task.append(drop_unused)  # after the worker has read the variables of the failure
+            raise
+        drop_unused()
+        for name in self._forwarded:
+            after_task.append(functools.partial(space.pop, name, None))
+
+
+class ReturningCell(PlainCell):
+    """A cell without `-o`. Its `results` are its value, and then `variables.records.OUTPUTS`."""
+
+    def __init__(
+        self,
+        source: str,
+        file: str,
+        wanted: Sequence[str],
+        waited_for: bool,
+        targets: Targets,
+        variables: dict[str, Any],
+    ) -> None:
+        super().__init__(source, file, wanted, waited_for, variables)
+        self._targets = targets
+        # In the notebook, these imports would have no effect. So they must come before the notebook's settings.
+        for module in variables.pop(IMPORTED_NAME, ()):
+            with contextlib.suppress(Exception):  # the cell reports it at the line of the import
+                importlib.import_module(module)
+
+    def __call__(self, _element: object) -> tuple[str, ...]:
+        """Run the cell. Return the names of its variables, so that its card need not download their values."""
+        value = None
+        random_states: dict[str, bytes] = {}
+        settings: dict[str, bytes] = {}
+        with self._namespace() as space:
+            prepare_globals(self._source, self._file, space)
+            packer = Packer(space, self._targets, self._forwarded)
+            try:
+                with contextlib.ExitStack() as stack:
+                    if self._waited_for:  # otherwise the notebook continues with its own state meanwhile
+                        random_states = stack.enter_context(continued(space.pop(STATES_NAME)))
+                        settings = stack.enter_context(recording_changes())
+                    execute(compiled(self._source, self._file), space)
+                value = space.get(VALUE_NAME)
+            finally:
+                if show_figures(value) and self._waited_for:
+                    value = None
+            returned = packer.pack(value)
+            returned.random_states = random_states
+            returned.settings = settings
+            self.results = {1: _pickled_or_shown(value), 2: returned, 3: packer.stored}
+        return returned.names()
+
+
+def _pickled_or_shown(value: object) -> object:
+    """Return what arrives as the value of a cell. If the value cannot be pickled, display it and return None."""
+    try:
+        return OnArrival(decode, encode(value, "the value of the cell"))
+    except SerializationError:
+        output = format_value(value) or Output({"text/plain": repr(value)}, {})
+        host.publish("display_data", {**output._asdict(), "transient": {}})
+        return None
+
+
+def _is_data(name: str, value: object) -> bool:
+    return not (name.startswith("__") or callable(value) or type(value) is ModuleType)
+
+
+class MappedCell:
+    """The `maps.worker.shared.Build` of a cell with `--map`. The elements of a worker share the notebook's variables.
+
+    Each element begins without the variables in `own`, so none can read the value of another (`carried_variables`).
+    """
+
+    def __init__(
+        self,
+        source: str,
+        file: str,
+        wanted: Sequence[str],
+        target: str,
+        own: frozenset[str],
+        variables: dict[str, Any],
+    ) -> None:
+        self._file = file
+        self._wanted = wanted
+        self._code = compiled(source, file, target)
+        self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
+        self._space |= variables
+        del self._space[GLOBALS_NAME]
+        prepare_globals(source, file, self._space)
+        self._own = own | {VALUE_NAME, ELEMENTS_NAME, FINISHED_NAME}
+        self._drop_own()  # functions of the notebook bring the global variables that they read
+
+    def _drop_own(self) -> None:
+        for name in self._own:
+            self._space.pop(name, None)
+
+    def __call__(self, element: object) -> object:
+        """Return the encoded tuple of the value and the wanted variables, or () after `continue`."""
+        space = self._space
+        space[ELEMENTS_NAME] = (element,)
+        try:
+            execute(self._code, space)
+            return self._result(space)
+        except Exception as error:
+            self._explain(error, space)
+            raise
+        finally:
+            self._drop_own()
+
+    def _result(self, space: dict[str, object]) -> object:
+        if FINISHED_NAME not in space:
+            return ()
+        value = space.get(VALUE_NAME)
+        show_figures(value)
+        # Encoded here, because functions in the result need the variables that the cell has assigned.
+        row = [value]
+        for name in self._wanted:  # a loop is faster than `_wanted`
+            row.append(space[name] if name in space else _wanted(self._wanted, space)[name])
+        return encode(tuple(row), "the result of the cell")
+
+    def _explain(self, error: Exception, space: dict[str, object]) -> None:
+        if type(error) is NameError and error.name in self._own:
+            error.args = (f"{error}. {CARRIED.format(error.name)}",)
+        vars(error)[ENDED_GLOBALS] = space, space.copy()
+
+
+def _names_in_functions(code: CodeType) -> set[str]:
+    """Return the names that the functions and classes in this code use."""
+    inner = [constant for constant in code.co_consts if isinstance(constant, CodeType)]
+    return {name for part in inner for name in (*part.co_names, *_names_in_functions(part))}
+
+
+def run(
+    source: str, file: str, wanted: Sequence[str], names: dict[str, object]
+) -> tuple[object, dict[str, object]]:
+    """Execute `source` with these variables. `file` is the file name in tracebacks.
+
+    Return the value of the last expression (None if the cell does not end with an expression), and {wanted: value}.
+    """
+    code = compiled(source, file)
+    prepare_globals(source, file, names)
+    execute(code, names)
+    return names.get(VALUE_NAME), _wanted(wanted, names)
+
+
+def prepare_globals(source: str, file: str, space: dict[str, object]) -> None:
+    # Tracebacks are converted to text on the worker, and need the source lines there.
+    linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
+    space |= {"__name__": "__main__", "__builtins__": builtins}
+    if "get_ipython()" in source:
+        import_ipython()  # the worker then imports its file for IPython
+
+        from rustray._integrations.ipython import CellShell
+
+        space["get_ipython"] = CellShell(space).get_ipython
+
+
+def execute(code: CodeType, space: dict[str, object], local: Mapping[str, object] | None = None) -> None:
+    pending = eval(code, space, local)
+    if code.co_flags & inspect.CO_COROUTINE:
+        import asyncio  # here: it takes 40 ms
+
+        asyncio.run(pending)
+
+
+def _wanted(wanted: Sequence[str], space: dict[str, object]) -> dict[str, object]:
+    """Return the variables of `-o`. A variable that does not exist gets the value of the cell."""
+    if VALUE_NAME not in space and (missing := [name for name in wanted if name not in space]):
+        raise OptionError(
+            f"%%remote -o {' '.join(missing)}: the cell has not assigned {' and '.join(missing)}."
+        )
+    return {name: space[name if name in space else VALUE_NAME] for name in wanted}
+
+
+def show_figures(value: object) -> bool:
+    """Show the figures in the value. Also show and close all open figures, so that the kernel does not repeat them.
+
+    Return whether the value contains only parts of figures.
+    """
+    if not imported("matplotlib.figure"):
+        return False
+    from rustray._integrations import matplotlib_backend
+
+    try:
+        try:
+            matplotlib_backend.show_closed(value)
+        finally:
+            matplotlib_backend.show_open(running.get())
+    except Exception:  # an error in matplotlib or in the user's artists: print it where the figure would be
+        traceback.print_exc()
+    return matplotlib_backend.is_drawing(value)
+
+
+def cell_tree(source: str, file: str, target: str = "") -> ast.Module:
+    """Parse the cell, so that it keeps the value of its last expression, unless a ";" follows.
+
+    With the `target` of `--map`, the cell becomes the body of a loop over one element. So `continue` works in it.
+    """
+    tree = ast.parse(source, file)
+    if not source.rstrip().endswith(";") and tree.body and isinstance(last := tree.body[-1], ast.Expr):
+        assignment = ast.Assign([ast.Name(VALUE_NAME, ast.Store())], last.value)
+        tree.body[-1] = ast.fix_missing_locations(ast.copy_location(assignment, last))
+    if target:
+        loop = ast.parse(f"for {target} in {ELEMENTS_NAME}: {FINISHED_NAME} = True").body[0]
+        assert isinstance(loop, ast.For)
+        loop.body[:0], tree.body = tree.body, [loop]
+    return tree
+
+
+@functools.lru_cache(maxsize=8)
+def compiled(source: str, file: str, target: str = "") -> CodeType:
+    # As in a notebook, `await` is allowed outside functions.
+    flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+    code: CodeType = compile(cell_tree(source, file, target), file, "exec", flags, dont_inherit=True)
+    return code

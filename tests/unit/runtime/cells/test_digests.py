@@ -1,0 +1,84 @@
+"""The hash of a variable changes with its content, and not when it is only read."""
+
+from __future__ import annotations
+
+import pickle
+from typing import Any
+
+import pytest
+
+from rustray._runtime.cells.variables.digests import digest
+
+FRAME = (
+    "import pandas as pd\nx = pd.DataFrame({'a': [1.0, 2.0, None], 's': list('xyx')})\nx['b'] = x.a * 2\n"
+    "x['c'] = x.s.astype('category')\nx['day'] = pd.date_range('2024', periods=3)\n"
+)
+
+
+@pytest.mark.parametrize(
+    ("create", "read", "change"),
+    [
+        (
+            FRAME,
+            "str(x), x.values, x.describe(), x[x.a > 1], x.merge(x), x.c.cat.codes, x.day.dt.month, x.T, x.to_csv(), "
+            "x.pivot_table('a', 'c', observed=True), x.sort_values('day'), x.memory_usage(), x.copy(), x.dropna()",
+            "x.loc[0, 'c'] = 'y'",
+        ),
+        (
+            FRAME + "x = x.set_index(['s', 'day']).sort_index()",
+            "x.loc['x'], x.unstack(), str(x)",
+            "x.pop('a')",
+        ),
+        (FRAME + "x = x.set_index('day')", "x.loc['2024'], x.a.resample('D').sum()", "x.index.name = 't'"),
+        (FRAME + "x = x.groupby('c', observed=True)", "x.a.agg(['sum', 'mean']), list(x)", "x.obj.pop('b')"),
+        ("import scipy.sparse\nx = scipy.sparse.csr_array([[0, 1]])", "x.max(), x + x", "x.data[0] = 2"),
+        ("import networkx\nx = networkx.path_graph(3)", "x.nodes, x.degree, x.edges", "x.add_edge(0, 2)"),
+    ],
+    ids=["table", "levels", "dates", "groups", "sparse", "graph"],
+)
+def test_only_a_change_counts(create: str, read: str, change: str) -> None:
+    space: dict[str, Any] = {}
+    exec(create, space)
+    value = space["x"] = pickle.loads(pickle.dumps(space["x"]))
+    before = digest(value)
+    exec(read, space)
+    assert digest(value) == before
+    exec(change, space)
+    assert digest(value) not in (before, None)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "class f:\n    calls = 0\n    def __init__(self): f.calls += 1",
+        "def f(seen=[]): seen.append(1)",
+        "f = (lambda seen: lambda: seen.append(1))([])",
+    ],
+)
+def test_a_call_changes_the_state_of_a_function_or_class(source: str) -> None:
+    space: dict[str, Any] = {"__name__": "__main__"}
+    exec(source, space)
+    before = digest(space["f"])
+    assert digest(space["f"]) == before
+    space["f"]()
+    assert digest(space["f"]) != before
+
+
+@pytest.mark.parametrize("extra", ["None", "rows", "range(3)"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "rows[7]['id'] = 7.0",
+        "rows[7]['labels'] = rows[7].pop('tags')",
+        "rows[7]['tags'].append(1)",
+        "rows[7]['tags'] = []",  # equal, but no longer shared with the other rows
+    ],
+)
+def test_each_change_in_a_large_container_is_noticed(change: str, extra: str) -> None:
+    tags: list[int] = []
+    rows: list[object] = [{"id": number, "tags": tags} for number in range(10_000)]
+    rows.append(eval(extra))
+    before = digest(rows)
+    assert digest(rows) == before
+    exec(change)
+    assert digest(rows) not in (before, None)

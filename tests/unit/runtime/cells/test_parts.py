@@ -1,0 +1,34 @@
+"""The notebook finds the part of a variable that a worker has described, or notices that it is gone."""
+
+from __future__ import annotations
+
+import copy
+from collections import OrderedDict, namedtuple
+from types import SimpleNamespace
+
+import pytest
+
+from rustray._runtime.cells.variables.parts import find, parts_of, place_of
+
+Layer = namedtuple("Layer", "weights")
+
+
+def test_a_part_is_found_in_a_copy_of_its_variable() -> None:
+    weights = [0.5]
+    model = SimpleNamespace(layers=OrderedDict(first=Layer(weights)))
+    place = place_of(parts_of({"model": model})[id(weights)])
+    other = copy.deepcopy(model)
+    assert find(place, {"model": other}) is other.layers["first"].weights
+
+
+@pytest.mark.parametrize("changed", [{}, [[0.5]], {"weights": {0.5}}])
+def test_a_changed_variable_does_not_have_the_part(changed: object) -> None:
+    weights = [0.5]
+    place = place_of(parts_of({"model": {"weights": weights}})[id(weights)])
+    with pytest.raises(LookupError):
+        find(place, {"model": changed})
+
+
+def test_a_part_has_no_place_if_its_key_differs_between_processes() -> None:
+    weights = [0.5]
+    assert place_of(parts_of({"model": {object(): weights}})[id(weights)]) is None
