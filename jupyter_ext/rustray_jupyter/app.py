@@ -27,7 +27,7 @@ from rustray._base.system.files import write_private
 from rustray._base.text.command_line import Parser
 from rustray._cluster.deploy.registry import DEFAULT_NAME
 from rustray._ui import cli
-from rustray._ui.cli import clusters, status, top
+from rustray._ui.cli import clusters, runs, status, top
 from rustray._ui.cli import start as start_command
 from rustray._ui.cli.common import echo
 from rustray.errors import ClusterStartError, OptionError
@@ -56,7 +56,7 @@ def command_parser() -> Parser:
     configuration = JupyterApp(config_file_name="jupyter_rustray_config")
     configuration.load_config_file()
     start.set_defaults(**configuration.config.RustRayStart)
-    for module in (clusters, status, top):
+    for module in (clusters, runs, status, top):
         module.add_commands(parser)
     dashboard = parser.add_command(
         "dashboard",

@@ -9,11 +9,12 @@ from http import HTTPStatus
 from jupyter_server.auth.decorator import authorized
 from tornado import web
 
-from rustray._base.model.runs import Run
+from rustray._base.model.runs import Run, RunDetails, latest_state
+from rustray._base.text import colours
 from rustray._base.wire.messages.queries import ListRuns, StopRun
 from rustray._runtime.console.bars import laid_out
 from rustray._storage.durable.runs import RunStore, read_all
-from rustray._ui.dashboard.runs import GONE, STATE_COLOURS, RunView, read_run, state_text, summary
+from rustray._ui.dashboard.runs import GONE, RunView, read_run, state_text, summary
 from rustray_jupyter.clusters import ClusterManager
 from rustray_jupyter.handlers import ClusterAPIHandler
 
@@ -22,12 +23,14 @@ MAX_SAVED = 50
 """The sidebar lists this many saved runs."""
 
 
-def _row(run: Run) -> dict[str, object]:
+def _row(view: RunView) -> dict[str, object]:
+    run = view.run
     return run._asdict() | {
         "is_active": run.is_active,
         "state_text": state_text(run),
         "summary": summary(run),
-        "colour": STATE_COLOURS[run.state],
+        "colour": colours.OF_RUNS[run.state],
+        "next_step": view.next_step,
     }
 
 
@@ -36,7 +39,8 @@ class RunsHandler(ClusterAPIHandler):
     @authorized
     async def get(self, name: str) -> None:
         runs = await self.clusters.ask(name, lambda query: query(ListRuns()))
-        self.finish(json.dumps([_row(run) for run in runs]))
+        views = await asyncio.to_thread(_with_saved_state, runs)
+        self.finish(json.dumps([_row(view) for view in views]))
 
 
 class RunHandler(ClusterAPIHandler):
@@ -49,7 +53,7 @@ class RunHandler(ClusterAPIHandler):
             self.set_status(HTTPStatus.NOT_FOUND)
             self.finish({"message": GONE, "reason": "NoSuchRun"})
             return
-        self.finish(_row(view.run) | {"title_html": view.title_html(), "body_html": view.body_html()})
+        self.finish(_row(view) | {"title_html": view.title_html(), "body_html": view.body_html()})
 
     @web.authenticated
     @authorized
@@ -72,8 +76,9 @@ class CardHandler(ClusterAPIHandler):
         has_ended = not view.run.is_active
         lines = [view.title_html()]
         if has_ended:
-            lines.append(view.body_html())
-        if view.run.state != "lost":
+            # The cell still has what it has printed so far, and a link leads to the rest.
+            lines.append(view.body_html(with_output=False))
+        if view.run.state != "lost" and not view.next_step:
             lines.append(f"<small>{WITHOUT_KERNEL}</small>")
         html = laid_out(*lines)
         self.finish({"data": {"text/plain": repr(view), "text/html": html}, "has_ended": has_ended})
@@ -84,23 +89,42 @@ class SavedRunsHandler(ClusterAPIHandler):
     @authorized
     async def get(self) -> None:
         """Return the latest saved run of each name."""
-        runs = await asyncio.to_thread(_latest_saved)
-        self.finish(json.dumps([_row(run) for run in runs]))
+        views = await asyncio.to_thread(_latest_saved)
+        self.finish(json.dumps([_row(view) for view in views]))
 
 
-def _latest_saved() -> list[Run]:
+def _latest_saved() -> list[RunView]:
     store = RunStore.here()
     store.expire()
-    return [stored.run for stored in read_all(store.folders(per_series=1)[:MAX_SAVED])]
+    return [RunView.of_saved(stored) for stored in read_all(store.folders(per_series=1)[:MAX_SAVED])]
+
+
+def _with_saved_state(runs: list[Run]) -> list[RunView]:
+    """Complete the runs of a cluster with what the disk knows about them. The views have no details."""
+    saved = {view.run.id: view for view in _latest_saved()}
+    views = []
+    for run in runs:
+        if on_disk := saved.get(run.id):
+            views.append(RunView(latest_state(run, on_disk.run), RunDetails(), on_disk.next_step))
+        else:
+            views.append(RunView(run, RunDetails()))
+    return views
+
+
+def _saved_view(id: str) -> RunView | None:
+    store = RunStore.here()
+    stored = store.find(id)
+    if stored is None:
+        return None
+    is_replaced = stored.folder not in store.folders(per_series=1)
+    return RunView.of_saved(stored, is_replaced)
 
 
 async def _find_run(clusters: ClusterManager, id: str, name: str = "") -> RunView | None:
     """Look on the disk, and ask this cluster or all. Raise the error of a cluster only if nothing has the run."""
-    saved = None
-    if stored := await asyncio.to_thread(RunStore.here().find, id):
-        saved = RunView(stored.run, stored.state.details)
-        if not stored.run.is_active:
-            return saved
+    saved = await asyncio.to_thread(_saved_view, id)
+    if saved is not None and not saved.run.is_active:
+        return saved
     names = [name]
     if not name:
         names = [row["name"] for row in await clusters.all() if row["state"] == "running"]

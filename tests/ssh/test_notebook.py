@@ -70,6 +70,20 @@ def test_one_line_leads_to_a_map_with_a_module_and_a_data_file(first: tuple[Lapt
     eventually(lambda: len(list(notebook.folder.glob("out?.txt"))) == 3)
 
 
+def test_the_shell_follows_and_stops_the_runs_of_the_server(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    def shell(words: str, status: int = 0) -> str:
+        return hosts("run", "laptop", f"{RUSTRAY} {words} --address ssh://srv1", status=status)
+
+    notebook.ok("%%remote -b --map 'x in [1]' --name followed\nimport time\ntime.sleep(600)")
+    eventually(lambda: [run for run in json.loads(shell("runs --json")) if run["name"] == "followed"])
+    waiting = f"timeout -s INT 10 {RUSTRAY} runs followed --wait --address ssh://srv1"
+    hosts("run", "laptop", waiting, status=124)
+    eventually(lambda: "followed --wait" not in hosts("run", "srv1", "ps -eo args"))
+    assert "0 of 1 done, 1 stopped" in shell("cancel followed")
+    assert "is running" in shell("runs followed --wait", status=6)
+    notebook.run("%rustray get")
+
+
 def test_a_model_stays_until_its_file_changes(hosts: Hosts, notebook: LaptopNotebook) -> None:
     hosts.write(notebook.folder / "weights.txt", "2")
     notebook.ok(

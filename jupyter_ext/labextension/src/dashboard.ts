@@ -63,6 +63,7 @@ class Page extends IFrame {
       return;
     }
     this._loaded = theme;
+    this._frame.srcdoc = messagePage('Loading the dashboard …', theme);
     let text: string | null = null;
     let failure = '';
     try {
@@ -71,7 +72,7 @@ class Page extends IFrame {
       failure = (error as Error).message;
     }
     if (theme === this._loaded) {
-      this._frame.srcdoc = text ?? errorPage(failure, theme);
+      this._frame.srcdoc = text ?? messagePage(failure, theme);
       this._loaded = text === null ? null : theme; // after an error, load the page again when the tab is next shown
     }
   }
@@ -86,8 +87,8 @@ class Page extends IFrame {
   private _unload = 0;
 }
 
-/** Return the HTML of a page with an error message. */
-function errorPage(text: string, theme: Theme): string {
+/** Return the HTML of a page with one line of text. */
+function messagePage(text: string, theme: Theme): string {
   const line = document.createElement('p');
   line.textContent = text;
   return `<!DOCTYPE html><style>:root { color-scheme: ${theme}; }</style>${line.outerHTML}`;

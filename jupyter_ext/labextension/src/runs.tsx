@@ -11,6 +11,7 @@ const SAVED_INTERVAL_MS = 3000;
 const MAX_INTERVAL_MS = 10000;
 /** A short list has this many rows, and as many further failed runs. It always has the running cells and maps. */
 const SHORT_ROWS = 5;
+const DATE_FORMAT = { month: 'short', day: 'numeric', hour: '2-digit', minute: '2-digit', hourCycle: 'h23' } as const;
 
 export interface IRunActions {
   openRun(cluster: string, run: IRun): void;
@@ -138,21 +139,22 @@ function shortList(attempts: IRun[]): IRun[] {
 
 function Row({ run, cluster, actions }: { run: IRun; cluster: string; actions: IRunActions }): JSX.Element {
   const action = hasElements(run) ? 'Stop' : 'Close';
-  const started = new Date(run.started * 1000).toLocaleString();
+  const started = new Date(run.started * 1000).toLocaleString(undefined, DATE_FORMAT);
   return (
     <li className="rr-Run" data-state={run.state}>
       <button
         className="rr-Run-open"
-        title={`Started ${started}. Click for its errors and output`}
+        title="Click for its errors and output"
         onClick={() => actions.openRun(cluster, run)}
       >
         <span className="rr-Run-name">
           <span className="rr-Run-dot" style={{ background: run.colour }} aria-hidden="true" />
           {run.name}
         </span>
-        <span>{[run.kind, run.notebook].filter(Boolean).join(' · ')}</span>
+        <span>{[run.kind, run.notebook, started].filter(Boolean).join(' · ')}</span>
         <span>{[run.state_text, run.summary].filter(Boolean).join(' · ')}</span>
         {run.error && <span className="rr-Run-error">{run.error}</span>}
+        {run.next_step && <span>{run.next_step}</span>}
       </button>
       {run.is_active && cluster !== SAVED && (
         <button

@@ -57,6 +57,8 @@ export interface IRun {
   /** For example "15 of 360 done, 2 failed". */
   summary: string;
   colour: string;
+  /** How to continue a saved run or to fetch its values, or "". */
+  next_step: string;
 }
 
 export function hasElements(run: IRun): boolean {

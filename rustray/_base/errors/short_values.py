@@ -14,6 +14,9 @@ from typing import Any
 
 MAX_TEXT = 80
 MAX_ITEMS = 6
+TYPED_DIGITS = 12
+"""A float with more digits was computed, and not typed."""
+SHOWN_DIGITS = 6
 _BRACKETS: dict[type, str] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}", dict: "{}"}
 _SIMPLE = frozenset({"datetime", "decimal", "fractions", "pathlib", "uuid"})
 _SHAPED = frozenset("anndata astropy cupy jaxlib numpy pandas polars pyarrow scipy torch xarray".split())
@@ -28,6 +31,25 @@ def short(value: object, depth: int = 2) -> str:
     except Exception:  # for example a field without a value
         text = f"<{type(value).__name__}>"
     return text if len(text) <= MAX_TEXT else f"{text[: MAX_TEXT // 2]}…{text[1 - MAX_TEXT // 2 :]}"
+
+
+def rounded(value: Any, depth: int = 2) -> object:
+    """Return the input of a map as people would write it, such as 0.3 for `np.float64(0.30000000000000004)`."""
+    kind = type(value)
+    if kind.__module__ == "numpy" and kind.__name__.startswith(("int", "uint")):
+        return int(value)
+    if kind is float or (kind.__module__ == "numpy" and kind.__name__.startswith("float")):
+        number = float(str(value))  # `float` alone would add digits to a float32
+        if float(f"{number:.{TYPED_DIGITS}g}") == number:
+            return number
+        # Timestamps differ only in their last places before the point.
+        digits = max(SHOWN_DIGITS, len(repr(abs(number)).partition(".")[0]))
+        return float(f"{number:.{digits}g}")
+    if kind not in (tuple, list, dict) or not depth or len(value) > MAX_TEXT:
+        return value
+    if kind is dict:
+        return {key: rounded(part, depth - 1) for key, part in value.items()}
+    return kind(rounded(part, depth - 1) for part in value)
 
 
 def named(pairs: Iterable[tuple[str, object]], depth: int = 2) -> list[str]:

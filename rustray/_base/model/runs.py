@@ -3,7 +3,7 @@
 These records have only numbers and strings. So heads and the Jupyter server never unpickle the user's data.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Literal, NamedTuple
 
 from rustray._base.model.structs import Count, Number
@@ -12,6 +12,10 @@ RunKind = Literal["cell", "map", "workspace", "actor"]
 RunState = Literal["waiting", "running", "alive", "done", "failed", "stopped", "lost", "ended"]
 """Only workspaces and actors are "alive" or "ended". A cell or a map is "lost" if its program has ended before it."""
 
+ACTIVE_STATES = ("waiting", "running", "alive")
+
+ID_DIGITS = 6
+"""Users see and type this many digits of an id."""
 MAX_FAILURES = 10
 """The most failures that the details of a run describe."""
 
@@ -56,11 +60,30 @@ class Run(NamedTuple):
     @property
     def is_active(self) -> bool:
         """Whether the run can be stopped or closed."""
-        return self.state in ("waiting", "running", "alive")
+        return self.state in ACTIVE_STATES
 
     @property
     def has_elements(self) -> bool:
         return self.kind in ("cell", "map")
+
+
+def replaced_ids(runs: Iterable[Run]) -> set[str]:
+    """Return the ids of the ended cells and maps after which their program has started a run of the same name."""
+    seen = set()
+    replaced = set()
+    for run in sorted(runs, key=lambda run: -run.started):
+        series = run.kind, run.name, run.notebook
+        if series in seen and run.has_elements and not run.is_active:
+            replaced.add(run.id)
+        seen.add(series)
+    return replaced
+
+
+def latest_state(live: Run, saved: Run | None) -> Run:
+    """Choose between the cluster's and the disk's state of one run. What remains of a lost run is on the disk."""
+    if live.state == "lost" and saved is not None and not saved.is_active:
+        return saved
+    return live
 
 
 class Failure(NamedTuple):

@@ -23,6 +23,18 @@ FAILED = VERMILION
 SUSPENDED = PURPLE
 CANCELLED = BROWN
 
+OF_RUNS = {
+    "waiting": WAITING,
+    "running": RUNNING,
+    "alive": RUNNING,
+    "done": DONE,
+    "failed": FAILED,
+    "lost": FAILED,
+    "stopped": CANCELLED,
+    "ended": WAITING,
+}
+"""The colour of each state of a run, on its card and in all lists."""
+
 LEVELS = ("#eab93a", "#62b77c", "#3390a0", "#5a5597")
 """The colours of the queues, from the most to the least urgent."""
 

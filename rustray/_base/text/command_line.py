@@ -38,8 +38,12 @@ class Parser(argparse.ArgumentParser):
     ----------
     commands
         The parsers of its subcommands, by name.
+    groups
+        The headings under which the help lists the subcommands, each with their names. Empty for a single list.
     live_names
         The names that completion offers for an argument: {argument: a kind of `notebook.commands.names`}.
+    summary
+        The line for this subcommand in the help of its parent.
     takes_expression
         Whether its argument is Python code. `parse_line` returns the code unchanged.
     rest
@@ -61,6 +65,8 @@ class Parser(argparse.ArgumentParser):
         # Python 3.14 would colour all help in a kernel, because ipykernel sets FORCE_COLOR.
         self.color = False
         self.commands: Mapping[str, Parser] = {}
+        self.groups: Mapping[str, Sequence[str]] = {}
+        self.summary = ""
         self.live_names: Mapping[str, str] = {}
         self.takes_expression = False
         self.rest = ""
@@ -88,8 +94,19 @@ class Parser(argparse.ArgumentParser):
             argument_default=self.argument_default,
         )
         command.set_defaults(run=run)
+        command.summary = help
         command.live_names = live_names or {}
         return command
+
+    def format_help(self) -> str:
+        if not self.groups:
+            return super().format_help()
+        width = max(map(len, self.commands))
+        blocks = [self.format_usage().strip(), self.description]
+        for heading, names in self.groups.items():
+            lines = [f"    {name:{width}}  {self.commands[name].summary}" for name in names]
+            blocks.append("\n".join([f"{heading}:", *lines]))
+        return "\n\n".join(filter(None, [*blocks, self.epilog])) + "\n"
 
     @property
     def options(self) -> dict[str, argparse.Action]:

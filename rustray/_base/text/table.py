@@ -135,11 +135,12 @@ def html_table(head: Iterable[str], rows: Iterable[Iterable[str]], numbers: Coll
     """Return an HTML table of plain text. `numbers` has the indices of the columns that are aligned to the right."""
 
     def line(cells: Iterable[str], tag: str) -> str:
-        aligned = (
-            f'<{tag} style="text-align:{"right" if index in numbers else "left"}">{escape(cell)}</{tag}>'
-            for index, cell in enumerate(cells)
-        )
-        return f"<tr>{''.join(aligned)}</tr>"
+        html = ""
+        for index, cell in enumerate(cells):
+            side = "right" if index in numbers else "left"
+            # marimo gives cells no padding, so 8 and 0.125 would read as 80.125.
+            html += f'<{tag} style="text-align:{side};padding-inline:.5em">{escape(cell)}</{tag}>'
+        return f"<tr>{html}</tr>"
 
     body = "".join(line(row, "td") for row in rows)
     return f"<table><thead>{line(head, 'th')}</thead><tbody>{body}</tbody></table>"

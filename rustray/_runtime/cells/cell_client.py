@@ -187,6 +187,8 @@ def output_here(name: str, state: MapState | None) -> Show:
             source = name
             if (present := find_state()) is not None:
                 source = present.add_output(printed)
+                if cell is not None and present.warnings.is_repeated(printed):
+                    return
         if cell is None:
             output.terminal.take(printed, source, None)
         else:

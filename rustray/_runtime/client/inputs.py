@@ -1,7 +1,7 @@
 """Shows the input of a task in one line, for `explain` and the dashboard.
 
 The owner of a task has only pickles. Looking must not change or block anything, so their imports and constructors do
-not run. Only builtin values and paths are restored. Other objects appear as the names of their classes.
+not run. Only builtin values, paths and NumPy's scalars are restored. Other objects appear as their classes.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import functools
 import io
 import pathlib
 import pickle
+import struct
 from collections.abc import Mapping, Sequence
 from itertools import chain, islice, repeat
 from typing import Any
@@ -20,6 +21,21 @@ from rustray._runtime.client.records import Task, with_dependencies
 
 MAX_PICKLE = 4096
 """Larger pickles are not read."""
+_NUMBER_FORMATS = {
+    "b1": "?",
+    "f2": "e",
+    "f4": "f",
+    "f8": "d",
+    "i1": "b",
+    "i2": "h",
+    "i4": "i",
+    "i8": "q",
+    "u1": "B",
+    "u2": "H",
+    "u4": "I",
+    "u8": "Q",
+}
+"""The format of `struct` for each NumPy type."""
 
 
 class _Unread:
@@ -35,12 +51,35 @@ def _unread(name: str) -> type[_Unread]:
     return type(name, (_Unread,), {})
 
 
+class _NumPyType(_Unread):
+    """Stands for a `numpy.dtype`. `code` is a string such as "f8"."""
+
+    def __init__(self, code: str, *_parts: object) -> None:
+        self.code = code
+
+
+def _numpy_scalar(kind: _NumPyType, data: bytes) -> object:
+    """Return the builtin value for an element of `np.linspace` or of a column, without NumPy."""
+    if kind.code.startswith("U"):
+        return data.decode("utf-32").rstrip("\0")
+    if kind.code not in _NUMBER_FORMATS:
+        return _unread("NumPy value")()
+    (number,) = struct.unpack(_NUMBER_FORMATS[kind.code], data)
+    if kind.code in ("f2", "f4"):
+        return float(f"{number:.6g}")  # the further digits come from the conversion
+    return number
+
+
 class _Outline(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> object:
         if module.startswith("pathlib") and name.endswith("PosixPath"):
             return pathlib.PosixPath
         if (module, name) == ("builtins", "range"):
             return range
+        if (module, name) == ("numpy", "dtype"):
+            return _NumPyType
+        if module.startswith("numpy") and name == "scalar":
+            return _numpy_scalar
         if name[0].isupper():
             return _unread(name)
         return _unread("NumPy value" if module.startswith("numpy") else "object")

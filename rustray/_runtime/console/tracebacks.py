@@ -9,15 +9,18 @@ from __future__ import annotations
 
 import re
 import traceback
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby
 from types import TracebackType
 from typing import TYPE_CHECKING
 
+from rustray._base.errors import MapError
 from rustray._base.errors.frames import user_lines
 from rustray._base.errors.task_error import (
     RustRayError,
     SourceLine,
     TaskError,
+    is_own_file,
     is_raised_by_rustray,
     join_frames,
     plain_error,
@@ -84,11 +87,14 @@ def _render_own(error: RustRayError) -> list[str]:
 
 
 def _rendered_with(cause: TaskError, error: RustRayError, shell: InteractiveShell) -> list[str]:
-    """Render the failure of an actor's constructor, followed by the message of `error`."""
+    """Render an error whose cause is the failure of a map's element or of an actor's constructor."""
     name = type(error).__name__
     message = str(error).removesuffix(str(cause)).rstrip()
-    lines = _rendered(plain_error(cause), name, local_frames(error), shell)
-    return [*lines, *_message(f"{name}: {message}", shell), *getattr(error, "__notes__", ())]
+    own = [*_message(f"{name}: {message}", shell), *getattr(error, "__notes__", ())]
+    failed = plain_error(cause)
+    if isinstance(error, MapError):  # its message has the next step, and the traceback is only one example
+        return [*own, *_rendered(failed, _name_of(failed), local_frames(error), shell)]
+    return [*_rendered(failed, name, local_frames(error), shell), *own]
 
 
 def render_called(error: BaseException) -> list[str]:
@@ -133,8 +139,14 @@ def _render(error: TaskError) -> list[str]:
 def rendered(error: TaskError, shell: InteractiveShell) -> list[str]:
     """Return the traceback of `error` as lines, in the colours of `shell`."""
     failed = plain_error(error)
-    name = type(failed if failed.cause is None else failed.cause).__name__
-    return [*_rendered(failed, name, local_frames(error), shell), *getattr(error, "__notes__", ())]
+    return [
+        *_rendered(failed, _name_of(failed), local_frames(error), shell),
+        *getattr(error, "__notes__", ()),
+    ]
+
+
+def _name_of(failed: TaskError) -> str:
+    return type(failed if failed.cause is None else failed.cause).__name__
 
 
 def _rendered(failed: TaskError, name: str, here: list[SourceLine], shell: InteractiveShell) -> list[str]:
@@ -159,13 +171,22 @@ def _is_of_shell(frame: SourceLine) -> bool:
     return is_library or frame.source.startswith("get_ipython().run_")
 
 
-def _coloured(frames: Iterable[SourceLine], shell: InteractiveShell) -> Iterator[str]:
-    for frame in frames:
-        name_cell(frame.file, shell)
-        # The shell's formatter knows the user's colours. It returns the header first and the exception last.
-        yield from (line.rstrip("\n") for line in format_frames(shell, Exception, None, [frame], 0)[1:-1])
-        if shell.InteractiveTB.mode == "Verbose":
-            yield from (f"        {variable.replace('=', ' = ', 1)}" for variable in frame.variables)
+def _coloured(frames: Sequence[SourceLine], shell: InteractiveShell) -> Iterator[str]:
+    """Yield the lines of some frames. Of consecutive frames of libraries, only the innermost one is shown."""
+    is_verbose = shell.InteractiveTB.mode == "Verbose"
+    for is_own, group in groupby(frames, key=lambda frame: is_own_file(frame.file)):
+        shown = list(group)
+        folded = len(shown) - 1
+        if folded > 1 and not (is_own or is_verbose):
+            yield f"  ... {folded} frames of libraries. To show them: %tb verbose"
+            shown = shown[-1:]
+        for frame in shown:
+            name_cell(frame.file, shell)
+            # The shell's formatter knows the user's colours. It returns a header, and then each frame. It would make
+            # the source of the last frame red, which is hard to read on Jupyter's background for errors.
+            yield format_frames(shell, Exception, None, [frame, frame], 0)[1].rstrip("\n")
+            if is_verbose:
+                yield from (f"        {variable.replace('=', ' = ', 1)}" for variable in frame.variables)
 
 
 def format_frames(

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import re
 import reprlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from numbers import Number
 from typing import NamedTuple
 
 from rustray._base.errors.error_packing import error_text, read_summary
+from rustray._base.errors.short_values import rounded
 from rustray._base.text.code import Kind, kind_of, short_traceback
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.maps.records import Point
@@ -16,6 +18,8 @@ from rustray._runtime.maps.records import Point
 MAX_GROUPS = 5
 MAX_NAMED = 3
 """How many inputs of a group are named."""
+MIN_PATTERN = 3
+"""Fewer failures share a value by chance."""
 MAX_LABEL = 60
 MAX_MESSAGE = 200
 
@@ -32,6 +36,7 @@ def label(value: object) -> str:
         return f"({', '.join(f'{name}={label(part)}' for name, part in value.items())})"
     if type(value) is tuple and 1 < len(value) <= 6:
         return f"({', '.join(map(label, value))})"
+    value = rounded(value)
     shape = getattr(value, "shape", None)
     if isinstance(shape, tuple):
         return f"{type(value).__name__} of {' × '.join(map(str, shape))}" if shape else str(value)
@@ -56,11 +61,42 @@ def traceback_text(error: bytes) -> str:
 
 
 class Row(NamedTuple):
-    """A line of a card: some inputs, and what happened to them. `failed` has the indices of the named failures."""
+    """A line of a card: some inputs, and what happened to them. `failed` has the indices of the named failures.
+
+    With `is_pattern`, `inputs` describes all failures of the row, and `failed` has the first ones.
+    """
 
     inputs: str
     text: str
     failed: Sequence[int] = ()
+    is_pattern: bool = False
+
+
+def find_pattern(failed: Collection[int], count: int, parts_of: Callable[[int], Mapping[str, object]]) -> str:
+    """Return "all 12 with dim=80" if the failed inputs are exactly those with one value. Otherwise return "".
+
+    `count` is the number of all inputs. `parts_of` returns the named parts of an input.
+    """
+    if not MIN_PATTERN <= len(failed) < count:
+        return ""
+
+    def has(index: int, name: str, value: object) -> bool:
+        parts = parts_of(index)
+        return name in parts and _is_same(parts[name], value)
+
+    for name, value in parts_of(min(failed)).items():
+        is_shared = all(has(index, name, value) for index in failed)
+        if is_shared and not any(has(index, name, value) for index in range(count) if index not in failed):
+            return f"all {len(failed):,} with {name}={label(value)}"
+    return ""
+
+
+def _is_same(first: object, second: object) -> bool:
+    """The `==` of other classes may be slow, raise an error, or return an array."""
+    if type(first) is tuple and type(second) is tuple:
+        return len(first) == len(second) and all(map(_is_same, first, second))
+    simple = Number | str | os.PathLike
+    return first is second or (isinstance(first, simple) and isinstance(second, simple) and first == second)
 
 
 class FailureGroups:
@@ -73,14 +109,21 @@ class FailureGroups:
         for index, error in errors.items():
             self._groups.setdefault(kind_of(error), {})[index] = describe(error)
 
-    def rows(self, name_of: Callable[[int], str]) -> list[Row]:
-        """Return the inputs with their errors. Inputs with the same message share a row."""
+    def __len__(self) -> int:
+        return len(self._groups)
+
+    def rows(self, name_of: Callable[[int], str], pattern_of: Callable[[Collection[int]], str]) -> list[Row]:
+        """Return the inputs with their errors. Inputs with the same message, or with a pattern, share a row."""
         rows = []
         groups = sorted(self._groups.items(), key=lambda group: min(group[1]))
         for kind, lines in groups[:MAX_GROUPS]:
             named = sorted(lines)[:MAX_NAMED]
+            has_one_message = len(set(lines.values())) == 1
             more = f"and {len(lines) - len(named):,} more" if len(lines) > len(named) else ""
-            if len(set(lines.values())) == 1:
+            if pattern := pattern_of(lines):
+                text = lines[named[0]] if has_one_message else f"for example {lines[named[0]]}"
+                rows.append(Row(pattern, text, named, is_pattern=True))
+            elif has_one_message:
                 rows.append(Row(f"{', '.join(map(name_of, named))} {more}".rstrip(), lines[named[0]], named))
             else:
                 rows += [Row(name_of(index), lines[index], [index]) for index in named]

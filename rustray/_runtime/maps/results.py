@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
 from rustray._base.errors import GetTimeoutError, MapError, RustRayError, TaskCancelledError
 from rustray._base.errors.error_packing import unpack_error
-from rustray._base.errors.short_values import named
+from rustray._base.errors.short_values import named, rounded
 from rustray._base.errors.task_error import TaskError, plain_error
 from rustray._base.model.atoms import NUMBERS
 from rustray._base.text.table import html_table
@@ -126,7 +126,7 @@ class MapResults(Sequence[T]):
         for task in related:
             if (element := tasks[task.task]) is not None:
                 task.input = state.name_of(element)
-        text = "\n".join([f"{state.layout.name}: {state.summary()}", *state.details()])
+        text = "\n".join([f"{state.layout.name}: {state.summary()}; {state.timing()}", *state.details()])
         if state.is_success:
             ending = "done"
         elif state.errors:
@@ -210,9 +210,8 @@ class MapResults(Sequence[T]):
             failed = plain_error(error)
             failed._repeat = state.repeat and partial(state.repeat, state.inputs[index])
             if state.layout.inputs and not failed.callers:
-                failed._trace = failed._trace._replace(
-                    arguments=", ".join(named(state.arguments(index).items()))
-                )
+                parts = [(name, rounded(part)) for name, part in state.arguments(index).items()]
+                failed._trace = failed._trace._replace(arguments=", ".join(named(parts)))
         return error
 
     def _first_error(self) -> RustRayError | None:

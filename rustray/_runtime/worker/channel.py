@@ -39,6 +39,7 @@ from rustray._base.wire.messages.tasks import (
 from rustray._base.wire.page import LeasePage
 from rustray._runtime.client.process_context import UNCHANGED, Changes
 from rustray._runtime.client.records import Entry, Running, WorkerHooks
+from rustray._runtime.console.repeated_warnings import warning_category
 from rustray._runtime.console.transcript import STREAMS
 
 FLUSH_S = 0.001
@@ -195,6 +196,8 @@ def _joined(first: Notice, second: Notice) -> Printed | None:
     if not (isinstance(first, Printed) and isinstance(second, Printed) and first.kind in STREAMS):
         return None
     if (first.kind, first.pid, first.element) != (second.kind, second.pid, second.element):
+        return None
+    if warning_category(first) or warning_category(second):  # a notebook compares each warning as a whole
         return None
     return Printed(first.kind, first.text + second.text, first.pid, first.element)
 

@@ -1,7 +1,7 @@
 """The commands that show the state of a cluster.
 
 `rustray status` shows nodes, heads, the resources in use, and waiting tasks. `explain` shows why a task waits.
-`memory`, `metrics` and `timeline` show or export measurements. `cache` and `runs` need no cluster.
+`memory`, `metrics` and `timeline` show or export measurements. `cache` needs no cluster.
 """
 
 from __future__ import annotations
@@ -51,17 +51,6 @@ def add_commands(parser: Parser) -> None:
     add_address(explain)
 
     results.add_command(parser, run_cache)
-
-    runs = parser.add_command(
-        "runs", run_runs, "List or remove the saved cells and maps of the last 30 days."
-    )
-    runs.add_argument(
-        "name", nargs="?", default="", metavar="NAME|ID", help="show the errors and output of this run"
-    )
-    runs.add_argument("--all", action="store_true", help="include older runs that have succeeded")
-    runs.add_argument(
-        "--clear", action="store_true", help="remove the saved runs of this name, or all of them"
-    )
 
     memory = parser.add_command(
         "memory",
@@ -136,15 +125,6 @@ def run_explain(options: argparse.Namespace) -> int:
 
 def run_cache(options: argparse.Namespace) -> int:
     print(results.command(options.action, options.names))
-    return 0
-
-
-def run_runs(options: argparse.Namespace) -> int:
-    from rustray._ui.notebook.runs_command import runs  # the other commands start faster without it
-
-    shown = runs(options.name, all=options.all, clear=options.clear, command="rustray runs")
-    if shown is not None:
-        print(str(shown).encode(errors="backslashreplace").decode())  # a file name may not be valid UTF-8
     return 0
 
 

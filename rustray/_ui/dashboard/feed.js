@@ -15,7 +15,7 @@ class Panels {
     const tree = root.getRootNode(); // marimo puts a widget into a shadow tree, where styles of the page do not apply
     if (!tree.querySelector("#rustray-style")) (tree.head ?? tree).append(make("style", { id: "rustray-style" }, STYLE));
     const panels = new Panels(Bokeh, items, options);
-    root.append(panels.element);
+    root.replaceChildren(panels.element);
     panels.setState("connecting", "Connecting …");
     await panels.showTab(OVERVIEW);
     return panels;

@@ -8,9 +8,9 @@ from typing import NamedTuple
 from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.usage_history import SPANS
 from rustray._base.model.rows import NODE_LEFT, HeadRow
-from rustray._base.model.runs import Run, RunState
+from rustray._base.model.runs import Run, RunState, replaced_ids
 from rustray._base.text import counted, short_duration, time_left
-from rustray._base.text.colours import DONE, FAILED, GREEN, ORANGE, RUNNING
+from rustray._base.text.colours import DONE, FAILED, GREEN, OF_RUNS, ORANGE, RUNNING
 from rustray._runtime.console.bars import task_counts
 from rustray._ui.dashboard.cluster_tables import (
     BUSY,
@@ -36,7 +36,7 @@ from rustray._ui.dashboard.columns import (
     workers_value,
 )
 from rustray._ui.dashboard.readers import Answers, ProgressRow
-from rustray._ui.dashboard.runs import STATE_COLOURS, summary
+from rustray._ui.dashboard.runs import summary
 from rustray._ui.dashboard.task_tables import task_bar
 
 NAMES_SHOWN = 3
@@ -165,7 +165,9 @@ def _listed(names: Sequence[str]) -> str:
 
 def runs_table(answers: Answers, now: float) -> PanelTable:
     """Return the table of the panel from "runs", and from "function_metrics" for tasks outside cells and maps."""
-    runs = answers["runs"]
+    # A sweep that was run again is no longer a failure. `%rustray runs` still lists its earlier attempts.
+    replaced = replaced_ids(answers["runs"])
+    runs = [run for run in answers["runs"] if run.state == "done" or run.id not in replaced]
     errors = answers["errors"]
     # The calls of a workspace count as tasks with the name of their cell.
     names = {run.name for run in runs if run.kind == "cell"}
@@ -204,7 +206,7 @@ def _run_row(run: Run, now: float) -> ListRow:
     parts = ((run.done, DONE), (run.failed, FAILED), (run.running, RUNNING))
     return ListRow(
         state=run.state,
-        color=STATE_COLOURS[run.state],
+        color=OF_RUNS[run.state],
         name=run.name,
         origin=" · ".join(filter(None, (run.kind, run.notebook))),
         bar=stacked_bar(run.total, parts) if run.total else [],
@@ -227,7 +229,7 @@ def _function_row(row: ProgressRow, errors: Sequence[ErrorGroup], now: float) ->
     error = next((group for group in errors if row.failed and group.function == row.name), None)
     return ListRow(
         state=state,
-        color=STATE_COLOURS[state],
+        color=OF_RUNS[state],
         name=row.name,
         origin="tasks",
         bar=task_bar(row),

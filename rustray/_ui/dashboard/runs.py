@@ -3,23 +3,15 @@
 from __future__ import annotations
 
 import re
+import shlex
 from html import escape
 
-from rustray._base.model.runs import Failure, Run, RunDetails, RunState
-from rustray._base.text import clock, colours, counted, short_duration, time_left
+from rustray._base.model.runs import ID_DIGITS, Failure, Run, RunDetails
+from rustray._base.text import clock, colours, counted, state_and_time, time_left
 from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier
 from rustray._runtime.console.bars import colour_bar, laid_out, task_counts
+from rustray._storage.durable.runs import StoredRun
 
-STATE_COLOURS: dict[RunState, str] = {
-    "waiting": colours.WAITING,
-    "running": colours.RUNNING,
-    "alive": colours.RUNNING,
-    "done": colours.DONE,
-    "failed": colours.FAILED,
-    "lost": colours.FAILED,
-    "stopped": colours.CANCELLED,
-    "ended": colours.WAITING,
-}
 GONE = "The cluster no longer has this run."
 _ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
@@ -31,6 +23,8 @@ def summary(run: Run) -> str:
         parts = task_counts(run.total, run.done, run.failed, running=run.running)
         if run.total is None:
             parts[0] += " done"
+        if unfinished := _unfinished(run):
+            parts.append(f"{unfinished:,} {'missing' if run.state == 'lost' else 'stopped'}")
         parts.append(time_left(run.remaining_s))
     elif run.kind == "workspace":
         if run.running:
@@ -44,23 +38,54 @@ def summary(run: Run) -> str:
     return ", ".join(filter(None, parts))
 
 
+def _unfinished(run: Run) -> int:
+    """Return how many elements of an ended map have neither a value nor an error."""
+    if run.is_active or run.total is None:
+        return 0
+    return max(0, run.total - run.done - run.failed)
+
+
 def state_text(run: Run) -> str:
     """Return a string such as "running for 12 s" or "failed after 3 min 5 s"."""
     if run.seconds is None:
         return run.state
-    return f"{run.state} {'for' if run.is_active else 'after'} {short_duration(run.seconds)}"
+    return state_and_time(run.state, run.seconds)
+
+
+def next_step(stored: StoredRun, is_replaced: bool = False) -> str:
+    """Return how to continue a saved run or to fetch its values, or "" if it has none.
+
+    Resume and `%rustray get` use the newest run of a name. So a run that `is_replaced` needs its id.
+    """
+    run = stored.run
+    if run.is_active or not stored.size:
+        return ""
+    if run.kind == "map" and run.state != "done" and stored.state.signature and not is_replaced:
+        option = "--resume" if stored.state.layout["outputs"] else "resume=True"
+        return f"To continue, run it again with {option}."
+    if stored.state.notebook and not is_replaced:
+        return f"To fetch: %rustray get {shlex.quote(run.name)}"
+    return f'To fetch: rustray.runs("{run.id[:ID_DIGITS]}")[0].results'
 
 
 def dot(run: Run) -> str:
-    return f'<span style="color:{STATE_COLOURS[run.state]}">&#9679;</span>'
+    return f'<span style="color:{colours.OF_RUNS[run.state]}">&#9679;</span>'
 
 
 class RunView:
-    """One run with its errors and its output."""
+    """One run with its errors, its output, and its `next_step`."""
 
-    def __init__(self, run: Run, details: RunDetails) -> None:
+    def __init__(self, run: Run, details: RunDetails, next_step: str = "") -> None:
         self.run = run
         self.details = details
+        self.next_step = next_step
+
+    @classmethod
+    def of_saved(cls, stored: StoredRun, is_replaced: bool = False) -> RunView:
+        return cls(stored.run, stored.state.details, next_step(stored, is_replaced))
+
+    def title(self) -> str:
+        return f"{self.run.name}: {self._line()}"
 
     def _line(self) -> str:
         return " · ".join(filter(None, [state_text(self.run), summary(self.run)]))
@@ -72,12 +97,15 @@ class RunView:
         sentences = [f"{run.kind.capitalize()}{origin}, started {clock(run.started)}."]
         if run.error and all(run.error != failure.error for failure in failures):
             sentences.append(run.error)
+        sentences += self.details.notes
+        if self.next_step:
+            sentences.append(self.next_step)
         if run.kind == "map" and run.failed > len(failures):
             sentences.append(f"{len(failures)} of its {run.failed:,} errors are shown.")
-        return [*sentences, *self.details.notes]
+        return sentences
 
     def __repr__(self) -> str:
-        blocks = ["\n".join([f"{self.run.name}: {self._line()}", *self._sentences()])]
+        blocks = ["\n".join([self.title(), *self._sentences()])]
         for failure in self.details.failures:
             blocks.append(
                 "\n".join(filter(None, [failure.source, _as_shown(failure.output), failure.traceback]))
@@ -91,14 +119,14 @@ class RunView:
         title = f"{dot(run)} <b>{escape(run.name)}</b> {escape(self._line())}"
         if run.kind != "map":
             return title
-        return title + colour_bar(run.total, run.done, run.failed, running=run.running)
+        return title + colour_bar(run.total, run.done, run.failed, _unfinished(run), run.running)
 
-    def body_html(self) -> str:
+    def body_html(self, with_output: bool = True) -> str:
         """Return the notes, the errors and the output. The first error is open."""
         blocks = [f"<div><small>{escape(sentence)}</small></div>" for sentence in self._sentences()]
         for position, failure in enumerate(self.details.failures):
             blocks.append(_failure_html(failure, is_open=position == 0))
-        if output := _as_shown(self.details.output):
+        if with_output and (output := _as_shown(self.details.output)):
             blocks.append(_section("Latest output", _pre(output), is_open=not self.details.failures))
         return "".join(blocks)
 

@@ -242,6 +242,7 @@ export default {
   // JupyterLab adds the element to the page after this function has returned.
   render({ model, el }) {
     el.classList.add(`rustray-live-${model.get("key")}`); // hides the picture, see `widget.py`
+    el.textContent = "Loading the dashboard …";
     const drawn = laidOut(el).then(() => draw(model, el));
     return () => drawn.then((remove) => remove());
   },

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Sequence
 from html import escape
 from types import FunctionType
@@ -33,6 +34,7 @@ from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current, current_or_none
 from rustray._runtime.client.streams import ObjectRefGenerator
+from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import TaskLog
 from rustray._runtime.console.tracebacks import running_shell
 from rustray._runtime.maps.records import Status
@@ -42,6 +44,7 @@ from rustray._ui import dashboard as live_panels
 from rustray._ui.notebook.cell_inputs import refuse_left_behind
 from rustray._ui.notebook.connect import connected_cluster, has_own_cluster, notebook_session
 from rustray._ui.notebook.named_cells import CELLS
+from rustray._ui.notebook.run_list import RunList
 from rustray._ui.notebook.variables.left_behind import left_behind
 from rustray.util import state
 
@@ -119,13 +122,22 @@ def _cluster_with_logs() -> Cluster:
 
 
 def close(name: str, namespace: str = "") -> None:
-    try:
+    """Close a workspace of this notebook, or any workspace or actor that `%rustray runs` lists with this name or id."""
+    with contextlib.suppress(PlacementGroupNotFoundError):
         workspace.close(name, namespace)
-    except PlacementGroupNotFoundError:
+        print(f"Closed the workspace {name!r}.")
+        return
+    listing = RunList.of_session()
+    run = listing.running(name, kinds=("workspace", "actor"))
+    # A repeated `close` must not end another notebook's workspace of the same name.
+    is_chosen = run is not None and (run.name != name or run.notebook == program_name())
+    if run is None or namespace or not is_chosen:
         raise OptionError(
-            f"%rustray close: found no workspace {name!r}. %rustray status lists them."
-        ) from None
-    print(f"Closed the workspace {name!r}.")
+            f"%rustray close: found no workspace or actor {name!r}. For those of other notebooks, give the id from "
+            "%rustray runs."
+        )
+    listing.stop(run)
+    print(f"Closed the {run.kind} {run.name!r}.")
 
 
 def timeline(file: str = TIMELINE_FILE) -> None:
@@ -242,9 +254,10 @@ def explain(evaluate: Evaluate, what: str = "") -> Explanation:
 
 
 def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
-    """Cancel tasks and cells, and print the result.
+    """Cancel tasks, cells and maps, and print the result.
 
-    `what` is the name of a cell, or an expression that gives a ref, a list of refs, or the id of a task.
+    `what` is the name of a cell or map of this notebook, or an expression that gives a ref, a list of refs, or the id
+    of a task. Otherwise it is the name or id of a run of another notebook or program.
     """
     cells = [(client, cell) for client in known_clients(current()) for cell in client.cells()]
     running = [(client, cell) for client, cell in cells if cell.status is Status.RUNNING]
@@ -259,9 +272,15 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
     try:
         refs = _refs(evaluate(what), what)
     except (OptionError, SyntaxError):  # the name of a cell need not be valid Python
-        if not any(cell.name == what for _client, cell in cells):
+        if any(cell.name == what for _client, cell in cells):
+            print(f"rustray: The cell {what} is not running.")
+            return
+        listing = RunList.of_session()
+        run = listing.running(what)
+        if run is None:
             raise
-        print(f"rustray: The cell {what} is not running.")
+        listing.stop(run)
+        print(f"rustray: Stopping the {run.kind} {run.name} of {run.notebook}.")
         return
     for ref in refs:
         try:

@@ -78,14 +78,15 @@ init.rest = "argument"
 RUSTRAY.add_command(
     "attach",
     attach,
-    "Show the background and unfinished cells of this notebook's earlier kernels, and get their results.",
+    "After a restart, show the cells and maps of earlier kernels, and get their results.",
 )
 
 adoption = RUSTRAY.add_command(
     "adopt",
     adopt,
-    "Take over the stored variables, cells, unfinished maps and workspaces of another notebook.",
-    "After a rename, this is usually not necessary. The notebook connects again, so its refs and actors end.",
+    "Take over the work of another notebook.",
+    "This includes its stored variables, cells, unfinished maps and workspaces. After a rename, this is usually not "
+    "necessary. The notebook connects again, so its refs and actors end.",
 )
 adoption.add_argument("notebook", metavar="NOTEBOOK", help="the path that the other notebook has or had")
 
@@ -94,14 +95,11 @@ RUSTRAY.add_command("status", status, "Show nodes, resources and tasks.", python
 runs = RUSTRAY.add_command(
     "runs",
     runs_command.runs,
-    "List the cells and maps of the last 30 days, and the cluster's workspaces and actors.",
+    "List the cells and maps of the last 30 days, and workspaces and actors.",
     "A click on a row opens its errors and output.",
     python="rustray.runs()",
 )
 runs.add_argument("name", nargs="?", metavar="NAME|ID", help="show the errors and output of this run")
-runs.add_argument(
-    "--stop", action="store_true", help="stop this cell or map, or close this workspace or actor"
-)
 runs.add_argument("--all", action="store_true", help="include older runs that have succeeded")
 runs.add_argument("--clear", action="store_true", help="remove the saved runs of this name, or all of them")
 
@@ -122,10 +120,12 @@ get.add_argument("-w", "--workspace", metavar="NAME", help="fetch from this work
 close = RUSTRAY.add_command(
     "close",
     commands.close,
-    "Close a workspace, and free its resources.",
+    "Close a workspace or an actor, and free its resources.",
     python="rustray.Workspace(NAME).close()",
 )
-close.add_argument("name", metavar="NAME", help="the name after -w")
+close.add_argument(
+    "name", metavar="NAME|ID", help="the name after -w or %%%%actor, or an id from %%rustray runs"
+)
 close.add_argument(
     "--namespace", metavar="NAMESPACE", help="for the workspace of another notebook or program"
 )
@@ -178,7 +178,8 @@ RUSTRAY.add_command("objects", state.list_objects, "List the largest objects.", 
 store = RUSTRAY.add_command(
     "store",
     commands.store,
-    "Store variables on disk, or get them back. They outlive the kernel and the cluster.",
+    "Store variables on disk, or get them back.",
+    "They outlive the kernel and the cluster.",
     python="rustray.put(X, name='x', durable=True), rustray.get('x')",
     live_names={"names": VALUES},
 )
@@ -216,15 +217,19 @@ logs.add_argument(
 logs.add_argument("--lines", type=int, metavar="N", help=f"lines of each log (default {commands.LOG_LINES})")
 
 cancel = RUSTRAY.add_command(
-    "cancel", commands.cancel, "Cancel tasks.", python="rustray.cancel(REF)", live_names={"what": TASKS}
+    "cancel",
+    commands.cancel,
+    "Stop a cell, a map or tasks.",
+    python="rustray.cancel(REF)",
+    live_names={"what": TASKS},
 )
 cancel.takes_expression = True
 chosen = cancel.add_mutually_exclusive_group(required=True)
 chosen.add_argument(
     "what",
     nargs="?",
-    metavar="REF|TASK|CELL",
-    help="a ref or a list of refs, the id of a task, or the name of a %%%%remote cell",
+    metavar="NAME|ID|REF",
+    help="the name of a cell or map, the id of a run or task, a ref, or a list of refs",
 )
 chosen.add_argument("--all", action="store_true", help="cancel all tasks and cells of this notebook")
 
@@ -259,6 +264,15 @@ RUSTRAY.add_command(
     python="rustray.shutdown()",
 )
 RUSTRAY.add_command("help", RUSTRAY.print_help, "List the commands.", python="help(rustray)")
+
+RUSTRAY.groups = {
+    "Every day": ("init", "get", "runs", "cancel", "dashboard"),
+    "Keep work for later": ("attach", "store", "cache", "adopt"),
+    "Find out why something waits or fails": ("status", "explain", "logs", "timeline"),
+    "List the parts of the cluster": ("nodes", "jobs", "tasks", "actors", "objects", "files"),
+    "Free resources": ("close", "shutdown", "stop"),
+    "Help": ("help",),
+}
 
 WITHOUT_CLUSTER = (
     "init",

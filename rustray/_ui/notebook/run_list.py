@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from rustray._base.errors import RustRayError
+from rustray._base.errors import OptionError, RustRayError
 from rustray._base.errors.error_packing import unpack_error
-from rustray._base.model.runs import Failure, Run, RunDetails
-from rustray._base.wire.messages.queries import DescribeRuns, ListRuns
+from rustray._base.model.runs import ID_DIGITS, Failure, Run, RunDetails, RunKind, latest_state, replaced_ids
+from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier, StopRun
 from rustray._runtime.cells.cell_client import known_clients
 from rustray._runtime.cells.map_owner import saved_runs_of
 from rustray._runtime.client.session import Session, current_or_none
@@ -22,8 +23,6 @@ from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
 from rustray._ui.dashboard.runs import RunView, state_text, summary
-
-ID_DIGITS = 6
 
 
 class OnDisk(NamedTuple):
@@ -55,8 +54,9 @@ class RunInfo:
     >>> table = run.results.to_pandas()
     """
 
-    def __init__(self, run: Run, on_disk: OnDisk | None, details: RunDetails) -> None:
-        self._view = RunView(run, details)
+    def __init__(self, view: RunView, on_disk: OnDisk | None) -> None:
+        run = view.run
+        self._view = view
         self._on_disk = on_disk
         self.id = run.id
         self.name = run.name
@@ -147,11 +147,10 @@ def runs(name: str = "") -> list[RunInfo]:
     >>> print(run.state, run.done, run.total)
     >>> table = run.results.to_pandas()
     """
-    listing = RunList()
+    listing = RunList.of_session()
     chosen = [run for run in listing.runs if run.has_elements and (not name or has_name(run, name))]
     chosen.sort(key=lambda run: -run.started)
-    details = listing.details(chosen)
-    return [RunInfo(run, listing.on_disk.get(run.id), details[run.id]) for run in chosen]
+    return [RunInfo(view, listing.on_disk.get(view.run.id)) for view in listing.views(chosen)]
 
 
 def has_name(run: Run, name: str) -> bool:
@@ -159,52 +158,110 @@ def has_name(run: Run, name: str) -> bool:
 
 
 class RunList:
-    """Reads all runs.
+    """The saved runs of this machine, and the runs of the clusters that are added.
 
     Attributes
     ----------
-    runs
-        The active cells and maps, then the ended ones from the newest, and then workspaces and actors.
-    live, on_disk
-        The runs that the connected cluster knows, and the saved runs. Both are by id.
+    on_disk
+        The saved runs, by id.
     stores
         This machine, and the server behind a gateway.
     """
 
     def __init__(self) -> None:
-        self.live: dict[str, Run] = {}
-        self.stores: list[StoreAccess] = [in_local_store]
-        self._session = session = current_or_none()
+        self.stores: list[StoreAccess] = []
+        self.on_disk: dict[str, OnDisk] = {}
+        self._runs: dict[str, Run] = {}
+        self._clusters: dict[str, Querier] = {}
+        self._add_store(in_local_store)
+
+    @classmethod
+    def of_session(cls) -> RunList:
+        """Return the list with the runs of the connected cluster, if there is one."""
+        listing = cls()
+        session = current_or_none()
         if session is not None and session.ended is None:
-            self.live = {run.id: run for run in _live_runs(session)}
             if (access := saved_runs_of(session)) is not in_local_store:
-                self.stores.append(access)
-        self.on_disk = {
-            stored.run.id: OnDisk(access, stored)
-            for access in reversed(self.stores)
-            for stored in access(_read)
-        }
-        merged = {id: saved.stored.run for id, saved in self.on_disk.items()} | self.live
-        with_elements = [run for run in merged.values() if run.has_elements]
+                listing._add_store(access)
+            _report_runs(session)
+            listing.add_cluster(session.requests.query)
+        return listing
+
+    def _add_store(self, access: StoreAccess) -> None:
+        self.stores.append(access)
+        for stored in access(_read):
+            self.on_disk.setdefault(stored.run.id, OnDisk(access, stored))
+            self._runs.setdefault(stored.run.id, stored.run)
+
+    def add_cluster(self, query: Querier) -> list[Run]:
+        """Add the runs of a cluster, and return them."""
+        runs = query(ListRuns())
+        for run in runs:
+            self._runs[run.id] = latest_state(run, self._runs.get(run.id))
+            self._clusters[run.id] = query
+        return runs
+
+    @property
+    def runs(self) -> list[Run]:
+        """The active cells and maps, then the ended ones from the newest, and then workspaces and actors."""
+        with_elements = [run for run in self._runs.values() if run.has_elements]
         with_elements.sort(key=lambda run: (not run.is_active, -run.started))
-        self.runs = with_elements + [run for run in merged.values() if not run.has_elements]
+        return with_elements + [run for run in self._runs.values() if not run.has_elements]
 
-    def details(self, runs: Sequence[Run]) -> dict[str, RunDetails]:
-        details = {run.id: RunDetails() for run in runs}
-        for id in details.keys() & self.on_disk.keys():
-            details[id] = self.on_disk[id].stored.state.details
-        if self._session is not None and (live := [id for id in details if id in self.live]):
-            details |= self._session.requests.query(DescribeRuns(live))
-        return details
+    def named(self, name: str) -> list[Run]:
+        """Return the runs with this name or id."""
+        return [run for run in self.runs if has_name(run, name)]
+
+    def newest(self, name: str, command: str) -> Run:
+        """Return the first run with this name or id. Otherwise raise OptionError, which names the listing `command`."""
+        if matches := self.named(name):
+            return matches[0]
+        raise OptionError(f"No run has the name or id {name!r}. {command} --all lists them.")
+
+    def running(self, name: str, kinds: Collection[RunKind] = ("cell", "map")) -> Run | None:
+        """Return the active run with this name or id, or None. Raises OptionError if there are several."""
+        active = [run for run in self.named(name) if run.is_active and run.kind in kinds]
+        if len(active) > 1:
+            choices = ", ".join(f"{run.id[:ID_DIGITS]} ({run.kind} of {run.notebook})" for run in active)
+            raise OptionError(f"Several runs have the name {name!r}. Give an id: {choices}.")
+        return next(iter(active), None)
+
+    def stop(self, run: Run) -> None:
+        """Stop a cell or a map without waiting, or close a workspace or an actor."""
+        if run.id not in self._clusters:
+            raise OptionError(
+                f"{run.name} runs in another cluster. Use 'rustray cancel' on its machine, or stop {run.notebook}."
+            )
+        self._clusters[run.id](StopRun(run.id))
+
+    def views(self, runs: Sequence[Run]) -> list[RunView]:
+        """Return these runs with their errors, output and next step."""
+        ids_by_cluster = defaultdict(list)
+        for run in runs:
+            if run.id in self._clusters:
+                ids_by_cluster[self._clusters[run.id]].append(run.id)
+        live: dict[str, RunDetails] = {}
+        for query, ids in ids_by_cluster.items():
+            live |= query(DescribeRuns(ids))
+        replaced = replaced_ids(self._runs.values())
+        views = []
+        for run in runs:
+            view = RunView(run, RunDetails())
+            if saved := self.on_disk.get(run.id):
+                view = RunView.of_saved(saved.stored, is_replaced=run.id in replaced)
+            views.append(RunView(run, live.get(run.id, view.details), view.next_step))
+        return views
+
+    def view(self, run: Run) -> RunView:
+        return self.views([run])[0]
 
 
-def _live_runs(session: Session) -> list[Run]:
-    # A cell that has just ended must be in the list.
+def _report_runs(session: Session) -> None:
+    """A cell that has just ended must be in the list."""
     session.runs.send()
     for client in known_clients(session):
         with contextlib.suppress(RustRayError):  # the list shows what has become of its cells
             client.report_runs()
-    return session.requests.query(ListRuns())
 
 
 def _read(store: RunStore) -> list[StoredRun]:

@@ -6,19 +6,18 @@ from collections.abc import Mapping
 from functools import partial
 from html import escape
 
-from rustray._base.errors import DurableStoreError, OptionError
-from rustray._base.model.runs import Run, RunDetails
+from rustray._base.errors import DurableStoreError
+from rustray._base.model.runs import ID_DIGITS, Run
 from rustray._base.text import byte_size, clock, counted, short_duration
-from rustray._base.text.table import Column, Table
-from rustray._base.wire.messages.queries import StopRun
+from rustray._base.text.table import MAX_SHOWN_ROWS, Column, Table
 from rustray._runtime.client.notebook_identity import notebook_id
-from rustray._runtime.client.session import current
 from rustray._runtime.console.bars import laid_out
 from rustray._storage.durable.runs import RunFolder, RunStore
 from rustray._ui.dashboard.runs import RunView, dot, summary
 from rustray._ui.notebook import ssh
-from rustray._ui.notebook.run_list import ID_DIGITS, RunList, has_name
+from rustray._ui.notebook.run_list import RunList, has_name
 
+COMMAND = "%rustray runs"
 MAX_DONE = 10
 """Without `--all`, only this many successful runs are listed."""
 MAX_OPENING = 20
@@ -38,46 +37,45 @@ _COLUMNS = {
 }
 
 
-def runs(
-    name: str = "",
-    stop: bool = False,
-    all: bool = False,  # noqa: A002
-    clear: bool = False,
-    command: str = "%rustray runs",
-) -> RunTable | RunView | None:
-    """List the runs, or show, stop or clear the runs with this name or id."""
-    listing = RunList()
-    listed = listing.runs
-    if stop:
-        run = _run_to_stop(listed, name)
-        if run.id not in listing.live:
-            raise OptionError(
-                f"{command} --stop: {name} runs in another cluster. Connect to it, or stop {run.notebook}."
-            )
-        current().requests.query(StopRun(run.id))
-        print(f"{'Stopping' if run.has_elements else 'Closed'} the {run.kind} {run.name} of {run.notebook}.")
-        return None
-    if name:
-        listed = _matches(listed, name, command)
+def runs(name: str = "", all: bool = False, clear: bool = False) -> RunTable | RunView | None:  # noqa: A002
+    """List the runs, or show or clear the runs with this name or id."""
+    listing = RunList.of_session()
     if clear:
-        sizes = [size for access in listing.stores for size in access(partial(_clear, name))]
-        print(f"Removed {counted(len(sizes), 'saved run')} with {byte_size(sum(sizes))}.")
+        print(clear_runs(listing, name, COMMAND))
         return None
     if name:
-        return RunView(listed[0], listing.details(listed[:1])[listed[0].id])
-    hidden = set()
-    if not all:
-        hidden = set([run.id for run in listed if run.state == "done"][MAX_DONE:])
-    shown = [run for run in listed if run.id not in hidden]
+        return listing.view(listing.newest(name, COMMAND))
+    return run_table(listing, all, COMMAND)
+
+
+def run_table(listing: RunList, shows_all: bool, command: str) -> RunTable:
+    """Return the list for people. Its hints name `command`."""
+    listed = listing.runs
     footer = []
-    if hidden:
-        footer.append(f"and {len(hidden)} more that are done: {command} --all")
+    if not shows_all and (older := [run.id for run in listed if run.state == "done"][MAX_DONE:]):
+        hidden = set(older)
+        listed = [run for run in listed if run.id not in hidden]
+        footer.append(f"and {len(older):,} more that are done: {command} --all")
+    # Each row is saved with the notebook, so thousands of rows would take megabytes.
+    ended = [run.id for run in listed if run.has_elements and not run.is_active]
+    space = max(0, MAX_SHOWN_ROWS - (len(listed) - len(ended)))
+    if hidden := set(ended[space:]):
+        listed = [run for run in listed if run.id not in hidden]
+        footer.append(f"and {len(hidden):,} older ones: see rustray.runs() or 'rustray runs --json'")
     for usage in dict.fromkeys(filter(None, (access(_usage) for access in listing.stores))):
         footer.append(f"{usage} To remove them: {command} --clear")
     if len(listing.stores) == 1 and notebook_id() and (address := ssh.remembered(notebook_id())):
         footer.append(f"The runs on a server are saved there. To see them: %rustray init {address}")
     saved = {id: on_disk.stored.size for id, on_disk in listing.on_disk.items()}
-    return RunTable(shown, listing.details(shown[:MAX_OPENING]), saved, footer)
+    return RunTable(listed, listing.views(listed[:MAX_OPENING]), saved, footer)
+
+
+def clear_runs(listing: RunList, name: str, command: str) -> str:
+    """Remove the saved runs with this name, or all of them. Return a sentence for the user."""
+    if name:
+        listing.newest(name, command)  # a misspelled name is an error
+    sizes = [size for access in listing.stores for size in access(partial(_clear, name))]
+    return f"Removed {counted(len(sizes), 'saved run')} with {byte_size(sum(sizes))}."
 
 
 def _usage(store: RunStore) -> str:
@@ -105,32 +103,11 @@ def _clear(name: str, store: RunStore) -> list[int]:
     return sizes
 
 
-def _matches(listed: list[Run], name: str, command: str = "%rustray runs") -> list[Run]:
-    matches = [run for run in listed if has_name(run, name)]
-    if not matches:
-        raise OptionError(f"No run has the name or id {name!r}. {command} --all lists them.")
-    return matches
-
-
-def _run_to_stop(listed: list[Run], name: str) -> Run:
-    if not name:
-        raise OptionError("%rustray runs --stop needs the name or id of a run. %rustray runs lists them.")
-    active = [run for run in _matches(listed, name) if run.is_active]
-    if not active:
-        raise OptionError(f"%rustray runs --stop: {name} has already ended.")
-    if len(active) > 1:
-        choices = ", ".join(f"{run.id[:ID_DIGITS]} ({run.kind} of {run.notebook})" for run in active)
-        raise OptionError(
-            f"%rustray runs --stop: several runs have the name {name!r}. Give an id: {choices}."
-        )
-    return active[0]
-
-
 class RunTable(Table):
     """In a notebook, a click on a row opens its errors and output. `sizes` has the bytes of saved values."""
 
     def __init__(
-        self, runs: list[Run], details: dict[str, RunDetails], sizes: Mapping[str, int], footer: list[str]
+        self, runs: list[Run], views: list[RunView], sizes: Mapping[str, int], footer: list[str]
     ) -> None:
         super().__init__(
             ({**run._asdict(), "summary": summary(run), "size": sizes.get(run.id) or None} for run in runs),
@@ -138,7 +115,7 @@ class RunTable(Table):
             if_empty="There are no cells, maps, workspaces or actors yet.",
         )
         self._runs = runs
-        self._details = details
+        self._views = {view.run.id: view for view in views}
         self._footer = footer
 
     def __repr__(self) -> str:
@@ -164,14 +141,14 @@ class RunTable(Table):
         return laid_out(*lines, *footer)
 
     def _body(self, run: Run) -> str:
-        command = f"%rustray runs {escape(run.id[:ID_DIGITS])}"
-        if run.id in self._details:
-            body = RunView(run, self._details[run.id]).body_html()
+        id = escape(run.id[:ID_DIGITS])
+        if run.id in self._views:
+            body = self._views[run.id].body_html()
         else:
-            body = f"<div><small>For its errors and output: <code>{command}</code></small></div>"
+            body = f"<div><small>For its errors and output: <code>{COMMAND} {id}</code></small></div>"
         if run.is_active:
-            action = "stop" if run.has_elements else "close"
-            body += f"<div><small>To {action} it: <code>{command} --stop</code></small></div>"
+            verb = "cancel" if run.has_elements else "close"
+            body += f"<div><small>To {verb} it: <code>%rustray {verb} {id}</code></small></div>"
         return body
 
 

@@ -129,7 +129,7 @@ def test_only_the_readers_of_a_changed_file_run_again() -> None:
     for x in range(3):
         write_number(f"data/{x}", x)
     first = sweep(source)
-    assert "3 files watched" in first._state.summary() and not first._state.sentences()
+    assert "3 files watched" in first._state.timing() and not first._state.sentences()
     for name in ("data/0", "data/new", "analysis.ipynb"):
         write_number(name, 5)
     second = sweep(source)

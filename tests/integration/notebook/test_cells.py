@@ -106,6 +106,33 @@ def test_failures_name_their_inputs_and_a_fixed_cell_resumes(notebook: Notebook)
     assert shown.value == "[0, 6, 3, -3, 6, 3]" and "4 from earlier code, 2 computed" in shown.card
 
 
+def test_a_failed_grid_shows_its_pattern_and_then_the_next_step(notebook: Notebook) -> None:
+    notebook.run("import json, numpy as np")
+    shown = notebook.run(
+        "%%remote --map 'dim in [40, 80]' --map 'rate in np.arange(1, 5) * 0.1' -o grid\n"
+        "json.loads('{' if dim == 80 else '1')"
+    )
+    assert re.search(r"\n  all 4 with dim=80 +JSONDecodeError", shown.card)
+    assert shown.error.startswith("MapError: grid: 4 of 8 done, 4 failed\n")
+    assert shown.error.index("--resume") < shown.error.index("Traceback")
+    assert "2 frames of libraries" in shown.error and "in raw_decode" in shown.error
+    assert "in loads" not in shown.error and "in loads" in notebook.run("%tb verbose").error
+    listed = notebook.run("%rustray runs grid").value
+    assert "Failed: all 4 with dim=80." in listed and "dim=80 rate=0.3\n" in listed
+
+
+def test_a_warning_of_many_elements_appears_once(notebook: Notebook) -> None:
+    shown = notebook.run(
+        "%%remote --map 'n in range(17)'\nimport sys, warnings\nwith warnings.catch_warnings():\n"
+        "    warnings.simplefilter('always')\n    warnings.warn('not converged\\nat all')\n"
+        "    print('step', file=sys.stderr)\n    warnings.warn(f'only {n}', FutureWarning)"
+    )
+    printed = shown.text["stderr"]
+    assert printed.count("UserWarning: not converged") == 1 and printed.count(") at all") == 1
+    assert printed.count(") step") == 17 and printed.count("FutureWarning: only") == 17
+    assert "17 × UserWarning. " in shown.card
+
+
 @pytest.mark.slow
 def test_a_failed_input_opens_its_output_and_its_traceback(notebook: Notebook) -> None:
     notebook.run("def fit(i):\n    print('x' * 10_000, f'<b>{i}')\n    assert i != 1, '<no>' * 10_000")
@@ -401,7 +428,7 @@ def test_a_loop_with_cancelled_elements_is_not_done(notebook: Notebook, tmp_path
     loop = notebook.run("%%remote -b --map 'n in range(3)' --name none\ngate.wait()")
     gate.wait_for_waiters()
     assert "3 tasks stopped" in notebook.run("%rustray cancel none").text["stdout"]
-    notebook.wait_until(lambda: "0 of 3 done, 3 stopped, after" in loop.card)
+    notebook.wait_until(lambda: "0 of 3 done, 3 stopped\n  stopped after" in loop.card)
     assert CANCELLED in next(iter(loop.html.values())).partition("</span>")[0]  # the dot
 
 

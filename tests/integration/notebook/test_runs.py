@@ -43,8 +43,16 @@ def test_the_magic_lists_shows_and_stops_runs(kernel: Notebook, tmp_path: Path) 
     assert re.search(r"Cell In\[\d+\].?, line 3", shown)
     kernel.run("%%remote -b --name held\ngate.wait()")
     gate.wait_for_waiters()
-    assert "Stopping the cell held" in kernel.run("%rustray runs held --stop").text["stdout"]
+    assert "held: 1 task stopped" in kernel.run("%rustray cancel held").text["stdout"]
     run_named("held", "stopped")
+    rustray.map(lambda _: gate.wait(), [1], name="elsewhere", block=False)
+    other = run_named("elsewhere", "running")
+    assert "Stopping the map elsewhere" in kernel.run(f"%rustray cancel {other.id[:6]}").text["stdout"]
+    run_named("elsewhere", "stopped")
+    kernel.run("%%actor counter\nclass Counter: ...")
+    run_named("counter", "alive")
+    assert "Closed the actor" in kernel.run("%rustray close counter").text["stdout"]
+    run_named("counter", "ended")
     kernel.run("%%remote --name late --timeout 0.2\ngate.wait()")
     assert "time limit" in run_named("late", "failed").error
 
@@ -54,7 +62,8 @@ def test_the_magic_lists_shows_and_stops_runs(kernel: Notebook, tmp_path: Path) 
         assert kernel.finish(cell).error
         run_named(name, "stopped")
     kernel.run("%%remote -b --name inside -w space\ngate.wait()")
-    assert "Closed the workspace" in kernel.run("%rustray runs space --stop").text["stdout"]
+    space = run_named("space", "alive")
+    assert "Closed the workspace" in kernel.run(f"%rustray close {space.id[:6]}").text["stdout"]
     run_named("inside", "stopped")
 
 

@@ -99,7 +99,7 @@ def test_after_a_kill_resume_repeats_only_the_last_elements(
     repeated = {call for call, count in Counter(calls()).items() if count > 1}
     print(f"killed after {moment} elements; {len(repeated)} ran again")
     assert repeated.isdisjoint(safe)
-    assert "Prints and figures of the kept elements are not shown again" in shown.card
+    assert "from the earlier run" in shown.card
 
 
 def test_results_that_no_kernel_has_received_survive_the_cluster(notebook: Notebook, tmp_path: Path) -> None:

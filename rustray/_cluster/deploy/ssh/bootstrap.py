@@ -27,6 +27,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 from typing import Any, Dict, Iterator, List, Tuple
 
 MARK = "@rustray "
@@ -67,6 +68,8 @@ def main() -> None:
             return send(result={"stopped": stop(request["cluster"])})
         if request["action"] == "clean":
             return send(result={"removed": clean(), "data": DATA if os.path.isdir(DATA) else ""})
+        if request["action"] == "command":
+            return send(result=run_command(request["build"], request["words"]))
         if request["action"] != "rejoin":
             prepare(request, script)
         if request["action"] == "install":
@@ -83,6 +86,26 @@ def stop(pattern: str) -> int:
         [f"{folder}/python", "-P", "-m", "rustray", "stop", os.path.basename(folder)] for folder in folders
     ]
     return sum(b"Stopped" in subprocess.run(command, stdout=subprocess.PIPE).stdout for command in commands)
+
+
+def run_command(build: str, words: List[str]) -> Message:
+    """Run the command `rustray` with these words. Any environment with this build sees the same runs and clusters."""
+    scripts = glob.glob(os.path.join(glob.escape(ROOT), f"ssh-*-{build}", "python"))
+    if not scripts:
+        raise SetupError("this build of RustRay is not installed there. Connect once with %rustray init.")
+    command = [max(scripts, key=os.path.getmtime), "-P", "-m", "rustray", *words]
+    process = subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+    )
+
+    def end_with_ssh() -> None:
+        # Without a terminal, sshd sends no signal, and a waiting command would stay on the server.
+        os.read(0, 1)
+        process.terminate()
+
+    threading.Thread(target=end_with_ssh, daemon=True).start()
+    stdout, stderr = [output.decode(errors="replace") for output in process.communicate()]
+    return {"status": process.returncode, "stdout": stdout, "stderr": stderr}
 
 
 def clean() -> List[str]:

@@ -90,7 +90,7 @@ class Login:
 
     def ask(
         self,
-        action: Literal["connect", "rejoin", "install", "stop", "clean"],
+        action: Literal["connect", "rejoin", "install", "stop", "clean", "command"],
         installed: Mapping[str, str] = {},
         report: Callable[[str], None] = lambda _note: None,
         **details: object,
@@ -191,6 +191,13 @@ def stop_clusters(address: str, cluster: str = "ssh-*") -> int:
     """Stop one cluster that `init` has started on a server, or all of them. Return how many were running."""
     with contextlib.closing(Login(SshTarget.parse(address))) as login:
         return int(login.ask("stop", cluster=cluster)["stopped"])
+
+
+def run_command(address: str, words: list[str]) -> subprocess.CompletedProcess[str]:
+    """Run the command `rustray` on a server. This installs nothing. Raises as `Login.ask` does."""
+    with contextlib.closing(Login(SshTarget.parse(address))) as login:
+        result = login.ask("command", build=builds.BUILD, words=words)
+    return subprocess.CompletedProcess(words, result["status"], result["stdout"], result["stderr"])
 
 
 def clean_server(address: str) -> str:

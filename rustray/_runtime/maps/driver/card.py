@@ -12,7 +12,7 @@ from typing import Any
 
 from rustray._base.model.launches import Launch
 from rustray._base.system.modules import imported
-from rustray._base.text import clock, colours, launch_lines
+from rustray._base.text import clock, colours, launch_lines, state_and_time
 from rustray._base.wire.messages.queries import ListLaunches
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.api.progress import EVERY_S, Screen
@@ -60,45 +60,46 @@ class MapCard:
             self.update()
 
     def _line(self) -> str:
+        return self.state.summary()
+
+    def _timing(self) -> str:
+        """A saved notebook may keep a running card for ever, so this line has the time of its update."""
         if self.state.has_ended:
-            return self.state.summary()
-        return f"{self.state.summary()} (as of {clock(time.time())})"
+            return self.state.timing()
+        return f"{self.state.timing()} (as of {clock(time.time())})"
 
     def _starting(self) -> list[str]:
         """Return why the nodes that could run this work have not started, such as Slurm's reason for a pending job."""
         return [f"Starting on {line}" for line in launch_lines(self._launches) if not self.state.has_ended]
 
-    def _missing_output(self) -> list[str]:
-        """Jupyter has cleared the output of the cell, and only the computed elements fill it again."""
-        if self.state.done > self.state.counts[Origin.COMPUTED]:
-            return ["Prints and figures of the kept elements are not shown again."]
-        return []
+    def _notes(self) -> list[str]:
+        """Return the lines that only the card has."""
+        state = self.state
+        notes = self._starting()
+        # Jupyter has cleared the output of the cell, and only the computed elements fill it again.
+        if state.outputs and state.done > state.counts[Origin.COMPUTED] and not self._is_attached:
+            notes.append("Only the computed elements show their prints and figures.")
+        # A blocking map has this hint in its error.
+        if state.resume_hint and state.keeps_stored and state.has_failed:
+            notes.append(state.resume_hint)
+        if self._is_attached:
+            notes.append(
+                f"Results: {', '.join(state.layout.outputs[1:]) or f'rustray_cells[{self._label!r}]'}"
+            )
+        return notes
 
     def _on_launches(self, launches: list[Launch]) -> None:
         self._launches = launches
 
     def __repr__(self) -> str:
+        notes = [f"  {note}" for note in self._notes()]
         return "\n".join(
-            [
-                f"{self._label}: {self._line()}",
-                *self.state.details(),
-                *self._missing_output(),
-                *self._starting(),
-            ]
+            [f"{self._label}: {self._line()}", f"  {self._timing()}", *self.state.details(), *notes]
         )
 
     def _title(self) -> str:
-        state = self.state
-        colour = colours.CANCELLED
-        if state.report.status in (Status.RUNNING, Status.LEFT):
-            colour = colours.RUNNING
-        elif state.is_success:
-            colour = colours.DONE
-        elif state.errors or state.problem is not None or state.report.status is Status.TIMED_OUT:
-            colour = colours.FAILED
-        return (
-            f'<span style="color:{colour}">&#9679;</span> <b>{escape(self._label)}</b> {escape(self._line())}'
-        )
+        dot = f'<span style="color:{colours.OF_RUNS[self.state.run_state]}">&#9679;</span>'
+        return f"{dot} <b>{escape(self._label)}</b> {escape(self._line())}"
 
     def _row(self, row: Row, width: int) -> str:
         """Return a row with `width` characters for its inputs. A click opens its output and tracebacks."""
@@ -140,11 +141,9 @@ class MapCard:
         return laid_out(
             self._title(),
             colour_bar(state.total, state.done, len(state.errors), state.stopped, state.report.batches),
+            f'<small style="opacity:.7">{escape(self._timing())}</small>',
             *(self._row(row, width) for row in rows),
-            *(
-                f"<small>{escape(sentence)}</small>"
-                for sentence in (*state.sentences(), *self._missing_output(), *self._starting())
-            ),
+            *(f"<small>{escape(sentence)}</small>" for sentence in (*state.sentences(), *self._notes())),
             self._watched_files(),
         )
 
@@ -234,10 +233,14 @@ class MapBar:
             return
         self._shown = time.monotonic()
         summary = state.summary()
+        if state.has_ended:
+            summary += f"; {state.timing()}"
+        else:  # a terminal has one line for each bar
+            summary += f"; {state_and_time(state.run_state, state.elapsed_s)}"
         will_raise = state.has_ended and self._is_blocking and state.has_failed
         if not will_raise:  # otherwise the error has these lines
-            for row in state.failures.rows(state.name_of):
-                self._print_once(f"{row.inputs}   {row.text}", key=row.text)
+            for row in state.failure_rows():
+                self._print_once(f"{row.inputs}   {row.text}", key=row.inputs if row.is_pattern else row.text)
             for sentence in state.sentences():
                 self._print_once(sentence, key=sentence)
         failed = len(state.errors)

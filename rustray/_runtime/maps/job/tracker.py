@@ -51,11 +51,17 @@ class Conclusion(NamedTuple):
             line = f"{type(problem).__name__}: {problem}".partition("\n")[0]
             text = with_cell_names("".join(traceback.format_exception(problem)))
             failures.append(Failure("", line[:MAX_MESSAGE], short_traceback(text)))
-        for row in state.failures.rows(state.name_of):
+        patterns = []
+        for row in state.failure_rows():
+            if row.is_pattern:
+                patterns.append(f"Failed: {row.inputs}.")
             for index in row.failed:
-                text = traceback_text(state.errors[index])
-                failures.append(Failure(state.name_of(index), row.text, text, state.outputs.get(index, "")))
-        return cls(state.done, len(state.errors), failures[:MAX_FAILURES], state.sentences())
+                error = state.errors[index]
+                printed = state.outputs.get(index, "")
+                failures.append(
+                    Failure(state.name_of(index), describe(error), traceback_text(error), printed)
+                )
+        return cls(state.done, len(state.errors), failures[:MAX_FAILURES], [*patterns, *state.sentences()])
 
 
 class RunTracker:

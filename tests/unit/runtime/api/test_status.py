@@ -30,7 +30,11 @@ def test_status_as_text() -> None:
     assert "1 busy of 2" in text
     assert "3 MiB of 1.0 GiB" in text
     assert "62 %" in text
-    assert "12,346/s" in text
+
+
+def test_a_slow_map_has_a_rate() -> None:
+    samples = [sample(time=float(second), tasks_per_s=float(second % 4 == 1)) for second in range(121)]
+    assert "15/min in the last minute" in repr(cluster_status([NODE], WORKERS, STORE, samples))
 
 
 @pytest.mark.parametrize("nodes", [[], [NODE], [NODE, NODE]])

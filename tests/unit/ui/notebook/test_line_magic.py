@@ -67,7 +67,8 @@ def test_a_magic_without_a_command_prints_all_commands(
 ) -> None:
     magics.rustray("")
     printed = capsys.readouterr().out
-    assert all(f"    {name} " in printed for name in RUSTRAY.commands)
+    assert all(printed.count(f"\n    {name} ") == 1 for name in RUSTRAY.commands)
+    assert printed.index("Every day:") < printed.index("    runs ") < printed.index("    nodes ")
     assert (magics.rustray.__doc__ or "").startswith("usage: %rustray")
 
 

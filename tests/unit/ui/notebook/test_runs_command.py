@@ -5,8 +5,11 @@ from __future__ import annotations
 import pytest
 
 from rustray._base.model.runs import Failure, Run, RunDetails
-from rustray._ui.dashboard.runs import RunView
-from rustray._ui.notebook.runs_command import RunTable, _run_to_stop
+from rustray._base.wire.messages.queries import ListRuns
+from rustray._storage.durable.runs import Process, RunFolder, SavedState, Signature, StoredRun
+from rustray._ui.dashboard.runs import RunView, next_step
+from rustray._ui.notebook.run_list import RunList
+from rustray._ui.notebook.runs_command import RunTable, run_table
 from rustray.errors import OptionError
 
 TAG = "<img>"
@@ -16,7 +19,8 @@ RUN = Run("a" * 32, "cell", "fit", "a.ipynb", "running", started=0.0, seconds=1.
 def test_all_text_of_the_user_is_escaped():
     run = RUN._replace(name=TAG, notebook=TAG, error=f"{TAG}!", workspace=TAG)
     details = RunDetails([Failure(TAG, TAG, TAG, TAG)], TAG, [TAG])
-    for shown in RunView(run, details), RunTable([run], {run.id: details}, sizes={}, footer=[TAG]):
+    view = RunView(run, details, next_step=TAG)
+    for shown in view, RunTable([run], [view], sizes={}, footer=[TAG]):
         html = shown._repr_html_()
         assert TAG not in html and html.count("&lt;img&gt;") >= 10
 
@@ -26,16 +30,54 @@ def test_output_has_no_colours_and_no_old_steps_of_bars():
     assert repr(view).endswith("Latest output:\n100%\nred")
 
 
-def test_an_ambiguous_name_stops_nothing():
+def list_of(*runs: Run) -> RunList:
+    listing = RunList()
+    listing.add_cluster(lambda query: list(runs) if isinstance(query, ListRuns) else {})
+    return listing
+
+
+def test_an_ambiguous_name_chooses_nothing():
     other = RUN._replace(id="b" * 32, notebook="b.ipynb")
+    listing = list_of(RUN, other)
     with pytest.raises(OptionError, match=r"aaaaaa \(cell of a.ipynb\), bbbbbb"):
-        _run_to_stop([RUN, other], "fit")
-    assert _run_to_stop([RUN, other], "bbbbbb") is other
+        listing.running("fit")
+    assert listing.running("bbbbbb") is other
+
+
+def test_ended_runs_and_actors_are_not_running_cells():
+    actor = RUN._replace(id="b" * 32, kind="actor", state="alive")
+    assert list_of(RUN._replace(state="done"), actor).running("fit") is None
+
+
+@pytest.mark.parametrize("shows_all", [False, True])
+def test_thousands_of_runs_do_not_fill_the_notebook(shows_all: bool):
+    failed = [RUN._replace(id=f"{number:032x}", state="failed") for number in range(2000)]
+    actor = RUN._replace(kind="actor", name="counter", state="alive")
+    html = run_table(list_of(*failed, actor), shows_all, "%rustray runs")._repr_html_()
+    assert len(html) < 150_000 and "counter" in html and "older ones" in html
 
 
 @pytest.mark.parametrize(
-    ("name", "message"), [("", "needs the name"), ("train", "No run has"), ("fit", "has already ended")]
+    ("state", "outputs", "notebook", "is_replaced", "expected"),
+    [
+        ("lost", [], "", False, "run it again with resume=True"),
+        ("failed", ["value", "fits"], "id", False, "run it again with --resume"),
+        ("done", [], "id", False, "%rustray get fit"),
+        ("done", [], "", False, 'rustray.runs("aaaaaa")[0].results'),
+        ("failed", [], "id", True, 'rustray.runs("aaaaaa")[0].results'),
+    ],
 )
-def test_only_an_active_run_can_be_stopped(name: str, message: str):
-    with pytest.raises(OptionError, match=message):
-        _run_to_stop([RUN._replace(state="done")], name)
+def test_a_saved_run_names_its_next_step(state, outputs, notebook, is_replaced, expected):
+    run = RUN._replace(kind="map", state=state)
+    saved = SavedState(
+        run,
+        RunDetails(),
+        Process.current(),
+        {"outputs": outputs},
+        "DONE",
+        notebook,
+        signature=Signature({}, {}),
+    )
+    stored = StoredRun(RunFolder(""), saved, size=1, is_received=True)
+    assert expected in next_step(stored, is_replaced)
+    assert not next_step(stored._replace(size=0))

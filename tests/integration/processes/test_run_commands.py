@@ -1,0 +1,116 @@
+"""`rustray runs --wait` and `rustray cancel`, for scripts that have their own cluster."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import psutil
+import pytest
+
+from rustray._base.wire.messages.queries import AwaitRunEnd
+from rustray._cluster.deploy.connection import Contact
+from rustray._ui.cli import main
+from rustray._ui.cli.runs import EXIT_CODES, NOT_RUNNING
+from tests.support import Gate, eventually, start_program
+
+SCRIPT = """
+import pathlib, sys, rustray
+from tests.support import Gate
+
+gate = Gate(pathlib.Path("gate"))
+rustray.init("local", num_cpus=1)
+rustray.map(lambda x: gate.wait() or 1 / x, [int(sys.argv[1])], name="nightly fit")
+"""
+NAME = "nightly fit"
+
+
+@pytest.fixture(autouse=True)
+def own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "data"))
+
+
+@contextmanager
+def running_script(folder: Path, number: int) -> Iterator[subprocess.Popen[str]]:
+    gate = Gate(folder / "gate")
+    with start_program(SCRIPT, str(number), folder=folder) as script:
+        try:
+            gate.wait_for_waiters()
+            yield script
+        finally:
+            gate.open()
+            script.communicate()
+
+
+def wait_until_listed(capsys: pytest.CaptureFixture[str]) -> None:
+    def is_listed() -> bool:
+        assert main(["runs", "--json"]) == 0
+        runs = json.loads(capsys.readouterr().out)
+        return any(run["name"] == NAME and run["state"] == "running" for run in runs)
+
+    eventually(is_listed)
+
+
+def once_waiting(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]) -> None:
+    """Call `action` when the command has asked for the end of the run."""
+    query_within = Contact.query_within
+    actions = [action]
+
+    def query(contact, timeout, question):
+        if isinstance(question, AwaitRunEnd) and actions:
+            actions.pop()()
+        return query_within(contact, timeout, question)
+
+    monkeypatch.setattr(Contact, "query_within", query)
+
+
+@pytest.mark.parametrize(
+    ("number", "state"), [(1, "done"), pytest.param(0, "failed", marks=pytest.mark.slow)]
+)
+def test_the_exit_code_is_the_outcome(tmp_path, monkeypatch, capsys, number, state):
+    """A quick success is not saved, and its cluster stops at once."""
+    with running_script(tmp_path, number):
+        wait_until_listed(capsys)
+        once_waiting(monkeypatch, Gate(tmp_path / "gate").open)
+        assert main(["runs", NAME, "--wait", "--json"]) == EXIT_CODES[state]
+    run = json.loads(capsys.readouterr().out)
+    assert (run["state"], run["total"], run["failed"]) == (state, 1, len(run["errors"]))
+    assert main(["runs", NAME, "--wait"]) == main(["cancel", NAME]) == NOT_RUNNING
+
+
+@pytest.mark.slow
+def test_cancel_stops_the_map_of_a_script(tmp_path, capsys):
+    with running_script(tmp_path, 1) as script:
+        wait_until_listed(capsys)
+        assert main(["cancel", NAME]) == 0
+        assert capsys.readouterr().out.startswith("nightly fit: stopped after")
+        assert script.wait() == 1
+
+
+@pytest.mark.slow
+def test_a_killed_script_is_lost(tmp_path, monkeypatch, capsys):
+    def kill() -> None:
+        process = psutil.Process(script.pid)
+        for victim in [process, *process.children(recursive=True)]:
+            victim.kill()
+
+    with running_script(tmp_path, 1) as script:
+        eventually(lambda: list(tmp_path.glob("data/runs/*/*/state")))
+        once_waiting(monkeypatch, kill)
+        assert main(["runs", NAME, "--wait"]) == EXIT_CODES["lost"]
+    assert "0 of 1 done, 1 missing" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_a_run_whose_cluster_is_elsewhere_is_followed_on_the_disk(tmp_path, monkeypatch, capsys):
+    with running_script(tmp_path, 0):
+        eventually(lambda: list(tmp_path.glob("data/runs/*/*/state")))
+        monkeypatch.setattr("rustray._cluster.deploy.registry.clusters", dict)
+        assert main(["cancel", NAME]) == 1 and "another cluster" in capsys.readouterr().err
+        clock = SimpleNamespace(sleep=lambda _seconds: Gate(tmp_path / "gate").open())
+        monkeypatch.setattr("rustray._ui.cli.runs.time", clock)
+        assert main(["runs", NAME, "--wait"]) == EXIT_CODES["failed"]
