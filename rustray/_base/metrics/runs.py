@@ -13,7 +13,7 @@ MAX_ENDED = 100
 MAX_QUICK = 20
 QUICK_S = 10.0
 """Successful runs below this duration have their own limit. So a loop over small maps cannot push out a failed run."""
-LOST = "It was cut off, because its script, kernel or cluster was stopped or killed."
+LOST = "Its script, kernel or cluster was stopped or killed."
 
 
 class LoggedRun(NamedTuple):

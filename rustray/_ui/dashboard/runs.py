@@ -62,7 +62,7 @@ def next_step(stored: StoredRun, is_replaced: bool = False) -> str:
         return ""
     if run.kind == "map" and run.state != "done" and stored.state.signature and not is_replaced:
         option = "--resume" if stored.state.layout["outputs"] else "resume=True"
-        return f"To continue, run it again with {option}."
+        return f"Run it again with {option}."
     if stored.state.notebook and not is_replaced:
         return f"To fetch: %rustray get {shlex.quote(run.name)}"
     return f'To fetch: rustray.runs("{run.id[:ID_DIGITS]}")[0].results'

@@ -138,7 +138,7 @@ def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> N
         notebook.restart(crash=how != "restart")
         notebook.run(OPEN)
         (fit,) = notebook.run("%rustray attach").cards.values()
-        assert fit.startswith("fit: 0 of 2 done\n") and "2 running" in fit
+        assert fit.startswith("fit: 0 of 2 done\n") and "2 at a time" in fit
         gate.open()
         assert notebook.run("rustray.get(rustray_cells['fit'])").value == "[42, 43]"
         notebook.wait_until(lambda: notebook.run("model").value == "['m', 'm']")

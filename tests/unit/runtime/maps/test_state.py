@@ -97,7 +97,7 @@ def test_the_first_line_has_only_counts():
     finish(state, range(5), origin=Origin.RESUMED)
     state.report = Report(batches=2)
     assert state.summary() == "5 of 8 done, 5 from the earlier run"
-    assert state.timing() == "running for 12 s, 2 running"
+    assert state.timing() == "running for 12 s, 2 at a time"
     finish(state, range(5, 8))
     end(state)
     assert state.summary() == "8 of 8 done, 5 from the earlier run, 3 computed"

@@ -60,8 +60,8 @@ def test_thousands_of_runs_do_not_fill_the_notebook(shows_all: bool):
 @pytest.mark.parametrize(
     ("state", "outputs", "notebook", "is_replaced", "expected"),
     [
-        ("lost", [], "", False, "run it again with resume=True"),
-        ("failed", ["value", "fits"], "id", False, "run it again with --resume"),
+        ("lost", [], "", False, "Run it again with resume=True"),
+        ("failed", ["value", "fits"], "id", False, "Run it again with --resume"),
         ("done", [], "id", False, "%rustray get fit"),
         ("done", [], "", False, 'rustray.runs("aaaaaa")[0].results'),
         ("failed", [], "id", True, 'rustray.runs("aaaaaa")[0].results'),
