@@ -8,6 +8,7 @@ import dataclasses
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from rustray._base.wire.messages.tasks import Notice
@@ -19,9 +20,14 @@ from rustray._runtime.console.output import RecentOutput, TaskLog
 from rustray._runtime.maps.history.loading import LoadedRun
 from rustray._runtime.maps.job.shell import MapJob
 from rustray._runtime.maps.records import Item, Layout, Report, Rows, Status
-from rustray._runtime.worker.channel import running
+from rustray._runtime.worker.channel import Channel, running
 from rustray._runtime.workspaces.job import RanksJob
 from rustray._storage.durable.runs import RECEIVED, RELEASED, StoredRun
+
+
+def is_connected(channel: object) -> bool:
+    """Return whether this is the channel of a kernel that still runs."""
+    return isinstance(channel, Channel) and not channel.connection.closed
 
 
 class CellState(NamedTuple):
@@ -109,6 +115,8 @@ class Record:
         self._output = RecentOutput()
         self._subscribers: list[tuple[OutputChannel, int]] = []
         """The channel and the number of each call that receives the output."""
+        self._missed = 0
+        """The number of the latest outputs that no kernel has received."""
         self._flush_scheduled = False
 
     def state(self) -> CellState:
@@ -155,8 +163,11 @@ class Record:
         """Handle output of one of its tasks (see `console.output`). Any thread can call this."""
         with self._lock:
             self._output.add(notice)
+            self._missed += 1
             for channel, number in self._subscribers:
                 channel.notify(number, notice)
+                if is_connected(channel):
+                    self._missed = 0
             if self._subscribers and not self._flush_scheduled:
                 self._flush_scheduled = True
                 self._loop.call_soon_threadsafe(self._flush)
@@ -170,12 +181,17 @@ class Record:
 
     @contextlib.contextmanager
     def followed(self) -> Iterator[None]:
-        """Send all previous and all new output to the running call, until the end of the block."""
+        """Send the missed and all new output to the running call, until the end of the block.
+
+        After a restart of the kernel, the notebook still shows the output that the earlier kernel has received.
+        """
         call = running.get()
         assert call is not None
         with self._lock:
-            for notice in self._output.entries:
+            entries = self._output.entries
+            for notice in islice(entries, max(0, len(entries) - self._missed), None):
                 call.notify(notice)
+            self._missed = 0
             self._subscribers.append((call.channel, call.number))
         call.channel.flush()
         try:

@@ -31,7 +31,7 @@ from rustray._base.wire.messages.queries import GetIdleState
 from rustray._base.wire.messages.tasks import Printed
 from rustray._pickling.serialization import Packed
 from rustray._runtime.api.progress import RunTimeQuery
-from rustray._runtime.cells.cell_records import CellState, EndedMap, Record, RestoredRecord
+from rustray._runtime.cells.cell_records import CellState, EndedMap, Record, RestoredRecord, is_connected
 from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS
 from rustray._runtime.client import clock
 from rustray._runtime.client.cancellation import Stopped
@@ -54,7 +54,7 @@ from rustray._runtime.maps.records import (
     decode,
     refs_in,
 )
-from rustray._runtime.worker.channel import Channel, running
+from rustray._runtime.worker.channel import running
 from rustray._runtime.workspaces.job import RanksJob, item_or_ref
 from rustray._storage.durable.runs import RunStore, StoredRun
 from rustray.actor import exit_actor
@@ -87,10 +87,6 @@ def _caller() -> object:
     if call := running.get():
         return call.channel
     return None
-
-
-def _is_connected(channel: object) -> bool:
-    return isinstance(channel, Channel) and not channel.connection.closed
 
 
 class CellServer:
@@ -366,7 +362,7 @@ class CellServer:
         record.timer = None
         if record.is_received:
             return
-        if _is_connected(record.reader) and time.time() < (record.ended_at or 0.0) + READING_S:
+        if is_connected(record.reader) and time.time() < (record.ended_at or 0.0) + READING_S:
             record.timer = self._loop.call_later(RECEIPT_S, self._on_no_receipt, record)
         else:
             self._loop.run_in_executor(self._threads, record.keep_on_disk)
@@ -408,7 +404,7 @@ class CellServer:
             self._grace_s = min(self._grace_s, idle.limit_s or self._grace_s)
         while True:
             await asyncio.sleep(min(10.0, self._grace_s / 4))
-            if _is_connected(self._kernel):
+            if is_connected(self._kernel):
                 self._last_query = time.monotonic()
             is_idle = time.monotonic() - self._last_query > self._grace_s and not self._running()
             if is_idle and await self._save():

@@ -33,7 +33,7 @@ from rustray._ui.dashboard.columns import (
     values,
     workers_value,
 )
-from rustray._ui.dashboard.overview_tables import RUN_TARGET
+from rustray._ui.dashboard.overview_tables import RUN_TARGET, end_of
 from rustray._ui.dashboard.readers import Answers
 
 ROWS = 12
@@ -42,13 +42,19 @@ COMPUTES_PERCENT = 20
 
 
 def errors_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "errors"."""
+    """Return the table of the panel from "errors". Its red badge leaves out errors that one of "runs" has repaired."""
     groups = answers["errors"]
     count = sum(group.tasks for group in groups)
+    successes = [run for run in answers["runs"] if run.state == "done"]
+    unrepaired = sum(
+        group.tasks
+        for group in groups
+        if not any(run.name == group.function and end_of(run) > now - group.age_s for run in successes)
+    )
     return {
         **list_sources([_error_row(group) for group in groups]),
         "values": values(count_value("errors", "Total", count), count_value("kinds", "Kinds", len(groups))),
-        "badge": {"text": [number(count)]},
+        "badge": {"text": [number(unrepaired) if unrepaired else ""]},
         "note": note("" if groups else "No errors"),
     }
 

@@ -185,7 +185,7 @@ PANELS = {
             tabs=(OVERVIEW,),
         ),
         Panel("progress", "Progress", ("function_metrics",), progress_table, tabs=("progress",)),
-        Panel("errors", "Errors", ("errors",), errors_table, tabs=("errors",)),
+        Panel("errors", "Errors", ("errors", "runs"), errors_table, tabs=("errors",)),
         Panel(
             "workers",
             "Workers",

@@ -178,7 +178,7 @@ def runs_table(answers: Answers, now: float) -> PanelTable:
     active += [
         _function_row(row, errors, now) for row in sorted(functions, key=lambda row: row.name) if row.active
     ]
-    ended = [(_end_of(run), _run_row(run, now)) for run in runs if run.has_elements and not run.is_active]
+    ended = [(end_of(run), _run_row(run, now)) for run in runs if run.has_elements and not run.is_active]
     ended += [(row.last_active, _function_row(row, errors, now)) for row in functions if not row.active]
     ended.sort(key=lambda pair: -pair[0])
     rows = active + [row for _end, row in ended]
@@ -193,7 +193,7 @@ def runs_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _end_of(run: Run) -> float:
+def end_of(run: Run) -> float:
     return run.started + (run.seconds or 0.0)
 
 
@@ -202,7 +202,7 @@ def _run_row(run: Run, now: float) -> ListRow:
     if run.seconds is not None:
         times.append(short_duration(run.seconds))
         if not run.is_active:
-            times.append(_ago(now - _end_of(run)))
+            times.append(_ago(now - end_of(run)))
     parts = ((run.done, DONE), (run.failed, FAILED), (run.running, RUNNING))
     return ListRow(
         state=run.state,

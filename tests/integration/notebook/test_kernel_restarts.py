@@ -46,13 +46,14 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
         count = tmp_path / "runs"
         notebook.run(f"count = Path({str(count)!r})")
         notebook.run("%%remote --name shown\nprint('seen'); 1")
-        notebook.run(
+        first = notebook.run(
             "%%remote -b --name fit -o model\ntick(count)\nprint('begins')\ngate.wait()\n"
             "print('continues')\nmodel = 'm'\n42"
         )
         notebook.run("%%remote -b --map 'n in range(3)' --name loop\nn * 2")
         notebook.run("rustray.get(rustray_cells['loop'])")
         gate.wait_for_waiters()
+        notebook.wait_until(lambda: "begins" in first.text["stdout"])
         server = server_of(notebook)
         notebook.restart(crash)
         assert "previous kernel" in notebook.run(OPEN).text["stdout"]
@@ -68,11 +69,11 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
         assert notebook.run("rustray.get([cells['fit'], rustray_cells['fit']])").value == "[42, 42]"
         notebook.wait_until(lambda: notebook.run("model").value == "'m'")
         assert notebook.run("rustray.get(cells['loop'])").value == "[0, 2, 4]"
-        # All output of the running cell appears in the cell that has attached it.
+        # The notebook still has the earlier output, so only the new output appears in the cell that has attached it.
         notebook.wait_until(lambda: "continues" in notebook.shown[cell].text["stdout"])
         notebook.wait_until(lambda: "fit: done after" in next(iter(cards.values())))
         lines = notebook.shown[cell].text["stdout"].splitlines()
-        assert [line.partition(") ")[2] for line in lines] == ["begins", "continues"]
+        assert [line.partition(") ")[2] for line in lines] == ["continues"]
         assert all(line.startswith("(fit pid=") for line in lines)
         assert ticks(count) == 1
         assert notebook.run("%%remote\n'as ever'").value == "'as ever'"

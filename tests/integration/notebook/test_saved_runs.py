@@ -92,6 +92,10 @@ def test_after_a_kill_resume_repeats_only_the_last_elements(
     if victim == "kernel":
         eventually(lambda: any(run.size and len(run.results) == COUNT for run in rustray.runs("fit")))
         safe = calls()
+    else:
+        eventually(lambda: rustray.runs("fit")[0].state == "lost")
+        (lost,) = rustray.runs("fit")
+        assert lost.done == len(lost.results)
     notebook.restart(crash=True)
     prepare(notebook)
     shown = notebook.run(f"rustray.map(fit, points, resume=True) == [[n] for n in range({COUNT})]")

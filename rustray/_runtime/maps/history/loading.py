@@ -77,7 +77,10 @@ def load_run(stored: StoredRun) -> LoadedRun:
         missing_note = f"Only {saved:,} of its {run.done + run.failed:,} ended elements are on the disk."
         notes.append(missing_note)
         status = Status.STOPPED
-    if status is Status.RUNNING:
+    if run.state == "lost":
+        status = Status.LOST
+        notes.append(run.error)
+    elif status is Status.RUNNING:
         status = Status.STOPPED
     report = Report(status, pieces, notes=notes)
     return LoadedRun(_layout(stored), _chunks(labels, rows), report, results, output, missing_note)

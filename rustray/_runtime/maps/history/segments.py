@@ -86,6 +86,9 @@ def pack(content: Segment | Attachment) -> FileRecord:
         "names": list(content.names),
         "streams": content.streams,
         "unusable": content.unusable,
+        # With these, `RunFolder.read` counts the elements of a lost run without reading its values.
+        "omitted": content.omitted,
+        "failed": list(content.errors),
     }
     body = {
         "labels": _without_items(content.labels, blobs),
@@ -97,7 +100,6 @@ def pack(content: Segment | Attachment) -> FileRecord:
         "files": [plain[key] for key in map(id, content.files)],
         "codes": content.codes,
         "identities": content.identities,
-        "omitted": content.omitted,
     }
     return FileRecord(head, [*blobs, marshal.dumps(body, MARSHAL_VERSION)])
 
@@ -109,6 +111,7 @@ def read_values(folder: RunFolder) -> Iterator[Segment | Attachment]:
         if kind != _ELEMENTS:
             yield Attachment(kind, _with_items(head["values"], blobs))
             continue
+        head.pop("failed", None)  # version 0.3 has not written it
         body = marshal.loads(blobs[-1])
         distinct = {id(plain): plain for plain in body["files"]}
         evidence = {key: evidence_from(*plain) for key, plain in distinct.items()}

@@ -79,6 +79,20 @@ def test_a_run_without_an_owner_is_lost(tmp_path: Path, change: dict, age_s: int
     assert store.find("*") is None
 
 
+def test_a_lost_map_counts_what_is_on_the_disk(tmp_path: Path) -> None:
+    folder = running(RunStore(str(tmp_path / "runs"), limit=1000), Process.current()._replace(created=-1.0))
+    heads = [
+        {"indices": [0, 1, 2], "failed": [1], "omitted": set()},
+        {"indices": [2, 3, 4], "omitted": {4}},
+        {},
+    ]
+    with open(folder.file(runs.VALUES), "wb") as file:
+        for head in heads:
+            file.writelines(record_file.frame(FileRecord(head), folder.marker))
+    run = folder.read().run
+    assert (run.state, run.done, run.failed) == ("lost", 3, 1)
+
+
 def test_expiry_removes_damaged_runs_and_leaves_other_files(tmp_path: Path) -> None:
     store = RunStore(str(tmp_path), limit=1000)
     folder = running(store, Process.current())
