@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import functools
 import mmap
 import os
 import sys
 import time
+
+from rustray._base.system.memory import memory_file
 
 HUGE_PAGE = 2 << 20
 MAX_MAPPINGS = 65_530
@@ -25,6 +28,13 @@ _MADV_POPULATE_WRITE = 23
 _MADV_COLLAPSE = 25  # since Linux 6.1; it works even if the system does not use huge pages for shared memory
 _F_GET_SEALS = 1034
 _MAP_FAILED = ctypes.c_void_p(-1).value
+# The highest byte of an entry in the page map. A written page is in memory or in swap, and no longer belongs to a file.
+_PRESENT = 0x80
+_SWAPPED = 0x40
+_OF_FILE = 0x20
+_FLAGS_OF_PRIVATE_PAGES = [
+    flags for flags in range(256) if flags & (_PRESENT | _SWAPPED) and not flags & _OF_FILE
+]
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _mmap = _libc.mmap
@@ -39,6 +49,48 @@ _madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
 def map_private(fd: int, offset: int, size: int) -> int:
     """Map a range that starts on a page, and return its address. A write copies the page. Raises OSError."""
     return _map_file(fd, offset, size, mmap.MAP_PRIVATE | _MAP_NORESERVE)
+
+
+def is_unwritten(address: int, size: int) -> bool:
+    """Return whether the system confirms that a range of a private mapping still shows the pages of its file.
+
+    For 540 MB, this takes 0.01 s, and a comparison takes 0.3 s. Without such a confirmation, the caller must compare.
+    """
+    try:
+        return _reports_writes() and not _has_private_page(address, size)
+    except OSError:  # /proc may be missing or forbidden
+        return False
+
+
+def _has_private_page(address: int, size: int) -> bool:
+    """Read the entries of these pages. The source is the manual page proc_pid_pagemap(5) of Linux."""
+    first = address // mmap.PAGESIZE
+    count = (address + size - 1) // mmap.PAGESIZE + 1 - first
+    with open("/proc/self/pagemap", "rb", buffering=0) as file:
+        entries = os.pread(file.fileno(), 8 * count, 8 * first)
+    if len(entries) != 8 * count:
+        raise OSError("the page map is incomplete")
+    highest_bytes = entries[7::8] if sys.byteorder == "little" else entries[::8]
+    return any(flags in highest_bytes for flags in _FLAGS_OF_PRIVATE_PAGES)
+
+
+@functools.cache
+def _reports_writes() -> bool:
+    """Try the page map in this process. Sandboxes such as gVisor imitate Linux, and may report nothing."""
+    if not _IS_LINUX:
+        return False
+    fd = memory_file("rustray-probe", 2 * mmap.PAGESIZE)
+    try:
+        read = map_private(fd, 0, 2 * mmap.PAGESIZE)
+    finally:
+        os.close(fd)
+    written = read + mmap.PAGESIZE
+    try:
+        ctypes.string_at(read, 1)
+        ctypes.memset(written, 1, 1)
+        return _has_private_page(written, 1) and not _has_private_page(read, 1)
+    finally:
+        unmap(read, 2 * mmap.PAGESIZE)
 
 
 def can_use_huge_pages(fd: int) -> bool:

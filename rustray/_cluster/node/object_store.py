@@ -220,6 +220,9 @@ class StoreService:
             puller = self._pullers[action.node] = Puller(self._loop, dial, self._on_pulled, is_patient)
         puller.pull(action.oid, (self._segments[action.segment], action.offset, action.size))
 
+    def pulled_bytes(self, oids: list[bytes]) -> int:
+        return sum(puller.received_bytes(oids) for puller in self._pullers.values())
+
     def _on_pulled(self, oid: bytes, error: str | None) -> None:
         federation = self.ledger.federation
         self.do(federation.pulled(oid) if error is None else federation.pull_failed(oid, error))

@@ -110,6 +110,10 @@ class Puller:
         elif self._dialing is None:
             self._start_dialing()
 
+    def received_bytes(self, oids: list[bytes]) -> int:
+        """Return the progress of the unfinished pulls of these objects."""
+        return sum(pull.done for pull in self._pulls.values() if pull.oid in oids)
+
     def _start_dialing(self) -> None:
         self._dialing = self._loop.create_task(self._connect())
         _dials.add(self._dialing)

@@ -68,10 +68,15 @@ def names_in_text(text: str) -> set[str]:
         return set()
     nodes = _parse(text.replace("@", ""))
     names = _names(nodes) if any(isinstance(node, _CODE) for node in nodes) else set()
+    return names.union(names_in_query(text), _CALL.findall(text))
+
+
+def names_in_query(text: str) -> set[str]:
+    """Return those `names_in_text` that are hardly a coincidence: after "@", in a formula, or as tables of SQL."""
+    if len(text) > MAX_TEXT:
+        return set()
     tables = _TABLES.findall(text) if _QUERY.match(text) else []
-    return names.union(
-        _explicit_names(text), _CALL.findall(text), *(re.findall(r"\w+", part) for part in tables)
-    )
+    return _explicit_names(text).union(*(re.findall(r"\w+", part) for part in tables))
 
 
 def names_in_expression(text: str) -> set[str]:

@@ -44,11 +44,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ANSWER_S = 10.0
-"""How long to wait for an answer of the cell server, in seconds. Stopping a cell takes up to two seconds."""
+"""How long to wait for an answer of the cell server, in seconds. Stopping a cell takes up to three seconds."""
 
 KEEP_ALIVE_S = 30.0
 
-Show = Callable[[Printed], None]
+Show = Callable[[Notice], None]
 
 
 class CellClient:
@@ -78,24 +78,25 @@ class CellClient:
     # -- cells -----------------------------------------------------------------------------------------
 
     def run(
-        self, request: MapRequest, chunk: Chunk, timeout: float | None, on_output: Callable[[], None]
+        self, request: MapRequest, chunk: Chunk, timeout: float | None, on_notice: Show
     ) -> ObjectRef[CellEnd]:
         """Run a cell and show its output. Return the ref of the result of `CellServer.run_cell`.
 
-        The method `on_output` is called for each output, in any thread, as long as its object exists.
+        The method `on_notice` is called for each output and at the end of the code, in any thread, as long as
+        its object exists.
         """
         show = output_here(request.layout.name, None)
-        find_method = weakref.WeakMethod(on_output)
+        find_method = weakref.WeakMethod(on_notice)
 
-        def write(printed: Printed) -> None:
+        def write(notice: Notice) -> None:
             if (method := find_method()) is not None:
-                method()
-            show(printed)
+                method(notice)
+            show(notice)
 
         return self._outputs.call(write, lambda: self.server.run_cell.remote(request, chunk, timeout))
 
     def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
-        """Start a background cell, and return the refs of its value and of the variables of `-o`."""
+        """Start a background cell, and return the refs of its results."""
         refs: list[ObjectRef] = result_of(self.server.submit.remote(request, chunk, timeout))
         return refs
 
@@ -181,7 +182,9 @@ def output_here(name: str, state: MapState | None) -> Show:
     # The table of outputs keeps `show` for thousands of cells, and the state has all inputs and results.
     find_state = state and weakref.ref(state)
 
-    def show(printed: Printed) -> None:
+    def show(printed: Notice) -> None:
+        if not isinstance(printed, Printed):
+            return
         source = ""
         if find_state and printed.pid:
             source = name
@@ -211,7 +214,7 @@ class CallOutputs:
 
     def take(self, notice: Notice, _name: str, task: Task | None) -> None:
         show = None if task is None else self._table.cell_of(task.number)
-        if show is not None and isinstance(notice, Printed):
+        if show is not None:
             show(notice)
 
 

@@ -32,7 +32,7 @@ from rustray._base.wire.messages.tasks import Printed
 from rustray._pickling.serialization import Packed
 from rustray._runtime.api.progress import RunTimeQuery
 from rustray._runtime.cells.cell_records import CellState, EndedMap, Record, RestoredRecord
-from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS
+from rustray._runtime.cells.variables.records import WAITING
 from rustray._runtime.client import clock
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import ObjectRef, is_ready, task_of
@@ -76,7 +76,7 @@ MAX_WAITS = 256
 
 
 class CellEnd(NamedTuple):
-    """The last report of a cell, its value, and the variables of `-o`. Each result is an `Item` or a ref."""
+    """The last report of a cell, and the results of its task. Each result is an `Item` or a ref."""
 
     report: Report
     results: list[object]
@@ -131,7 +131,7 @@ class CellServer:
         return CellEnd(record.job.report(0, 0.0), results)
 
     async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
-        """Start a background cell, and return the refs of its value and of the variables of `-o`."""
+        """Start a background cell, and return the refs of its results."""
         # Ranks must have this cell before the kernel prepares the next one. So it must not wait for connections.
         if request.ranks is not None:
             for actor in request.ranks.actors:
@@ -240,7 +240,7 @@ class CellServer:
         record = self._cells[cell]
         record.is_background = True
         # The variables of a background cell stay until `delivered`, because they do not arrive by themselves.
-        record.is_seen = record.ended.is_set() and job.layout.outputs[1:] != BACKGROUND_OUTPUTS
+        record.is_seen = record.ended.is_set() and WAITING not in job.layout.outputs
         if isinstance(job, MapJob):
             job.abandon()
         return job.layout, job.labels
@@ -248,7 +248,7 @@ class CellServer:
     # -- stopping cells --------------------------------------------------------------------------------
 
     async def stop(self, cell: str) -> Stopped:
-        """Stop the tasks of a cell within two seconds."""
+        """Stop the tasks of a cell. This returns within a few seconds."""
         if cell not in self._cells:
             self._refused.append(cell)
             return Stopped(dropped=1)

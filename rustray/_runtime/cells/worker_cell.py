@@ -16,7 +16,9 @@ from typing import Any
 
 from rustray._base.errors import OptionError, SerializationError
 from rustray._base.errors.frames import ENDED_GLOBALS
+from rustray._base.errors.task_error import without_rustray
 from rustray._base.system.modules import imported
+from rustray._base.wire.messages.tasks import CodeEnded
 from rustray._integrations import host
 from rustray._integrations.settings.cell_settings import recording_changes
 from rustray._integrations.worker_setup import import_ipython
@@ -24,9 +26,10 @@ from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.packing import Packer
 from rustray._runtime.cells.variables.random_states import STATES_NAME, continued
-from rustray._runtime.cells.variables.records import FORWARDED_NAME, IMPORTED_NAME, Targets
+from rustray._runtime.cells.variables.records import IMPORTED_NAME, ReturnRules
 from rustray._runtime.cells.workspace_value import Output, format_value
 from rustray._runtime.client.inputs import input_text
+from rustray._runtime.client.records import Running
 from rustray._runtime.maps.records import decode, encode
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.process_state import after_task
@@ -43,46 +46,91 @@ CARRIED = (
 )
 
 
-class PlainCell:
-    """The `maps.worker.shared.Build` of a cell without `--map`.
+class ReturningCell:
+    """The `maps.worker.shared.Build` of a cell without `--map` and `-w`. It returns its variables, however it ends.
 
-    If a notebook has `waited_for` the cell, its value does not contain parts of figures, see `show_figures`.
+    Parameters
+    ----------
+    wanted
+        The names of the option `-o`.
+    waited_for
+        Whether the notebook waits for the cell. Then the cell continues the notebook's random numbers and settings,
+        and its value does not contain parts of figures: see `show_figures`.
 
     Attributes
     ----------
     results
-        The value and the `wanted` variables, by their positions among the results of the task.
+        The value, and then the results of `records.result_names`, by their positions among the results of the task.
     """
 
     def __init__(
-        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
+        self,
+        source: str,
+        file: str,
+        wanted: Sequence[str],
+        waited_for: bool,
+        rules: ReturnRules,
+        variables: dict[str, Any],
     ) -> None:
         self._source = source
         self._file = file
         self._wanted = wanted
         self._waited_for = waited_for
+        self._rules = rules
         self._variables = variables
         self._forwarded: set[str] = set()
         self.results: dict[int, object] = {}
+        # In the notebook, these imports would have no effect. So they must come before the notebook's settings.
+        for module in variables.pop(IMPORTED_NAME, ()):
+            with contextlib.suppress(Exception):  # the cell reports it at the line of the import
+                importlib.import_module(module)
 
-    def __call__(self, _element: object) -> tuple[object, ...]:
-        """Run the cell. Return, for each result, the first result that is the same object. The kernel loads it once."""
-        value = None
+    def __call__(self, _element: object) -> tuple[str, ...]:
+        """Run the cell. Return the names of its variables, so that its card need not download their values."""
+        random_states: dict[str, bytes] = {}
+        settings: dict[str, bytes] = {}
         with self._namespace() as space:
+            prepare_globals(self._source, self._file, space)
+            packer = Packer(space, self._rules, self._forwarded)
+            with contextlib.ExitStack() as stack:
+                if self._waited_for:  # otherwise the notebook continues with its own state meanwhile
+                    random_states = stack.enter_context(continued(space.pop(STATES_NAME)))
+                    settings = stack.enter_context(recording_changes())
+                error = self._execute(space)
+            value = space.get(VALUE_NAME)
+            if show_figures(value) and self._waited_for:
+                value = None
+            returned, further = packer.pack(value)
+            del packer  # the traceback of a failed cell keeps this frame
+            returned.random_states = random_states
+            returned.settings = settings
+            self.results = dict(enumerate([returned, *further], 2))
+            if error is not None:
+                try:
+                    raise error
+                finally:
+                    del error, returned, further  # the frame and the error would form a cycle
+            self.results = {1: _pickled_or_shown(value), **self.results}
+        return returned.names()
+
+    def _execute(self, space: dict[str, Any]) -> BaseException | None:
+        """Run the code, and return its error. From then on, the task is neither interrupted nor repeated."""
+        task = running.get()
+        assert task is not None
+        try:
             try:
-                value, variables = run(self._source, self._file, self._wanted, space)
-            except BaseException:
-                # As in a local cell, the notebook gets what the cell has assigned before the error.
-                self.results = {at: space[name] for at, name in enumerate(self._wanted, 2) if name in space}
-                raise
+                execute(compiled(self._source, self._file), space)
             finally:
-                is_drawing = show_figures(value)
-        if self._waited_for and is_drawing:
-            value = None
-        results = [value, *(variables[name] for name in self._wanted)]
-        self.results = dict(enumerate(results, 1))
-        ids = list(map(id, results))
-        return tuple(map(ids.index, ids))
+                task.is_packing = True
+            space |= _wanted(self._wanted, space)
+        except SystemExit:  # the worker ends
+            raise
+        except BaseException as error:
+            lines = traceback.format_exception(type(error), error, without_rustray(error.__traceback__))
+            _report_end(task, "".join(lines))
+            return error
+        _report_end(task, "")
+        return None
 
     @contextlib.contextmanager
     def _namespace(self) -> Iterator[dict[str, Any]]:
@@ -100,16 +148,14 @@ class PlainCell:
         used = space.keys() | _names_in_functions(compiled(self._source, self._file))
         space.update(variables)
         space.pop(GLOBALS_NAME, None)
-        for forwarded in space.pop(FORWARDED_NAME, ()):
-            bundle = decode(forwarded.bundles)[forwarded.position]
-            values = pickles.load(bundle, space, {})
-            space |= {name: values[name] for name in forwarded.names}
-            self._forwarded.update(forwarded.names)
-            used |= bundle.reads | self._forwarded
+        forwarded = pickles.load_forwarded(space, space)
+        self._forwarded = set(forwarded)
+        space |= forwarded
+        del forwarded
 
         def drop_unused() -> None:
             # Functions keep `space` until the next garbage collection, and these values may be large.
-            for name in space.keys() - used:
+            for name in space.keys() - (used - self._forwarded):
                 del space[name]
 
         try:
@@ -118,52 +164,11 @@ class PlainCell:
             after_task.append(drop_unused)  # after the worker has read the variables of the failure
             raise
         drop_unused()
-        for name in self._forwarded:
-            after_task.append(functools.partial(space.pop, name, None))
 
 
-class ReturningCell(PlainCell):
-    """A cell without `-o`. Its `results` are its value, and then `variables.records.OUTPUTS`."""
-
-    def __init__(
-        self,
-        source: str,
-        file: str,
-        wanted: Sequence[str],
-        waited_for: bool,
-        targets: Targets,
-        variables: dict[str, Any],
-    ) -> None:
-        super().__init__(source, file, wanted, waited_for, variables)
-        self._targets = targets
-        # In the notebook, these imports would have no effect. So they must come before the notebook's settings.
-        for module in variables.pop(IMPORTED_NAME, ()):
-            with contextlib.suppress(Exception):  # the cell reports it at the line of the import
-                importlib.import_module(module)
-
-    def __call__(self, _element: object) -> tuple[str, ...]:
-        """Run the cell. Return the names of its variables, so that its card need not download their values."""
-        value = None
-        random_states: dict[str, bytes] = {}
-        settings: dict[str, bytes] = {}
-        with self._namespace() as space:
-            prepare_globals(self._source, self._file, space)
-            packer = Packer(space, self._targets, self._forwarded)
-            try:
-                with contextlib.ExitStack() as stack:
-                    if self._waited_for:  # otherwise the notebook continues with its own state meanwhile
-                        random_states = stack.enter_context(continued(space.pop(STATES_NAME)))
-                        settings = stack.enter_context(recording_changes())
-                    execute(compiled(self._source, self._file), space)
-                value = space.get(VALUE_NAME)
-            finally:
-                if show_figures(value) and self._waited_for:
-                    value = None
-            returned = packer.pack(value)
-            returned.random_states = random_states
-            returned.settings = settings
-            self.results = {1: _pickled_or_shown(value), 2: returned, 3: packer.stored}
-        return returned.names()
+def _report_end(task: Running, traceback_text: str) -> None:
+    task.notify(CodeEnded(traceback_text))
+    task.channel.flush()
 
 
 def _pickled_or_shown(value: object) -> object:
@@ -199,6 +204,8 @@ class MappedCell:
         self._wanted = wanted
         self._code = compiled(source, file, target)
         self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
+        # The worker searches `variables` for changes, so the values from the cluster belong there too.
+        variables |= pickles.load_forwarded(variables, self._space)
         self._space |= variables
         del self._space[GLOBALS_NAME]
         prepare_globals(source, file, self._space)
@@ -243,19 +250,6 @@ def _names_in_functions(code: CodeType) -> set[str]:
     """Return the names that the functions and classes in this code use."""
     inner = [constant for constant in code.co_consts if isinstance(constant, CodeType)]
     return {name for part in inner for name in (*part.co_names, *_names_in_functions(part))}
-
-
-def run(
-    source: str, file: str, wanted: Sequence[str], names: dict[str, object]
-) -> tuple[object, dict[str, object]]:
-    """Execute `source` with these variables. `file` is the file name in tracebacks.
-
-    Return the value of the last expression (None if the cell does not end with an expression), and {wanted: value}.
-    """
-    code = compiled(source, file)
-    prepare_globals(source, file, names)
-    execute(code, names)
-    return names.get(VALUE_NAME), _wanted(wanted, names)
 
 
 def prepare_globals(source: str, file: str, space: dict[str, object]) -> None:

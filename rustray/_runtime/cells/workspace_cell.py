@@ -14,6 +14,7 @@ from rustray._base import patches
 from rustray._integrations.autoreload import autoreloaded
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.copies import workspace_globals
+from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.digests import digest
 from rustray._runtime.cells.worker_cell import VALUE_NAME, compiled, execute, prepare_globals, show_figures
 from rustray._runtime.cells.workspace_value import display_shell, pack_value
@@ -29,12 +30,19 @@ CHANGED = (
 
 
 class WorkspaceCell:
-    """The `maps.worker.shared.Build` of a cell with `-w`. See `worker_cell.PlainCell` for parameters and `results`."""
+    """The `maps.worker.shared.Build` of a cell with `-w`. The parameters are those of `worker_cell.ReturningCell`.
+
+    Attributes
+    ----------
+    results
+        The value and the `wanted` variables, by their positions among the results of the task.
+    """
 
     def __init__(
         self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
     ) -> None:
         self._autoreloaded = variables.pop(AUTORELOAD_NAME, ())
+        variables |= pickles.load_forwarded(variables, workspace_globals)
         rank.borrow(variables)
         prepare_globals(source, file, workspace_globals)
         if "get_ipython()" in source:  # all cells share one shell, which keeps its extensions

@@ -70,6 +70,9 @@ class Backend(Protocol):
     def set_backlog(self, function: Target, calls: int, call_s: float) -> None:
         """A map has not submitted this many calls yet. Each is expected to take `call_s` seconds."""
 
+    def use_last_worker(self, function: Target) -> None:
+        """Let a function with one task, such as a cell, use the worker of the last such function, if that is free."""
+
     def functions(self) -> Sequence[Target]:
         """Return the results of `function` that still exist."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -13,6 +14,8 @@ from rustray._runtime.client.session import Session
 
 INTERRUPT_S = 1.0
 """Seconds to wait for the end of interrupted tasks. After that, their workers are killed."""
+CELL_INTERRUPT_S = 10.0
+"""The same for a cell. It loses its variables with its worker, and a step of a training may take some seconds."""
 KILL_S = 0.8
 """Seconds to wait for the end of killed workers."""
 CHECK_EVERY_S = 0.01
@@ -58,6 +61,7 @@ class Stop:
         self._running: set[int] = set()
         self._interrupted: set[int] = set()
         self._killed: set[int] = set()
+        self.can_interrupt = True
 
     def interrupt(self) -> None:
         """Drop all tasks that have not started, and interrupt the others. A repeated call continues with the rest.
@@ -78,8 +82,10 @@ class Stop:
                     with lock:
                         if task.is_running:
                             self._running.add(task.number)
-                        with contextlib.suppress(UnsupportedError):  # see `Stopped.functions`
+                        try:
                             tasks.cancel(task, force=False, recursive=True)
+                        except UnsupportedError:  # see `Stopped.functions`
+                            self.can_interrupt = False
             finally:
                 tasks.drop(waiting)
 
@@ -114,6 +120,16 @@ def finish_stop(stop: Stop, began: float) -> Stopped:
         stop.kill()
         _wait(lambda: not stop.left(), began + INTERRUPT_S + KILL_S)
     return stop.outcome()
+
+
+def finish_cell_stop(stop: Stop, has_code_ended: Callable[[], bool]) -> Stopped:
+    """Do the same as `finish_stop` for the task of a cell. After the end of its code, its worker is never killed."""
+    stop.interrupt()
+    if stop.can_interrupt:
+        _wait(lambda: has_code_ended() or not stop.left(), time.monotonic() + CELL_INTERRUPT_S)
+        if has_code_ended():
+            _wait(lambda: not stop.left(), math.inf)
+    return finish_stop(stop, began=time.monotonic() - INTERRUPT_S)
 
 
 def _wait(done: Callable[[], bool], deadline: float) -> bool:

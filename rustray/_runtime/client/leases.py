@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 from rustray._base import logs
 from rustray._base.advice import advise
 from rustray._base.errors import InfeasibleError, error_packing
-from rustray._base.model.ids import ClientNumber, LeaseNumber, NodeNumber, node_of
+from rustray._base.model.ids import NO_NODE, ClientNumber, LeaseNumber, NodeNumber, node_of
 from rustray._base.text import byte_size
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import FieldError, Invalid
@@ -225,6 +225,7 @@ class LeaseManager:
         self._leases: dict[int, ClientLease] = {}
         self.waiting: set[SchedulingClass] = set()  # classes that have tasks and no lease
         self.cache = ClassCache(link.send)
+        self.last_serial_node = NO_NODE  # see `SchedulingClass.is_serial`
         self.error: bytes | None = None  # the packed error of new tasks after the end of the session
 
     def scheduling_class(self, key: bytes, code: Code, spec: ClassSpec) -> SchedulingClass:
@@ -414,6 +415,10 @@ class LeaseManager:
                     case Invalid():
                         raise FieldError(message.problem)
             target = lease.target
+            if target.is_serial and not (lease.in_flight or target.queue):
+                self.last_serial_node = lease.node
+                target.lower_demand()
+                self._return(lease)
             if lease.state is REVOKED and not lease.in_flight:
                 self._return(lease)
             if not target.queue and self.waiting and not lease.in_flight:

@@ -237,6 +237,10 @@ class NodeBackend:
     def set_backlog(self, function: Target, calls: int, call_s: float) -> None:
         """Do nothing. The head adds nodes as long as tasks wait."""
 
+    def use_last_worker(self, function: Target) -> None:
+        assert isinstance(function, SchedulingClass)
+        function.is_serial = True
+
     def functions(self) -> list[SchedulingClass]:
         return self.leases.classes()
 

@@ -4,12 +4,15 @@ Each call is pickled, because the program may have changed the value in place. T
 buffers and the middle of a long pickle, are compared with the calls that are still stored. A reference replaces each
 part with the same bytes. The worker puts the call together again, so it unpickles exactly what the program has pickled.
 Each task maps the stored parts privately, so its changes reach no other task.
+
+The variables of `%%remote` cells use this in both directions. The kernel and the worker `remember` the objects that
+they have received, so that a table exists once, although it goes back and forth.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,9 +25,10 @@ from rustray._pickling.serialization import Packed
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import with_bases
 from rustray._pickling.serialization.pickler import OnArrival
-from rustray._runtime.client.objects import ObjectRef, ObjectTable
-from rustray._runtime.client.records import ERROR, INLINE_LIMIT, Entry, packed_size
+from rustray._runtime.client.objects import ObjectRef, ObjectTable, is_owned
+from rustray._runtime.client.records import BLOCK, ERROR, INLINE_LIMIT, Entry, packed_size
 from rustray._runtime.client.values import Writer
+from rustray._storage.store.copy_on_write import show_same_range
 
 MIN_PART = 16 << 10
 """Bytes of the smallest part that is compared."""
@@ -66,15 +70,34 @@ class RepeatedParts:
     def put(self, packed: Packed, contained: tuple[Entry, ...]) -> Entry:
         """Do the same as `Writer.put_packed`, and remember the parts for later calls."""
         entry = self._writer.put_packed(packed, contained)
-        size = packed_size(packed)
         # A later call must not keep the objects and actors of this one alive.
         if not contained:
-            parts = enumerate(_parts(packed.pickle, packed.buffers))
-            places = {_sample(part): (entry, at, size) for at, part in parts if len(part) >= MIN_PART}
-            with self._table.lock:
-                self._stored |= places
-                self._table.on_forgotten[entry.id] = partial(self._forget, entry, list(places))
+            self._add(entry, _parts(packed.pickle, packed.buffers), packed_size(packed))
         return entry
+
+    def received(self) -> list[ObjectRef]:
+        """Return the objects of other processes whose memory some value of this process uses."""
+        with self._table.lock:
+            entries = [entry for entry in self._table.entries.values() if entry.views and not entry.owned]
+            return list(map(self._table.new_ref, entries))
+
+    def remember(self, refs: Iterable[ObjectRef]) -> None:
+        """Let later pickles refer to the parts of received objects, as long as this process uses these objects.
+
+        No task may compute such an object again, because it could get other bytes.
+        """
+        for ref in refs:
+            entry = ref._entry
+            if entry.state == BLOCK and not entry.owned and entry.id not in self._table.on_forgotten:
+                with suppress(RustRayError):  # the store has no space to read it from the disk
+                    parts = _read(ref)
+                    self._add(entry, parts, sum(map(len, parts)))
+
+    def _add(self, entry: Entry, parts: list[memoryview], size: int) -> None:
+        places = {_sample(part): (entry, at, size) for at, part in enumerate(parts) if len(part) >= MIN_PART}
+        with self._table.lock:
+            self._stored |= places
+            self._table.on_forgotten[entry.id] = partial(self._forget, entry, list(places))
 
     def _forget(self, entry: Entry, samples: list[tuple[int, bytes]]) -> None:
         self._kept.pop(entry.id, None)
@@ -85,7 +108,7 @@ class RepeatedParts:
     def shorten(self, packed: Packed) -> Packed:
         """Return a pickle of the same value, in which references replace the parts that are stored."""
         parts = _parts(packed.pickle, packed.buffers)
-        stored = self._find(parts)
+        stored = self.find(parts)
         new = [at for at, part in enumerate(parts) if at not in stored and len(part) >= MIN_PART]
         if (stored or packed.refs) and sum(len(parts[at]) for at in new) >= INLINE_LIMIT:
             ref = self._table.new_ref(self.put(Packed(b"", [parts[at] for at in new], ()), ()))
@@ -97,14 +120,16 @@ class RepeatedParts:
         if stays:
             self.age()
         parts = _parts(packed.pickle, packed.buffers)
-        stored = self._find(parts)
+        stored = self.find(parts)
         for at, part in enumerate(parts):
             if at not in stored and len(part) >= OWN_OBJECT:
                 stored[at] = StoredPart(self._put_part(part), 1)
+        # A received object is on the cluster already, and stays as long as its array.
+        own = {at: part for at, part in stored.items() if is_owned(part.ref)}
         if stays:
-            self._recent |= {part.ref: 0 for part in stored.values()}
+            self._recent |= {part.ref: 0 for part in own.values()}
         if keep is not None:
-            stored = {at: part._replace(ref=self._copy_of(part.ref, keep)) for at, part in stored.items()}
+            stored |= {at: part._replace(ref=self._copy_of(part.ref, keep)) for at, part in own.items()}
         packed = _shortened(packed, parts, stored)
         if packed_size(packed) < INLINE_LIMIT:
             return packed
@@ -160,7 +185,8 @@ class RepeatedParts:
             kept = self._kept[ref.binary()] = keep, keep(Packed(bytes(data), buffers, ()))
         return kept[1]
 
-    def _find(self, parts: list[memoryview]) -> dict[int, StoredPart]:
+    def find(self, parts: Sequence[memoryview]) -> dict[int, StoredPart]:
+        """Return where the store has the same bytes, by the position in `parts`."""
         similar: dict[tuple[ObjectRef, int], list[tuple[int, int]]] = {}
         with self._table.lock:
             for at, part in enumerate(parts):
@@ -200,6 +226,8 @@ def _sample(part: memoryview) -> tuple[int, bytes]:
 
 def same_bytes(first: memoryview, second: memoryview) -> bool:
     """Compare two views of bytes. The operator == is ten times slower for views."""
+    if show_same_range(first, second):
+        return True
     return len(first) == len(second) and all(
         bytes(first[start : start + PIECE]).startswith(second[start : start + PIECE])
         for start in range(0, len(first), PIECE)
@@ -210,7 +238,8 @@ def _read(ref: ObjectRef) -> list[memoryview]:
     return _parts(*ref._table.read_parts(ref._entry))
 
 
-def _join(head: bytes, tail: bytes, parts: list[StoredPart | memoryview]) -> object:
+def read_parts(parts: Iterable[StoredPart | memoryview]) -> list[memoryview]:
+    """Replace each stored part with a new view of its bytes. Raises the errors of `get`."""
     unused: dict[ObjectRef, dict[int, memoryview]] = {}
     views = []
     for part in parts:
@@ -219,5 +248,9 @@ def _join(head: bytes, tail: bytes, parts: list[StoredPart | memoryview]) -> obj
                 unused[part.ref] = dict(enumerate(_read(part.ref)))
             part = unused[part.ref].pop(part.position)
         views.append(part)
-    middle, *buffers = views
+    return views
+
+
+def _join(head: bytes, tail: bytes, parts: list[StoredPart | memoryview]) -> object:
+    middle, *buffers = read_parts(parts)
     return serialization.deserialize(b"".join((head, middle, tail)), buffers)

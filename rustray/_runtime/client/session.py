@@ -93,7 +93,7 @@ class Session:
         sharing = self.sharing = Sharing(link.send, objects)
         self.store = backend.open_store(self)
         self.writer = Writer(link, objects, sharing, self.store, reactor.shield)
-        parts = RepeatedParts(objects, self.writer)
+        self.parts = parts = RepeatedParts(objects, self.writer)
         self.code = Snapshots(parts, is_engine=not backend.is_native)
 
         tasks = self.tasks = Tasks(

@@ -70,6 +70,11 @@ class SchedulingClass:
         self.demand = 0  # the number of requested leases, including leases in use
         self.run_times = RunTimes()
         self.metrics = TaskMetrics()
+        self.is_serial = False
+        """Whether it returns its lease right after its task, and prefers the node of the last such class.
+
+        A node takes its most recently used idle worker. So consecutive cells get one worker, with its imports.
+        """
         # Only `client.leases` changes the following attributes.
         self.leases: list[ClientLease] = []
         self.idle = 0  # leases without a task
@@ -158,6 +163,8 @@ class SchedulingClass:
             message = NeedLeases(self.key, self.demand)
             if self.queue and self.queue[0].deps and (places := bytes_by_node(self.queue)) is not None:
                 message.near = places
+            elif self.is_serial and manager.last_serial_node != NO_NODE:
+                message.near = {manager.last_serial_node: 1}
             offers = [target.lowered_demand() for target in manager.idle_classes()]
             manager.send(*filter(None, offers), message)
         if self.queue and not self.leases:

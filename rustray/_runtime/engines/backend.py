@@ -196,6 +196,9 @@ class EngineBackend:
         assert isinstance(function, EngineFunction)
         function.backlog_s = calls * min(call_s, WORK_OF_SLOT_S)  # one call cannot use several slots
 
+    def use_last_worker(self, function: Target) -> None:
+        """Do nothing. The engine chooses the worker."""
+
     def functions(self) -> list[EngineFunction]:
         return list(self._functions.values())
 
@@ -311,6 +314,8 @@ class EngineBackend:
                 return None
             case queries.IsMissing():
                 return False
+            case queries.CountPulledBytes():
+                return 0
             case queries.ListLaunches():
                 return []
             case queries.GetIdleState():

@@ -10,6 +10,9 @@ if TYPE_CHECKING:
     from rustray._runtime.client.cancellation import Stopped
     from rustray._runtime.client.objects import ObjectRef
 
+REUSED_BUFFERS = "<reused>"
+"""The name of a cell's result that is a list of `StoredPart`. A saved run has the bytes in their place."""
+
 
 @dataclass(frozen=True)
 class MapKind:

@@ -97,6 +97,8 @@ class Interruption:
         current = self.current
         cancelled = self.cancelled
         is_own, self._has_signalled = self._has_signalled, False
+        if current is not None and current.is_packing and not self.stopping:
+            return
         if self._on_ray and not (is_own or self.overdue):
             self.interrupted = current
             if current is not None:

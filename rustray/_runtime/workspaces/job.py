@@ -362,8 +362,7 @@ class RanksJob:
         outcomes = (decode(refs[0]) for refs in self._results if is_inline(refs[0]))
         drawn = [number for outcome in outcomes for number in outcome.drawn.get(0, ())]
         errors = {0: error} if error else {}
-        value = tuple(range(len(self.layout.outputs)))  # see `PlainCell.__call__`
-        return Piece([0], Outcome([value], array("d", [seconds]), errors, drawn={0: drawn}), 0, errors)
+        return Piece([0], Outcome([None], array("d", [seconds]), errors, drawn={0: drawn}), 0, errors)
 
     def _settle(self, entry: Entry, position: int, error: bytes | None) -> None:
         """Give one result the values of all ranks. They are not unpickled here, and large ones are not copied."""

@@ -177,13 +177,12 @@ def run_user_code(function: Callable[..., object], *arguments: object) -> object
 
 
 class FunctionInWorkspace:
-    """The `maps.worker.shared.Build` of `Workspace.run`. `results` is described at `notebook.worker_cell.PlainCell`."""
+    """The `maps.worker.shared.Build` of `Workspace.run`. `results` has the further results of its task."""
 
     def __init__(self, function: Callable[[dict[str, Any]], object]) -> None:
         borrow({})
         self._function = function
         self.results: dict[int, object] = {}
 
-    def __call__(self, _element: object) -> tuple[int, ...]:
+    def __call__(self, _element: object) -> None:
         self.results[1] = run_user_code(self._function, workspace_globals)
-        return (0,)

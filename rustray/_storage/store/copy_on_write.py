@@ -1,8 +1,8 @@
 """Writable views of a block. A view never changes, except by writes through the view itself.
 
 Each view is a new private mapping (MAP_PRIVATE) of its block. Reading shares the pages with all other views, and a
-write copies the page that it touches. Mappings are not reused, although that would save page faults: no system reports
-cheaply and reliably whether a mapping was written to.
+write copies the page that it touches. Linux can report whether a view was written to (`origin_of`). That saves the
+comparison of a large array with its block.
 
 The unwritten pages of a view show the block itself. So the node must not reuse the block while a mapping exists:
 
@@ -17,15 +17,17 @@ One hole remains: Python is not notified if C code forks, and the child continue
 from __future__ import annotations
 
 import ctypes
+import itertools
 import mmap
 import os
 import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
-from rustray._base.system.mappings import MAX_MAPPINGS, map_private, unmap
+from rustray._base.system.buffers import address_of
+from rustray._base.system.mappings import MAX_MAPPINGS, is_unwritten, map_private, unmap
 
 MAX_VIEWS = MAX_MAPPINGS * 3 // 4
 """If a process has this many views, further views are copies."""
@@ -54,6 +56,34 @@ def private_view(fd: int, offset: int, size: int, on_release: OnRelease) -> memo
         return _copy(fd, offset, size)
     finally:
         on_release(False)  # noqa: FBT003
+
+
+class Origin(NamedTuple):
+    """The range of a file that some memory shows. `view` is a number that no other view of this process gets."""
+
+    view: int
+    file: tuple[int, int]  # the device and the inode
+    offset: int
+    size: int
+
+
+def origin_of(buffer: memoryview) -> Origin | None:
+    """Return the origin of a large buffer that is an unwritten part of a view. Return None in all other cases."""
+    size = buffer.nbytes
+    if size < SMALL_BYTES or not _View.large:
+        return None
+    address = address_of(buffer)
+    for start, whole in _View.large.copy().items():
+        if start <= address and address + size <= start + whole.size and is_unwritten(address, size):
+            return whole._replace(offset=whole.offset + address - start, size=size)
+    return None
+
+
+def show_same_range(first: memoryview, second: memoryview) -> bool:
+    """Return whether two buffers are known to be equal, because they are unwritten views of the same range."""
+    if (ours := origin_of(first)) is None or (theirs := origin_of(second)) is None:
+        return False
+    return ours == theirs._replace(view=ours.view)
 
 
 def has_views() -> bool:
@@ -100,6 +130,9 @@ class _View:
 
     addresses: ClassVar[set[int]] = set()
     """The addresses of all views of this process."""
+    large: ClassVar[dict[int, Origin]] = {}
+    """The views with at least `SMALL_BYTES`, by their addresses."""
+    _numbers = itertools.count()
     # `__del__` needs these, and the module's globals may be gone at exit.
     _unmap = staticmethod(unmap)
     _is_exiting = staticmethod(sys.is_finalizing)
@@ -111,10 +144,14 @@ class _View:
         self._size = size
         self.address = map_private(fd, offset, size)
         self.addresses.add(self.address)
+        if size >= SMALL_BYTES:
+            file = os.fstat(fd)
+            self.large[self.address] = Origin(next(self._numbers), (file.st_dev, file.st_ino), offset, size)
 
     def __del__(self) -> None:
         if hasattr(self, "address") and not self._is_exiting():
             self.addresses.discard(self.address)
+            self.large.pop(self.address, None)
             self._unmap(self.address, self._size)
             self._on_release(not self._earlier_forks == self._forks.begun == self._forks.ended)
 

@@ -22,6 +22,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TypeAlias
 
+from rustray._base.system.buffers import address_of
 from rustray._base.system.files import write_at
 from rustray._base.system.mappings import SharedPages, can_use_huge_pages
 from rustray._base.system.memory import disk_file, memory_file, memory_folder, send_range
@@ -234,19 +235,10 @@ def _start_thread(function: Callable[..., None], *arguments: object) -> None:
         _thread.start_new_thread(function, arguments)
 
 
-_PyBuffer = ctypes.c_size_t * 12
-"""Space for the structure Py_buffer of CPython. Its first field is the address of a buffer, also of a read-only one."""
-
-
 def _copy(address: int, part: memoryview) -> None:
     """Copy a buffer without holding the GIL."""
-    buffer = _PyBuffer()
-    ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(part), ctypes.byref(buffer), 0)
-    try:
-        copy = _copy_range if len(part) < _PARALLEL else _copy_in_two_threads
-        copy(address, buffer[0], len(part))
-    finally:
-        ctypes.pythonapi.PyBuffer_Release(ctypes.byref(buffer))
+    copy = _copy_range if len(part) < _PARALLEL else _copy_in_two_threads
+    copy(address, address_of(part), len(part))
 
 
 def _copy_range(address: int, source: int, size: int) -> None:

@@ -25,7 +25,7 @@ from rustray._runtime.cells.cell_client import (
 )
 from rustray._runtime.cells.cell_records import CellState
 from rustray._runtime.cells.map_owner import ServerOwner, saved_runs_of
-from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
+from rustray._runtime.cells.variables.records import RETURNED, WAITING
 from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id
 from rustray._runtime.client.program_identity import PROCESS_ID
 from rustray._runtime.maps.driver.card import MapCard
@@ -52,7 +52,7 @@ class AttachedCell(NamedTuple):
     state: CellState
     card: MapCard
     results: Sequence[ObjectRef | MapResults[object]]
-    """The cell's value, then its `-o` variables. [] if they are lost."""
+    """The cell's value, then its further results. [] if they are lost."""
     release: Callable[[], None]
 
 
@@ -91,7 +91,7 @@ def attach() -> Attached:
 
     The refs of their values are added to `rustray_cells`. Their variables get their values as soon as these are
     available, unless the notebook already has a variable with this name. New output of running cells appears in the
-    current notebook cell. The variables of a background cell without `-o` wait for `%rustray get`.
+    current notebook cell. The variables of a background cell wait for `%rustray get`.
 
     Raises
     ------
@@ -154,15 +154,15 @@ def _bind_variables(shell: InteractiveShell, label: str, cell: AttachedCell) -> 
     """Assign the variables of a cell that the notebook does not have, as soon as the cell has ended."""
     refs = cast("Sequence[ObjectRef]", cell.results)
     table = left_behind(shell.user_ns)
-    if cell.state.wanted == BACKGROUND_OUTPUTS:
+    if WAITING in cell.state.wanted:
         if cell.results:
             waiting = BackgroundCell(label, cell.card.state, refs, cell.release, assigned=set(table.groups()))
             table.add_background(waiting)
-            if waiting.state.has_ended and not waiting.names():
+            if waiting.state.is_success and not waiting.names():
                 cell.release()
         return
     threads = []
-    if cell.state.wanted == OUTPUTS:
+    if RETURNED in cell.state.wanted:
         if cell.results:
             arguments = shell, cell.state.name, *cell.results[1:]
             threads.append(threading.Thread(target=_bind_returned, args=arguments, daemon=True))
@@ -180,12 +180,12 @@ def _bind_variables(shell: InteractiveShell, label: str, cell: AttachedCell) -> 
         table.add_background(BackgroundCell(label, cell.card.state, refs[:1], arrivals=threads))
 
 
-def _bind_returned(shell: InteractiveShell, cell: str, returned: ObjectRef, stored: ObjectRef) -> None:
+def _bind_returned(shell: InteractiveShell, cell: str, returned: ObjectRef, *results: ObjectRef) -> None:
     with contextlib.suppress(RustRayError):  # the card shows the error of the cell
         # This kernel has its own settings, random numbers and variables.
         variables = dataclasses.replace(core.get(returned), random_states={}, settings={})
         conflicts = {*shell.user_ns, *left_behind(shell.user_ns).groups()}
-        arrival.receive(shell, cell, variables, stored, conflicts)
+        arrival.receive(shell, cell, variables, results, conflicts)
 
 
 def _bind_value(variables: dict[str, Any], name: str) -> None:

@@ -11,7 +11,7 @@ from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.text import clock, short_duration, time_left
 from rustray._runtime.api import core
-from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
+from rustray._runtime.cells.variables.records import RETURNED, WAITING
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.console.bars import laid_out
@@ -92,7 +92,7 @@ class CellCard(MapCard):
             line += f"; attempt {state.report.retries + 1}"
         if self._is_attached:
             line += f"; started {clock(state.started)}"
-            if (wanted := state.layout.outputs[1:]) and wanted not in (OUTPUTS, BACKGROUND_OUTPUTS):
+            if (wanted := state.layout.outputs[1:]) and wanted[0] not in (RETURNED, WAITING):
                 line += f"; variables: {', '.join(wanted)}"
         return line
 

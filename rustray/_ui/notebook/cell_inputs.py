@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import ast
 import sys
 from collections.abc import Collection, Iterable
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING
 
-from rustray._base.errors import OptionError
 from rustray._base.model.atoms import ATOMS
 from rustray._integrations.autoreload import autoreloaded
 from rustray._pickling.serialization import modules
@@ -15,35 +15,24 @@ from rustray._pickling.serialization.global_names import names_in_text
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
 from rustray._runtime.cells.variables.parts import parts_of
-from rustray._runtime.cells.variables.records import FORWARDED_NAME
+from rustray._runtime.cells.variables.records import FORWARDED_NAME, forwarded_in
 from rustray._runtime.cells.worker_cell import GLOBALS_NAME
 from rustray._runtime.cells.workspace_cell import AUTORELOAD_NAME
 from rustray._runtime.workspaces.workspace import Prepared
-from rustray._ui.notebook.cell_source import CellCode
-from rustray._ui.notebook.variables.arrival import NEAR_PARTS, user_variables
-from rustray._ui.notebook.variables.left_behind import left_behind
+from rustray._ui.notebook.cell_source import CellCode, Skips
+from rustray._ui.notebook.variables.arrival import NEAR_PARTS, fetch_needed, user_variables
+from rustray._ui.notebook.variables.left_behind import Group, left_behind
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
 
 def for_plain_cell(shell: InteractiveShell, code: CellCode) -> dict[str, object]:
-    """Return the variables of a cell without `--map` and `-w`. It also gets the values that have stayed behind."""
-    table = left_behind(shell.user_ns)
+    """Return the variables of a cell without `--map` and `-w`."""
     # Only the worker sees whether `del` runs, so it must have the variable.
     mentions = _mentions(shell, code) | code.deletes
-    needed = table.needed_by([*code.reads, *mentions])
-    forwarded = table.forward(needed)
-    _remind(shell, code.reads)
-    mentions.update(*(group.stayed.reads for group in needed.values()))
-    reads = [name for name in code.reads if name not in needed]
-    variables = _collect(shell, reads, mentions - needed.keys())
-    aliases = _aliases(shell, variables)
-    outdated = table.needed_by(aliases.keys() - variables.keys())
-    variables |= {name: value for name, value in aliases.items() if name not in outdated}
-    if forwarded:
-        variables[FORWARDED_NAME] = forwarded
-    return variables
+    variables = _collect(shell, code.reads, mentions, _waiting(shell, code, mentions))
+    return variables | _aliases(shell, variables)
 
 
 def _aliases(shell: InteractiveShell, variables: dict[str, object]) -> dict[str, object]:
@@ -52,7 +41,8 @@ def _aliases(shell: InteractiveShell, variables: dict[str, object]) -> dict[str,
     If the cell changes an object, all its names must get the copy. A further name adds only a few bytes.
     """
     sent = {id(value) for value in variables.values() if type(value) not in (*ATOMS, ModuleType)}
-    parts = {key for name, value in variables.items() for key in parts_of({name: value}, NEAR_PARTS)}
+    searched = variables | {FORWARDED_NAME: [entry.originals for entry in forwarded_in(variables)]}
+    parts = {key for name, value in searched.items() for key in parts_of({name: value}, NEAR_PARTS)}
     return {
         name: value
         for name, value in user_variables(shell).items()
@@ -65,8 +55,14 @@ def for_map(shell: InteractiveShell, code: CellCode, own: Collection[str]) -> di
     """Return the variables of a cell with `--map`. Each element assigns the `own` variables itself."""
     reads = [name for name in code.reads if name not in own]
     mentions = _mentions(shell, code)
-    refuse_left_behind(shell, "%%remote --map", [*reads, *mentions], own)
-    return _collect(shell, reads, mentions)
+    # Each element needs its own stream of a random generator. Only the kernel can provide these.
+    while with_generators := {
+        name: group
+        for name, group in _waiting(shell, code, mentions, own).items()
+        if group.stayed.has_generators
+    }:
+        fetch_needed(shell, with_generators)
+    return _collect(shell, reads, mentions, _waiting(shell, code, mentions, own), hidden=own)
 
 
 def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -> Overlay:
@@ -75,8 +71,8 @@ def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -
     reads = [name for name in code.reads if name not in own]
     # The cell may not call these functions. So their variables need not allow a pickle, like those in strings.
     mentions = (_mentions(shell, code) | prepared.read) - own
-    refuse_left_behind(shell, "%%remote -w", [*reads, *(mentions - code.always_binds)], own)
-    variables = _collect(shell, reads, mentions)
+    waiting = _waiting(shell, code, mentions - code.always_binds, own)
+    variables = _collect(shell, reads, mentions, waiting, hidden=own)
     # The snapshot has the notebook's version of a shared module. The workspace reloads its other modules itself.
     shared = list(filter(modules.find, prepared.modules))
     variables[AUTORELOAD_NAME] = autoreloaded(
@@ -85,16 +81,24 @@ def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -
     return Overlay(variables, shell.user_ns, own, shared)
 
 
-def refuse_left_behind(
-    shell: InteractiveShell, command: str, names: Collection[str], hidden: Collection[str] = ()
-) -> None:
-    """Raise OptionError if code with these global names would miss a value that has stayed behind."""
-    for name, group in left_behind(shell.user_ns).needed_by(names, hidden).items():
-        raise OptionError(f"{command} needs its variables in the notebook. {group.advice(name)}")
-    _remind(shell, names, hidden)
+def fetch_for_kernel(shell: InteractiveShell, source: str) -> None:
+    """Fetch the waiting variables of code that a magic runs in the kernel. Raises the errors of `fetch_needed`."""
+    fetch_needed(shell, left_behind(shell.user_ns).needed_by(ast.parse(source).body, calls_definitions=True))
 
 
-def _remind(shell: InteractiveShell, names: Iterable[str], hidden: Iterable[str] = ()) -> None:
+def _waiting(
+    shell: InteractiveShell, code: CellCode, mentions: Iterable[str], hidden: Iterable[str] = ()
+) -> dict[str, Group]:
+    """Return the variables on the cluster that a remote cell may read. One too many costs no download."""
+    table = left_behind(shell.user_ns)
+    if not table.newest():
+        return {}
+    statements = Skips().visit(ast.parse(code.source)).body
+    return table.needed_by(statements, mentions, hidden=hidden, calls_definitions=True)
+
+
+def remind(shell: InteractiveShell, names: Iterable[str], hidden: Iterable[str] = ()) -> None:
+    """Print a line if code with these global names reads a variable that a background cell has not delivered."""
     if reminder := left_behind(shell.user_ns).reminder(names, hidden):
         print(f"rustray: {reminder}", file=sys.stderr)
 
@@ -105,9 +109,20 @@ def _mentions(shell: InteractiveShell, code: CellCode) -> set[str]:
     return set(code.mentions).union(*map(names_in_text, strings)) - code.binds
 
 
-def _collect(shell: InteractiveShell, reads: Iterable[str], mentions: set[str]) -> dict[str, object]:
-    """A variable that is only mentioned is left out if it cannot be pickled."""
+def _collect(
+    shell: InteractiveShell,
+    reads: Collection[str],
+    mentions: set[str],
+    waiting: dict[str, Group],
+    hidden: Collection[str] = (),
+) -> dict[str, object]:
+    """A variable that is only mentioned is left out if it cannot be pickled. The `waiting` ones are forwarded."""
+    remind(shell, reads, hidden)
     variables = captured(reads, shell)
+    if waiting:
+        variables[FORWARDED_NAME] = left_behind(shell.user_ns).forward(waiting)
+        # The functions inside these values need the notebook's variables too.
+        mentions = mentions.union(*(group.stayed.reads for group in waiting.values())).difference(hidden)
     mentioned = captured(sorted(mentions - variables.keys()), shell)
     picklable = {name: value for name, value in mentioned.items() if can_be_pickled(value)}
     # This function shares its global variables with the functions and classes of the notebook. The cell runs with

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import functools
 import inspect
@@ -33,11 +34,13 @@ from rustray._ui.notebook.line_magic import documented, short_errors
 from rustray._ui.notebook.map_cell import (
     Cell,
     CellOptions,
+    fetch_for_loops,
     run_map,
 )
 from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, named_cells
 from rustray._ui.notebook.plain_cell import run_cell
 from rustray._ui.notebook.setup_cell import run_setup_cell
+from rustray._ui.notebook.variables.arrival import fetch_needed
 from rustray._ui.notebook.variables.left_behind import left_behind
 
 if TYPE_CHECKING:
@@ -56,6 +59,7 @@ def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> obj
     if "get_if_exists" in options and "name" not in options:
         raise OptionError("%%actor --get-if-exists needs the name of the actor. Add --name NAME.")
     notebook_session()
+    cell_inputs.fetch_for_kernel(shell, f"{code.source}\n{code.classes[0]}({arguments})")
     define(shell, code, number, {})
     positional, by_name = shell.ev(f"(lambda *positional, **by_name: (positional, by_name))({arguments})")
     actor_class = shell.user_ns[code.classes[0]]
@@ -95,6 +99,8 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
         return None
     check_combination(options, code)
     if code.only_defines and "workspace" not in options:
+        # A default argument or a decorator may read a variable.
+        fetch_needed(shell, left_behind(shell.user_ns).needed_by(ast.parse(code.source).body))
         define(shell, code, number, options)
         return None
     if options.pop("profile", False):
@@ -124,9 +130,9 @@ def _run(
     repeat = functools.partial(_repeat, shell, options.copy(), body)
     options.pop("workspace", None)
     is_repeat = options.pop("is_repeat", False)
-    returns_variables = not (wanted or loops or prepared or is_repeat)
     session = notebook_session()
     if loops:
+        fetch_for_loops(shell, loops)
         own = element_variables(code.source, {name for loop in loops for name in loop.names})
         cell = Cell(code, file, wanted, name, cell_inputs.for_map(shell, code, own))
         value = run_map(shell, session, cell, options, own, repeat)
@@ -134,21 +140,23 @@ def _run(
         if prepared:
             cell = Cell(code, file, wanted, name, cell_inputs.for_workspace(shell, code, prepared))
         else:
-            cell = Cell(code, file, wanted, name, cell_inputs.for_plain_cell(shell, code), returns_variables)
+            cell = Cell(code, file, wanted, name, cell_inputs.for_plain_cell(shell, code))
         session.cell_repeats.pop(name, None)
         session.cell_repeats[name] = repeat
         if len(session.cell_repeats) > MAX_NAMED_CELLS:
             del session.cell_repeats[next(iter(session.cell_repeats))]
         with _sending_to(prepared):
-            value = run_cell(shell, session, cell, options.copy(), prepared.ranks if prepared else None)
+            ranks = prepared.ranks if prepared else None
+            value = run_cell(shell, session, cell, options.copy(), ranks, is_repeat=is_repeat)
     has_ranks = prepared is not None and prepared.ranks.gives_lists
     if has_ranks and type(value) is list and all(of_rank is None for of_rank in value):
         value = None
     table = left_behind(shell.user_ns)
-    table.forget(wanted)
+    if loops or prepared:
+        table.forget(wanted)
     if workspace is not None:
         table.workspaces |= dict.fromkeys([*code.binds, *wanted], workspace)
-    elif not returns_variables:
+    elif wanted or loops:
         table.note_dropped(name, code.binds.difference(wanted))
     if "name" in options and not (loops or options.get("background")):
         named_cells(shell.user_ns)[name] = value

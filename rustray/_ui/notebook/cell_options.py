@@ -149,8 +149,8 @@ REMOTE = Parser(
     description="""Run this cell on the cluster.
 
 The cell gets copies of the notebook variables that it reads. Its output appears here, and its last expression is the
-value of the cell. The variables that it assigns or changes come back to the notebook. If a value stays on the cluster,
-a message names it, and %rustray get NAME fetches it.
+value of the cell. The variables that it assigns or changes come back to the notebook, also after an error. A large
+value from another machine waits there, until a local cell reads it.
 
 If the cell contains only imports, functions and classes, it runs in the notebook. Its functions become remote
 functions, and its classes become actor classes. Call them with .remote().""",
@@ -182,7 +182,7 @@ _results.add_argument(
     "--no-block",
     dest="background",
     action="store_true",
-    help="do not wait: %%rustray get fetches the variables; those of -o are refs",
+    help="do not wait: %%rustray get fetches the variables",
 )
 _results.add_argument(
     "--name",

@@ -78,7 +78,7 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     `given` are the variables of `--map`, which are assigned before the cell runs. Raises SyntaxError.
     """
     tree = ast.parse(source, file)
-    skips = _Skips()
+    skips = Skips()
     if given:
         _compile(skips.visit(copy.deepcopy(tree)), source, file)
     else:
@@ -87,7 +87,7 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     reads = dict.fromkeys(_reads(tree.body, always_binds))
     if _LOOKUP.search(source):  # as in `if "model" not in globals():`
         reads |= dict.fromkeys(
-            sorted(set().union(*map(names_in_expression, _strings(tree))).difference(given))
+            sorted(set().union(*map(names_in_expression, strings_in(tree))).difference(given))
         )
     statements = list(with_magic_code(tree.body))
     binds = frozenset().union(*(names_of(statement)[1] for statement in statements))
@@ -100,7 +100,7 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     return CellCode(
         source,
         reads=tuple(reads),
-        mentions=frozenset().union(*map(names_in_text, _strings(tree))).difference(reads, binds),
+        mentions=frozenset().union(*map(names_in_text, strings_in(tree))).difference(reads, binds),
         binds=binds,
         always_binds=frozenset(always_binds),
         deletes=deleted_names(nodes),
@@ -114,7 +114,7 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     )
 
 
-class _Skips(ast.NodeTransformer):
+class Skips(ast.NodeTransformer):
     """Removes each `continue` that skips an element of `--map`, because the compiler sees no loop around it."""
 
     found = False
@@ -144,7 +144,7 @@ def _compile(tree: ast.Module, source: str, file: str) -> None:
         raise
 
 
-def _strings(tree: ast.Module) -> Iterator[str]:
+def strings_in(tree: ast.AST) -> Iterator[str]:
     for node in ast.walk(tree):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
             yield node.value

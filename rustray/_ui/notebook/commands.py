@@ -39,9 +39,10 @@ from rustray._runtime.maps.records import Status
 from rustray._runtime.workspaces import workspace
 from rustray._storage.durable.notebooks import present_paths
 from rustray._ui import dashboard as live_panels
-from rustray._ui.notebook.cell_inputs import refuse_left_behind
+from rustray._ui.notebook.cell_inputs import remind
 from rustray._ui.notebook.connect import connected_cluster, has_own_cluster, notebook_session
 from rustray._ui.notebook.named_cells import CELLS
+from rustray._ui.notebook.variables.arrival import fetch_needed
 from rustray._ui.notebook.variables.left_behind import left_behind
 from rustray.util import state
 
@@ -150,7 +151,7 @@ def store(
     Raises
     ------
     OptionError
-        A variable does not exist, or its newest value has stayed on the cluster.
+        A variable does not exist, or its newest value cannot be fetched from the cluster.
     RustRayError
         Some variables could not be restored. The other variables are restored.
     """
@@ -166,7 +167,8 @@ def store(
         raise OptionError(
             "%rustray store needs the names of variables. Use -r to restore variables, or -l to list the names."
         )
-    refuse_left_behind(shell, "%rustray store", names)
+    fetch_needed(shell, left_behind(variables).needed_by(names=names))
+    remind(shell, names)
     for name in names:
         if name not in variables:
             own = [key for key in variables if key[0] != "_" and key not in shell.user_ns_hidden]

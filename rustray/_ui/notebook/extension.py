@@ -20,7 +20,7 @@ from rustray._ui.notebook.cell_options import ACTOR, REMOTE
 from rustray._ui.notebook.commands import Text
 from rustray._ui.notebook.connect import already_connected
 from rustray._ui.notebook.line_magic import RUSTRAY, ConsoleMagics
-from rustray._ui.notebook.local_cells import after_cell
+from rustray._ui.notebook.local_cells import BeforeCell, after_cell
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.workspace_completion import complete_in_workspace
 
@@ -38,6 +38,7 @@ def load(ipython: InteractiveShell) -> None:
     attach_completer(ipython)
     _unregister(ipython)
     ipython.input_transformers_cleanup.append(_with_body)
+    ipython.ast_transformers.append(BeforeCell())
     ipython.events.register("post_run_cell", after_cell)
     # Keep existing variables. Unlike IPython's own variables, these two are sent to `%%remote` cells.
     ipython.user_ns.setdefault("rustray", rustray)
@@ -59,6 +60,9 @@ def unload(ipython: InteractiveShell) -> None:
 def _unregister(ipython: InteractiveShell) -> None:
     if after_cell in ipython.events.callbacks["post_run_cell"]:
         ipython.events.unregister("post_run_cell", after_cell)
+    ipython.ast_transformers[:] = [
+        other for other in ipython.ast_transformers if not isinstance(other, BeforeCell)
+    ]
     if _with_body in ipython.input_transformers_cleanup:
         ipython.input_transformers_cleanup.remove(_with_body)
 

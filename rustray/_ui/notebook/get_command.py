@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -27,14 +28,21 @@ from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import LeftBehind, left_behind
 
 
-def get(names: Sequence[str] = (), workspace: str = "") -> None:
+def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> None:
     """Copy variables to the notebook. Each comes from the cell that has assigned it last, or from `workspace`.
 
     The name of a background cell stands for its variables. No name stands for all background cells and maps.
+    With `old`, the variables get the values back that the notebook had before they went to the cluster.
     """
     space = running_shell().user_ns
     table = left_behind(space)
     names = [name for word in names for name in word.split(",") if name]
+    if old:
+        if not names:
+            raise OptionError("%rustray get --old needs the names of the variables.")
+        for name in names:
+            table.restore_older(name)
+        return
     notebook_session(resumes=True)
     if workspace:
         if not names:
@@ -107,19 +115,20 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
     _wait(cell.state)
     for thread in cell.arrivals:
         thread.join()
+    names = []
+    if cell.returns_variables:
+        if (returned := arrival.returned_by(cell.state, cell.refs[1])) is not None:
+            names = arrival.receive_background(shell, cell, returned, forced)
+        elif arrival.may_have_run(cell.state):
+            print(f"rustray: {arrival.LOST.format(cell.name)}", file=sys.stderr)
+    table.remove_background(cell.name)
+    cell.release()  # otherwise the next kernel would raise the error of a failed cell again
+    if names:
+        print(f"Fetched from {cell.name}: {', '.join(names)}.")
     if not cell.state.done:
-        table.remove_background(cell.name)
-        cell.release()  # otherwise the next kernel would raise this error again
         if cell.state.report.status is Status.TIMED_OUT:
             raise GetTimeoutError(f"%%remote --timeout: {cell.name} was stopped at its time limit.")
         core.get(cell.refs[0])  # raises the error of the cell
-    names = []
-    if cell.returns_variables:
-        names = arrival.receive_background(shell, cell, forced)
-    table.remove_background(cell.name)
-    cell.release()
-    if names:
-        print(f"Fetched from {cell.name}: {', '.join(names)}.")
     return names
 
 

@@ -118,6 +118,11 @@ get.add_argument(
     help="variables or background cells; by default all background cells and maps",
 )
 get.add_argument("-w", "--workspace", metavar="NAME", help="fetch from this workspace")
+get.add_argument(
+    "--old",
+    action="store_true",
+    help="give up the value on the cluster, and restore the notebook's older one",
+)
 
 close = RUSTRAY.add_command(
     "close",

@@ -2,16 +2,75 @@
 
 from __future__ import annotations
 
-import re
+import ast
 import sys
 from typing import TYPE_CHECKING
 
+from IPython.core.error import InputRejected
+
+from rustray._base.errors import RustRayError
 from rustray._runtime.console.tracebacks import running_shell
+from rustray._ui.notebook.assigned_names import deleted_names
 from rustray._ui.notebook.cell_source import CellCode, read_cell
-from rustray._ui.notebook.variables.left_behind import LeftBehind, left_behind
+from rustray._ui.notebook.variables import arrival
+from rustray._ui.notebook.variables.left_behind import TABLE_NAME, LeftBehind, left_behind
+from rustray._ui.notebook.variables.reads import calls_own_magic
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
+
+
+class FetchError(InputRejected):
+    """A local cell does not run, because a variable that it reads could not be fetched."""
+
+    def _render_traceback_(self) -> list[str]:
+        return [f"FetchError: The cell has not run. {self}"]
+
+
+class BeforeCell(ast.NodeTransformer):
+    """Fetches the waiting variables that a local cell reads.
+
+    It is one of IPython's `ast_transformers`, because only these can refuse a cell.
+    """
+
+    def visit_Module(self, tree: ast.Module) -> ast.AST:
+        shell = running_shell()
+        table = left_behind(shell.user_ns)
+        if not table.newest():
+            return tree
+        try:
+            arrival.fetch_needed(shell, table.needed_by(tree.body))
+        except SyntaxError:  # IPython reports it when it compiles the cell
+            return tree
+        except RustRayError as error:
+            raise FetchError(str(error)) from None
+        except KeyboardInterrupt:
+            raise FetchError(
+                "The fetch of its variables was stopped. They are still on the cluster."
+            ) from None
+        changed: ast.AST = _Deletes(set(table.newest())).visit(tree)
+        return changed
+
+
+class _Deletes(ast.NodeTransformer):
+    """Lets `del` work for the `waiting` variables, although the notebook does not have them."""
+
+    def __init__(self, waiting: set[str]) -> None:
+        self._waiting = waiting
+
+    def visit_Delete(self, node: ast.Delete) -> list[ast.stmt]:
+        statements = []
+        for name in sorted(deleted_names(ast.walk(node)) & self._waiting):
+            call = ast.parse(f"{TABLE_NAME}.prepare_del({name!r})").body[0]
+            for part in ast.walk(call):
+                ast.copy_location(part, node)
+            statements.append(call)
+        return [*statements, node]
+
+    def visit_FunctionDef(self, node: ast.AST) -> ast.AST:
+        return node  # its variables are local, and it may run in a worker
+
+    visit_AsyncFunctionDef = visit_ClassDef = visit_FunctionDef
 
 
 def after_cell(result: ExecutionResult | None) -> None:
@@ -35,10 +94,11 @@ def after_cell(result: ExecutionResult | None) -> None:
 
 def _local_code(shell: InteractiveShell, table: LeftBehind, source: str) -> CellCode | None:
     """Return the code of a cell that has run in the kernel, unless it cannot concern the table."""
-    if not table.background() and not any(name in source for name in table.groups()):
+    names = table.groups()  # this also frees the values whose variables the cell has assigned
+    if not table.background() and not any(name in source for name in names):
         return None
     source = shell.transform_cell(source)
-    if "%%remote" in source or re.search(r"run_cell_magic\(['\"]remote", source):
+    if calls_own_magic(source):
         return None
     try:
         return read_cell(source, "<cell>")

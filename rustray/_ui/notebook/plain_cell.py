@@ -1,7 +1,7 @@
 """`%%remote` without `--map`: a map with one element. Only this differs from other maps:
 
-1. The value and the variables of `-o` are results of the task itself. So `-b` can return their refs, a failed cell
-   still has some of them, and the error is the user's own. Without `-o`, see the package `variables`.
+1. The value and the variables are results of the task itself. So `-b` can return their refs, a failed cell still has
+   its variables, and the error is the user's own. The package `variables` has the rules for their return.
 2. One call of the cell server starts the cell and returns its results, because most cells are quick.
 3. The card has no counts, and a cell that is quick or prints has no card.
 """
@@ -14,19 +14,30 @@ import math
 import sys
 import time
 import uuid
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING
 
 from rustray._base.errors import GetTimeoutError, RustRayError, TaskCancelledError
+from rustray._base.model.ids import NO_NODE, node_of
 from rustray._base.model.options import TaskOptions
+from rustray._base.wire.messages.tasks import CodeEnded, Notice, Printed
 from rustray._runtime.api import core
 from rustray._runtime.cells import map_owner
 from rustray._runtime.cells.cell_client import ANSWER_S, cell_client, result_of
 from rustray._runtime.cells.cell_server import CellEnd
+from rustray._runtime.cells.variables.buffers import NEW_SOURCES
 from rustray._runtime.cells.variables.random_states import STATES_NAME, read_states
-from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS, IMPORTED_NAME, OUTPUTS
-from rustray._runtime.cells.worker_cell import PlainCell, ReturningCell
+from rustray._runtime.cells.variables.records import (
+    IMPORTED_NAME,
+    WAITING,
+    Returned,
+    ReturnRules,
+    forwarded_in,
+    result_names,
+)
+from rustray._runtime.cells.worker_cell import VALUE_NAME, ReturningCell
 from rustray._runtime.cells.workspace_cell import WorkspaceCell
-from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.cancellation import CELL_INTERRUPT_S, Stopped
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.cells import CellOutput
@@ -34,7 +45,7 @@ from rustray._runtime.maps.driver.inputs import Inputs
 from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.run import MapRun, Work
 from rustray._runtime.maps.kinds import PLAIN_CELL
-from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Ranks, Report, Status, decode
+from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Ranks, Report, Status
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import stop_patiently
 from rustray._ui.notebook.cell_card import CellCard
@@ -43,131 +54,182 @@ from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import left_behind
+from rustray._ui.notebook.variables.slow_steps import SlowStep, preformatted
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
 LARGE_BYTES = 50 << 20
 """If the variables of a cell are larger, a card shows that they are being sent."""
+STOP_NOTE_S = 0.5
+SLOW_STOP = (
+    f"Waiting for {{}} to end and to return its variables. Its code is killed {CELL_INTERRUPT_S:g} s after the "
+    "interrupt. To give up the variables, stop it again."
+)
 _LIBRARIES = frozenset({"anndata", "numpy", "pandas", "polars", "pyarrow", "torch", "xarray"})
 """The libraries whose values can be large. For other classes, reading the size may run the user's code."""
 
 
 def run_cell(
-    shell: InteractiveShell, session: Session, cell: Cell, options: CellOptions, ranks: Ranks | None
+    shell: InteractiveShell,
+    session: Session,
+    cell: Cell,
+    options: CellOptions,
+    ranks: Ranks | None,
+    *,
+    is_repeat: bool,
 ) -> object:
-    """Run the cell, assign its variables, and return its value. With `-b`, only start it."""
-    if not cell.returns_variables or options.get("background"):
-        return _run(shell, session, cell, options, ranks)
-    cell.variables[STATES_NAME] = read_states()
-    modules = (
-        name
-        for entry in cell.code.leading_imports
-        for name in (entry.module, f"{entry.module}.{entry.member}")
-    )
-    cell.variables[IMPORTED_NAME] = [name for name in modules if name in sys.modules]
-    try:
-        return _run(shell, session, cell, options, ranks)
-    except BaseException:
-        left_behind(shell.user_ns).note_failed(cell.name, cell.code.binds)
-        raise
+    """Run the cell, assign its variables, and return its value. With `-b`, only start it.
 
-
-def _run(
-    shell: InteractiveShell, session: Session, cell: Cell, options: CellOptions, ranks: Ranks | None
-) -> object:
+    A cell that `is_repeat` runs again for a debugger, and returns no variables.
+    """
     name = cell.name
-    wanted = cell.wanted
     block = not options.pop("background", False)
     timeout = options.pop("timeout", None)
     task_options = TaskOptions.build({**options, "name": name})
     has_default_cpus = ranks is None and "num_cpus" not in options
     if block and has_default_cpus:
         task_options = task_options.updated({"_processes_on_node": 1})
-    if not cell.returns_variables:
-        outputs = wanted
-    elif block:
-        outputs = OUTPUTS
+    received = [*cell.variables, *(name for entry in forwarded_in(cell.variables) for name in entry.names)]
+    if ranks is None:
+        rules = _return_rules(session, cell, is_repeat=is_repeat)
+        outputs = result_names(is_background=not block, new_sources=rules.new_sources)
+        work = _returning_work(cell, rules, block=block, is_repeat=is_repeat)
     else:
-        outputs = BACKGROUND_OUTPUTS
-    received = list(cell.variables)
+        outputs = cell.wanted
+        work = cell.work(f"the cell {name}", WorkspaceCell, block)
     state = MapState(Layout(name, 1, (), ("value", *outputs), expected=1, kind=PLAIN_CELL), time.time())
     card = CellCard(state, uuid.uuid4().hex)
     card.has_one_cpu = has_default_cpus and not block and session.backend.is_native
-    card.expected = cell.code.binds | cell.code.targets.edited
+    card.expected = frozenset(cell.wanted) or cell.code.binds | cell.code.targets.edited
     if block and sum(map(_size, cell.variables.values())) < LARGE_BYTES:
         card.quiet_since = time.monotonic()
-    owner = _Owner(session, card, timeout, block, ranks)
-    try:
-        card.is_sending = True
-        card.display()
-        run = MapRun(
-            session,
-            owner.start,
-            _work(cell, ranks, block),
-            Inputs([None]),
-            state.layout,
-            task_options,
-            map_options=MapOptions(block=block),
-            keep=map_owner.uploader(session),
-            card=card,
-        )
-        # If this run fails, the value of an earlier run must not remain under this name.
-        named_cells(shell.user_ns).pop(name, None)
-        left_behind(shell.user_ns).remove_background(name)
-        run.run()
-    except BaseException as error:
-        if isinstance(error, Exception):
-            state.problem = error
-        card.close(Status.STOPPED)
-        _assign(shell, wanted, owner.load(len(wanted))[0], error)
-        raise
-    finally:
-        cell.variables.clear()  # the traceback of a failed cell keeps this frame
-    if not block:
-        named_cells(shell.user_ns)[name] = owner.refs[0]
-        if cell.returns_variables:
-            waiting = BackgroundCell(name, state, owner.refs, owner.drop_results, card.expected)
-            waiting.remember(shell.user_ns, received)
-        else:
-            waiting = BackgroundCell(name, state, owner.refs[:1])
-            shell.user_ns.update(zip(wanted, owner.refs[1:], strict=True))
-        left_behind(shell.user_ns).add_background(waiting)
-        owner.refs = []
-        return None
-    if cell.returns_variables and state.done and state.report.status is Status.DONE:
-        return _receive(shell, name, owner.take_results())
-    values, failure = owner.load(len(wanted))
-    if state.report.status is Status.TIMED_OUT:
-        failure = GetTimeoutError(f"%%remote --timeout: {name} was stopped after {timeout:g} s.")
-    elif failure is None and not values:
-        failure = TaskCancelledError(" ".join([f"{name} was stopped.", *state.sentences()]))
-    _assign(shell, wanted, values, failure)
+    with SlowStep() as slow_return:
+        owner = _Owner(session, card, timeout, block, ranks, slow_return)
+        receive = partial(_receive_from_workspace, shell, cell.wanted)
+        if ranks is None:
+            receive = partial(_receive, shell, cell, state, is_repeat=is_repeat)
+        try:
+            card.is_sending = True
+            card.display()
+            run = MapRun(
+                session,
+                owner.start,
+                work,
+                Inputs([None]),
+                state.layout,
+                task_options,
+                map_options=MapOptions(block=block),
+                keep=map_owner.uploader(session),
+                card=card,
+            )
+            # If this run fails, the value of an earlier run must not remain under this name.
+            named_cells(shell.user_ns).pop(name, None)
+            left_behind(shell.user_ns).remove_background(name)
+            run.run()
+        except BaseException as error:
+            if isinstance(error, Exception):
+                state.problem = error
+            card.close(Status.STOPPED)
+            if block:
+                receive(owner.take_results(), error)
+            raise
+        finally:
+            cell.variables.clear()  # the traceback of a failed cell keeps this frame
+            del work
+        if not block:
+            _leave_in_background(shell, cell, owner, received)
+            return None
+        results = owner.take_results()
+        failure = _failure(state, results, timeout)
+        value = receive(results, failure)
     if failure is not None:
-        del values
+        del results
         raise failure
-    return values[0]
+    return value
 
 
-def _work(cell: Cell, ranks: Ranks | None, block: bool) -> Work:
-    identity = f"the cell {cell.name}"
-    if ranks is not None:
-        return cell.work(identity, WorkspaceCell, block)
-    if cell.returns_variables:
-        work = cell.work(identity, ReturningCell, block, cell.code.targets)
-        return dataclasses.replace(work, continues_generators=block)
-    return cell.work(identity, PlainCell, block)
+def _return_rules(session: Session, cell: Cell, *, is_repeat: bool) -> ReturnRules:
+    only = cell.wanted or None
+    if is_repeat:
+        only = ()
+    if not session.backend.is_native:
+        # An engine copies all results anyway, and each further one costs time there.
+        return ReturnRules(cell.code.targets, only, NO_NODE, arrival.free_memory(), new_sources=1)
+    return ReturnRules(cell.code.targets, only, node_of(session.client), arrival.free_memory(), NEW_SOURCES)
 
 
-def _receive(shell: InteractiveShell, cell: str, results: list[object]) -> object:
-    """Assign the variables of a `ReturningCell` that has succeeded, and return its value."""
-    value, encoded, stored = results
-    returned = _loaded(encoded)
-    variables = arrival.receive(shell, cell, returned, stored)
+def _returning_work(cell: Cell, rules: ReturnRules, *, block: bool, is_repeat: bool) -> Work:
+    if block:
+        cell.variables[STATES_NAME] = read_states()
+        modules = (
+            name
+            for entry in cell.code.leading_imports
+            for name in (entry.module, f"{entry.module}.{entry.member}")
+        )
+        cell.variables[IMPORTED_NAME] = [name for name in modules if name in sys.modules]
+    work = cell.work(f"the cell {cell.name}", ReturningCell, block, rules)
+    return dataclasses.replace(work, continues_generators=block and not is_repeat)
+
+
+def _leave_in_background(shell: InteractiveShell, cell: Cell, owner: _Owner, received: list[str]) -> None:
+    card = owner.card
+    named_cells(shell.user_ns)[cell.name] = owner.refs[0]
+    if WAITING in card.state.layout.outputs:
+        waiting = BackgroundCell(cell.name, card.state, owner.refs, owner.drop_results, card.expected)
+        waiting.remember(shell.user_ns, received)
+    else:  # the variables of a workspace
+        waiting = BackgroundCell(cell.name, card.state, owner.refs[:1])
+        shell.user_ns.update(zip(cell.wanted, owner.refs[1:], strict=True))
+    left_behind(shell.user_ns).add_background(waiting)
+    owner.refs = []
+
+
+def _failure(state: MapState, results: list[object], timeout: float | None) -> RustRayError | None:
+    """Return the error of a cell that has ended without an interrupt of the kernel, or None after a success."""
+    name = state.layout.name
+    if state.report.status is Status.TIMED_OUT:
+        return GetTimeoutError(f"%%remote --timeout: {name} was stopped after {timeout:g} s.")
+    if state.done:
+        return None
+    if not results:
+        return TaskCancelledError(" ".join([f"{name} was stopped.", *state.sentences()]))
+    try:
+        arrival.load_result(results[0])
+    except RustRayError as error:
+        return error
+    return None
+
+
+def _receive(
+    shell: InteractiveShell,
+    cell: Cell,
+    state: MapState,
+    results: list[object],
+    failure: BaseException | None,
+    *,
+    is_repeat: bool,
+) -> object:
+    """Assign the variables of a `ReturningCell`. Return its value, unless it has ended with a `failure`."""
+    try:
+        returned = arrival.returned_by(state, results[1]) if results else None
+    except KeyboardInterrupt as interrupt:  # the link may be slow
+        interrupt.add_note(arrival.LOST.format(cell.name))
+        raise
+    if returned is None:
+        if failure is not None and arrival.may_have_run(state):
+            failure.add_note(arrival.LOST.format(cell.name))
+            left_behind(shell.user_ns).note_failed(cell.name, cell.code.binds)
+        return None
+    if is_repeat:
+        returned = Returned()
+    variables = arrival.receive(shell, cell.name, returned, results[2:])
+    if failure is not None:
+        return None
     if returned.value_name in variables:
         return variables[returned.value_name]
     try:
-        return _loaded(value)
+        return arrival.load_result(results[0])
     except RustRayError as error:
         error.add_note(
             "The cell has finished, and has returned its variables. Only its last value is missing."
@@ -175,20 +237,22 @@ def _receive(shell: InteractiveShell, cell: str, results: list[object]) -> objec
         raise
 
 
-def _loaded(result: object) -> Any:
-    if type(result) is ObjectRef:
-        return core.get(result)
-    return decode(result)
-
-
-def _assign(
-    shell: InteractiveShell, wanted: tuple[str, ...], values: dict[int, object], error: BaseException | None
-) -> None:
-    """Assign the variables of `-o`. As after a local cell, these include what a failed cell has assigned."""
-    variables = {name: values[position] for position, name in enumerate(wanted, 1) if position in values}
-    shell.user_ns.update(variables)
-    if error is not None and variables:
-        error.add_note(f"The notebook has the last values of these variables: {', '.join(variables)}.")
+def _receive_from_workspace(
+    shell: InteractiveShell, wanted: tuple[str, ...], results: list[object], failure: BaseException | None
+) -> object:
+    """Assign the variables of `-o`, and return the value of the cell. A failed cell may have only some of them."""
+    values: dict[str, object] = {}
+    errors = []
+    for name, result in zip((VALUE_NAME, *wanted), results, strict=False):
+        try:
+            values[name] = arrival.load_result(result)
+        except RustRayError as error:
+            errors.append(error)
+    value = values.pop(VALUE_NAME, None)
+    shell.user_ns.update(values)
+    if failure is None and errors:
+        raise errors[0]
+    return value
 
 
 def _size(value: object) -> int:
@@ -214,10 +278,17 @@ class _Owner(map_owner.ServerOwner):
     """
 
     def __init__(
-        self, session: Session, card: CellCard, timeout: float | None, block: bool, ranks: Ranks | None
+        self,
+        session: Session,
+        card: CellCard,
+        timeout: float | None,
+        block: bool,
+        ranks: Ranks | None,
+        slow_return: SlowStep,
     ) -> None:
         super().__init__(cell_client(session), card.id, card.state)
-        self._card = card
+        self.card = card
+        self._slow_return = slow_return
         self._timeout = timeout
         self._block = block
         self._ranks = ranks
@@ -229,7 +300,7 @@ class _Owner(map_owner.ServerOwner):
 
     def start(self, _session: Session, request: MapRequest, _state: MapState) -> _Owner:
         self._request = dataclasses.replace(request, ranks=self._ranks)
-        self._card.is_sending = False
+        self.card.is_sending = False
         return self
 
     def add(self, chunk: Chunk) -> None:
@@ -238,11 +309,19 @@ class _Owner(map_owner.ServerOwner):
         assert request is not None
         self._request = None  # it has the variables
         if self._block:
-            self._output = [client.run(request, chunk, self._timeout, self._card.note_output)]
+            self._output = [client.run(request, chunk, self._timeout, self._on_notice)]
         else:
             self.refs = client.submit(request, chunk, self._timeout)
-            self._card.value = self.refs[0]
+            self.card.value = self.refs[0]
             self._output = [client.follow(self._id, request.layout.name, None)]
+
+    def _on_notice(self, notice: Notice) -> None:
+        if isinstance(notice, Printed):
+            self.card.note_output()
+        elif isinstance(notice, CodeEnded) and notice.traceback:
+            # The kernel raises the error only when it has the variables, and these may take minutes.
+            text = f"{notice.traceback}\nReturning the variables of {self.card.state.layout.name} ..."
+            self._slow_return.start(partial(preformatted, text))
 
     def report(self, received: int, timeout: float) -> Report:
         if not self._output:  # the cell was not sent
@@ -274,10 +353,18 @@ class _Owner(map_owner.ServerOwner):
                 stop=lambda: core.get(self._client.server.stop.remote(self._id), timeout=ANSWER_S),
                 wait=lambda: result_of(self._output[0]).report,
             )
+        elif self._block and self._output:
+            stopped = stop_patiently(stop=super().stop, wait=self._wait_after_stop)
         else:
             stopped = super().stop()
         core.wait(self._output, timeout=map_owner.OUTPUT_S)
         return stopped
+
+    def _wait_after_stop(self) -> Report:
+        if not core.wait(self._output, timeout=STOP_NOTE_S)[0]:
+            print(f"rustray: {SLOW_STOP.format(self.card.state.layout.name)}", file=sys.stderr)
+        end: CellEnd = result_of(self._output[0])
+        return end.report
 
     def take_results(self) -> list[object]:
         """Return the results of a blocking cell, each as an `Item` or a ref."""
@@ -285,20 +372,3 @@ class _Owner(map_owner.ServerOwner):
         self._results = []
         self._output = []  # a traceback keeps this object
         return results
-
-    def load(self, count: int) -> tuple[dict[int, object], RustRayError | None]:
-        """Return the value and `count` variables by their positions, and the error of the first missing one."""
-        results = self.take_results()[: 1 + count]
-        state = self._card.state
-        firsts = state.values[0] if state.done and count else range(len(results))
-        values: dict[int, object] = {}
-        failure = None
-        for position, (first, result) in enumerate(zip(firsts, results, strict=False)):
-            try:
-                if first in values:
-                    values[position] = values[first]
-                else:
-                    values[position] = _loaded(result)
-            except RustRayError as error:
-                failure = failure or error
-        return values, failure

@@ -14,6 +14,8 @@ from rustray._base.model.runs import Failure, Run, RunDetails
 from rustray._base.wire.messages.queries import DescribeRuns, ListRuns
 from rustray._runtime.cells.cell_client import known_clients
 from rustray._runtime.cells.map_owner import saved_runs_of
+from rustray._runtime.cells.variables import pickles
+from rustray._runtime.cells.variables.records import RETURNED, WAITING
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.history.loading import LoadedRun, load_run
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
@@ -85,8 +87,8 @@ class RunInfo:
     def results(self) -> Any:
         """The saved elements of a map as `MapResults`, or the value of a cell without `--map`.
 
-        Unfinished elements are left out. For a cell with `-o`, these are the results of its first variable. Each access
-        reads the disk again, so it also has the newest values of a run that continues.
+        Unfinished elements are left out. With `--map` and `-o`, these are the results of the first variable. Each
+        access reads the disk again, so it also has the newest values of a run that continues.
 
         Raises
         ------
@@ -99,8 +101,10 @@ class RunInfo:
 
     @property
     def variables(self) -> dict[str, Any]:
-        """The `results` for each variable of a cell's option `-o`."""
+        """The variables that a cell has returned. With `--map`, these are the `results` for each variable of `-o`."""
         loaded = self._load()
+        if {RETURNED, WAITING} & set(loaded.layout.outputs):
+            return _returned_variables(loaded)
         columns = _variable_columns(loaded)
         return dict(zip(columns, _columns(loaded, list(columns.values())), strict=True))
 
@@ -216,8 +220,20 @@ def _load(stored: StoredRun, _store: RunStore) -> LoadedRun:
     return load_run(stored)
 
 
+def _returned_variables(loaded: LoadedRun) -> dict[str, Any]:
+    """Their functions see only these variables, because the notebook's other variables were not saved."""
+    returned, stored = _columns(loaded, [1, 2])
+    sources = dict(enumerate(loaded.results[3:]))
+    space: dict[str, Any] = {}
+    variables: dict[str, Any] = {}
+    for bundle in (*returned.bundles, *stored):
+        variables |= pickles.load(bundle, space, None, sources)
+    space |= variables
+    return variables
+
+
 def _variable_columns(loaded: LoadedRun) -> dict[str, int]:
-    """The further results of a cell without `-o` have names such as "<returned>"."""
+    """The further results of a cell without `--map` have names such as "<returned>"."""
     return {
         name: column for column, name in enumerate(loaded.layout.outputs) if column and name.isidentifier()
     }

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from rustray._base.errors import OptionError
 from rustray._integrations import worker_setup
 from rustray._runtime.api.setup import add_step
-from rustray._ui.notebook.cell_inputs import refuse_left_behind
+from rustray._ui.notebook.cell_inputs import fetch_for_kernel, remind
 from rustray._ui.notebook.cell_source import CellCode
 from rustray._ui.notebook.map_cell import CellOptions, cell_id
 
@@ -23,7 +23,8 @@ def run_setup_cell(shell: InteractiveShell, code: CellCode, number: int, options
     """Run the cell in the notebook, and register it for the workers."""
     if options.keys() - {"setup", "name"}:
         raise OptionError("%%remote: --setup can only be combined with --name. Remove the other options.")
-    refuse_left_behind(shell, "%%remote --setup", code.reads)
+    fetch_for_kernel(shell, code.source)
+    remind(shell, code.reads)
     compiled = _compile(code.source, shell.compile.cache(code.source, number))
     variables = _variables(shell, code.reads)
 

@@ -204,7 +204,13 @@ class CallBegun(_Part):
     """A map with `max_rate` has made the call of this task."""
 
 
-Notice = Printed | Logged | ModuleNote | Samples | FilesWritten | Stall | CallBegun
+class CodeEnded(_Part):
+    """The code of a cell has ended, and its worker packs the variables. `traceback` is "" after a success."""
+
+    traceback: str
+
+
+Notice = Printed | Logged | ModuleNote | Samples | FilesWritten | Stall | CallBegun | CodeEnded
 """All that a task sends to its submitter before its result. Notices keep their order, on all backends."""
 
 

@@ -15,12 +15,15 @@ from rustray._pickling.serialization.changes import is_large_container
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.pickler import DigestPickler
+from rustray._storage.store.copy_on_write import origin_of
 
 MAX_BUILTIN_BYTES = 64 << 20
 """Without a memo, a shared part is hashed again for each use. So that way ends after this many bytes."""
 
 
 class _Hasher(DigestPickler):
+    ignores_generators = True
+
     def reducer_override(self, value: Any) -> object:
         if self.fast:
             raise ValueError("not built-in data")
@@ -28,7 +31,7 @@ class _Hasher(DigestPickler):
         if kind is FunctionType:  # its global variables have their own hashes
             return int, (id(value.__code__),)
         # A cell moves the notebook's generator on, so that change is not lost.
-        if is_generator(value) or class_name(kind) in IGNORED_CLASSES:
+        if (self.ignores_generators and is_generator(value)) or class_name(kind) in IGNORED_CLASSES:
             return int, (id(value),)
         reduced: Any = super().reducer_override(value)
         if reduced is NotImplemented and (caches := cache_attributes(kind)):
@@ -82,18 +85,35 @@ class _BuiltinDigest:
         return all(all(map(operator.is_, ours, theirs)) for ours, theirs in levels)
 
 
-def digest(value: object) -> object | None:
-    """Return what stays equal until this object changes, or None if it cannot be pickled."""
+class _OriginHash:
+    """A hash to which an unwritten view of the object store adds its origin, so that its bytes need not be read."""
+
+    def __init__(self) -> None:
+        self.hash = fast_hash()
+
+    def update(self, data: bytes | memoryview, /) -> None:
+        if type(data) is memoryview and (origin := origin_of(data)) is not None:
+            data = repr(origin).encode()
+        self.hash.update(data)
+
+
+def digest(value: object, *, with_generators: bool = False) -> object | None:
+    """Return what stays equal until this object changes, or None if it cannot be pickled.
+
+    The states of random generators count only `with_generators`.
+    """
     if is_large_container(value):
         with contextlib.suppress(ValueError, RuntimeError):  # RuntimeError: too deep, or a thread changes it
             return _BuiltinDigest(value)
-    result = fast_hash()
+    result = _OriginHash()
+    hasher = _Hasher(result)
+    hasher.ignores_generators = not with_generators
     try:
         with collecting():
-            _Hasher(result).dump(_state(value))
+            hasher.dump(_state(value))
     except Exception:  # the class of the value may raise any error
         return None
-    return result.digest()
+    return result.hash.digest()
 
 
 def _state(value: Any) -> object:

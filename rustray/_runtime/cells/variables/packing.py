@@ -10,23 +10,28 @@ from types import ModuleType
 from typing import Any
 
 from rustray._base.model.atoms import ATOMS
+from rustray._base.model.ids import NO_NODE, node_of
 from rustray._base.system.modules import imported
 from rustray._base.text import byte_size
 from rustray._integrations import class_name
 from rustray._integrations.registry import SETTINGS_CLASSES
 from rustray._pickling import serialization
 from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.pickler import OnArrival
+from rustray._runtime.cache import LIVE_VALUES
+from rustray._runtime.cells.variables import buffers
 from rustray._runtime.cells.variables.digests import digest
 from rustray._runtime.cells.variables.parts import Part, connected, parts_of
 from rustray._runtime.cells.variables.pickles import Writer
 from rustray._runtime.cells.variables.process_changes import ProcessWatch
-from rustray._runtime.cells.variables.records import Bundle, Import, Reason, Returned, Stayed, Targets
+from rustray._runtime.cells.variables.records import Bundle, Import, Reason, Returned, ReturnRules, Stayed
+from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import Item
 from rustray.stable import stable_name
 
-MAX_BYTES = 100_000_000
-"""The most that a cell sends to the notebook without being asked."""
+REMOTE_BYTES = 100_000_000
+"""The most that a cell sends from another node without being asked. The link to the notebook may be slow."""
 _MISSING = object()
 
 
@@ -38,38 +43,55 @@ class Packer:
     space
         The global variables of the cell.
     forwarded
-        The variables that an earlier cell has left behind. The notebook does not have their values.
-
-    Attributes
-    ----------
-    stored
-        After `pack`, the bundles that stay behind.
+        The variables that an earlier cell has left on the cluster. The notebook does not have their values.
     """
 
-    def __init__(self, space: dict[str, Any], targets: Targets, forwarded: Collection[str]) -> None:
+    def __init__(self, space: dict[str, Any], rules: ReturnRules, forwarded: Collection[str]) -> None:
+        session = current()
         self._space = space
-        self._targets = targets
+        self._rules = rules
+        self._targets = targets = rules.targets
         self._forwarded = set(forwarded)
         self._before = _variables(space)
+        self._limit = rules.free_bytes
+        if rules.node == NO_NODE or rules.node != node_of(session.client):
+            self._limit = min(rules.free_bytes, REMOTE_BYTES)
+        # Only now, because the cell may get the results of tasks, which would run again if they were lost.
+        self._received_objects = session.parts.received() if session.backend.is_native else []
         only_edited = targets.edited - targets.bound  # they go back in any case
         self._digests = {
-            name: digest(value)
+            name: self._digest(name)
             for name, value in self._before.items()
-            if type(value) not in ATOMS and not _is_module(value) and name not in only_edited
+            if rules.only is None
+            and type(value) not in ATOMS
+            and not _is_module(value)
+            and name not in only_edited
         }
         self._process = ProcessWatch(self._before)
         self._writer = Writer(space)
         self._returned = Returned(received=set(self._before))
         self._not_compared: set[str] = set()
-        self.stored: list[Bundle] = []
+        self._stored: list[tuple[Stayed, Bundle]] = []
+        self._originals: dict[str, dict[int, Part]] = {}
+        """For each returned variable, its parts that belong to unchanged variables of the notebook."""
 
-    def pack(self, value: object) -> Returned:
-        """Call this once, after the cell has ended with this value."""
+    def _digest(self, name: str) -> object | None:
+        # The notebook's own generators are moved on in another way: see `random_states`.
+        return digest(self._before[name], with_generators=name in self._forwarded)
+
+    def pack(self, value: object) -> tuple[Returned, list[object]]:
+        """Call this once, after the cell has ended with this value. Return the results of `records.result_names`."""
         returned = self._returned
         after = _variables(self._space)
-        returned.deleted = self._before.keys() - after.keys()
+        chosen = after.keys() | self._before.keys()
+        if self._rules.only is not None:
+            chosen = set(self._rules.only)
+        returned.deleted = chosen & (self._before.keys() - after.keys())
+        after = {name: after[name] for name in chosen & after.keys()}
         rebound = {name for name in after if after[name] is not self._before.get(name, _MISSING)}
-        returned.changed = self._changed()
+        returned.changed = self._changed() & chosen
+        if self._rules.only is not None:  # nothing was hashed, so they count as changed
+            returned.changed |= after.keys() - rebound
         returned.in_place = returned.changed - rebound - returned.deleted
         imports = self._pack_imports(after)
 
@@ -78,12 +100,26 @@ class Packer:
         if lost := (fixed - self._used_for_settings(fixed)) | self._process.changes():
             returned.stayed.append(Stayed(tuple(sorted(lost)), Reason.NEVER_REPLACED, ""))
         assigned = rebound | returned.in_place
-        self._pack_values(assigned - imports - fixed)
+        self._pack_values(assigned - imports - fixed, forwarded=self._forwarded & after.keys())
 
         for cls in self._writer.classes:
             classes.hand_over(cls)
         returned.value_name = next((name for name in assigned if after[name] is value), "")
-        return returned
+        return returned, self._separate_buffers()
+
+    def _separate_buffers(self) -> list[object]:
+        """Return the list of the stored bundles, and the sources of all large buffers."""
+        returned = self._returned
+        count = len(returned.bundles)
+        bundles, sources = buffers.separate(
+            [*returned.bundles, *(bundle for _stayed, bundle in self._stored)],
+            self._rules.new_sources,
+            self._received_objects,
+        )
+        returned.bundles, stored = bundles[:count], bundles[count:]
+        for position, (stayed, _whole) in enumerate(self._stored):
+            returned.stayed.append(stayed.with_bundle(stored[position], position))
+        return [stored, *sources]
 
     def _changed(self) -> set[str]:
         edited = {id(self._space[name]) for name in self._targets.edited if name in self._space}
@@ -97,7 +133,7 @@ class Packer:
                 before = self._digests[name]
                 if before is None and issubclass(type(old), type):
                     continue  # some descriptors can only be pickled with their class
-                if before is None or (after := digest(old)) is None:
+                if before is None or (after := self._digest(name)) is None:
                     self._not_compared.add(name)
                 elif after != before:
                     changed.add(name)
@@ -126,36 +162,37 @@ class Packer:
             imports.update(names)
         return imports
 
-    def _pack_values(self, assigned: set[str]) -> None:
+    def _pack_values(self, assigned: set[str], forwarded: set[str]) -> None:
+        """An unchanged variable of `forwarded` is packed again if it shares an object with an assigned one."""
         if not assigned:
             return
-        names = assigned | (self._forwarded - self._returned.deleted)
-        parts = {name: parts_of({name: self._space[name]}) for name in sorted(names)}
-        for name in self._store_kept(parts):
-            del parts[name]
-        originals = self._originals(set().union(*parts.values()))
-        groups = connected({name: found.keys() - originals.keys() for name, found in parts.items()})
+        parts = {name: parts_of({name: self._space[name]}) for name in sorted(assigned | forwarded)}
+        if self._rules.only is None:
+            for name in self._store_kept(parts):
+                del parts[name]
+        unchanged = self._unchanged_parts(needed=any(parts.values()))
+        for name, found in parts.items():
+            self._originals[name] = {key: unchanged[key] for key in found.keys() & unchanged.keys()}
+        groups = connected({name: found.keys() - unchanged.keys() for name, found in parts.items()})
         wanted = [group for group in groups if not assigned.isdisjoint(group)]
 
         def bundles_of(names: list[str]) -> list[Bundle]:
             # Numbers and strings are apart, so that they arrive even if the kernel cannot load the other values.
             simple = [name for name in names if type(self._space[name]) in ATOMS]
             others = [name for name in names if name not in simple]
-            used = {key: originals[key] for name in others for key in parts[name].keys() & originals.keys()}
-            bundles = []
-            if simple:
-                bundles.append(self._writer.bundle(simple, allows_gpu=False))
-            if others:
-                bundles.append(self._writer.bundle(others, list(used.values()), allows_gpu=False))
-            return bundles
+            return [self._bundle(some, allows_gpu=False) for some in (simple, others) if some]
 
         with contextlib.suppress(Exception):  # `_select` finds the variable that has caused it
             bundles = bundles_of([name for group in wanted for name in group])
-            if sum(bundle.size for bundle in bundles) <= MAX_BYTES:
+            if sum(bundle.size for bundle in bundles) <= self._limit:
                 self._returned.bundles += bundles
                 return
             del bundles
         self._returned.bundles += bundles_of(self._select(wanted))
+
+    def _bundle(self, names: Sequence[str], *, allows_gpu: bool) -> Bundle:
+        originals = {key: part for name in names for key, part in self._originals.get(name, {}).items()}
+        return self._writer.bundle(names, list(originals.values()), allows_gpu=allows_gpu)
 
     def _store_kept(self, parts: dict[str, dict[int, Part]]) -> list[str]:
         """Store the changed variables for which a copy must not replace the notebook's object. Return their names."""
@@ -172,19 +209,18 @@ class Packer:
                 self._store(bundle, Reason.KEPT, text)
         return [name for names in by_text.values() for name in names]
 
-    def _originals(self, ids: set[int]) -> dict[int, Part]:
-        """Return those of these parts that belong to unchanged variables of the notebook."""
-        if not ids:
+    def _unchanged_parts(self, *, needed: bool) -> dict[int, Part]:
+        """Return the parts of the notebook's unchanged variables."""
+        if not needed:
             return {}
         unchanged = self._digests.keys() - self._returned.changed - self._forwarded
-        parts = parts_of({name: self._before[name] for name in sorted(unchanged)})
-        return {key: parts[key] for key in parts.keys() & ids}
+        return parts_of({name: self._before[name] for name in sorted(unchanged)})
 
     def _select(self, groups: list[list[str]]) -> list[str]:
         """Return the variables that go to the notebook, and store the others. The smallest values go first."""
         bundles = [bundle for group in groups for bundle in self._picklable(group, Reason.NOT_PICKLED)]
         names: list[str] = []
-        free = MAX_BYTES
+        free = self._limit
         for bundle in sorted(bundles, key=lambda bundle: bundle.size):
             if bundle.is_on_gpu:
                 self._store(bundle, Reason.ON_GPU, "on a GPU")
@@ -198,7 +234,7 @@ class Packer:
     def _picklable(self, names: Sequence[str], reason: Reason) -> list[Bundle]:
         """Return one bundle with the variables that can be pickled, or no bundle. The others get this `reason`."""
         try:
-            return [self._writer.bundle(names, allows_gpu=True)]
+            return [self._bundle(names, allows_gpu=True)]
         except Exception as error:  # the class of a value may raise any error
             message = str(error).partition("\n")[0].rstrip(".")
         if len(names) > 1:
@@ -211,8 +247,21 @@ class Packer:
         return []
 
     def _store(self, bundle: Bundle, reason: Reason, text: str) -> None:
-        self._returned.stayed.append(Stayed(bundle.names, reason, text, len(self.stored), bundle.reads))
-        self.stored.append(bundle)
+        self._stored.append((Stayed(bundle.names, reason, text, content=_content_hash(bundle)), bundle))
+
+
+def _content_hash(bundle: Bundle) -> bytes:
+    """Return `Stayed.content`. Equal values may have different pickles, but then a map only computes again."""
+    content = fast_hash()
+    for item in filter(None, (bundle.item, bundle.copies)):
+        # The pickle of a ref or of a writable memory map does not show its state.
+        if any(name.encode() in item.pickle for name in LIVE_VALUES):
+            return b""
+        content.update(repr(sorted(serialization.versions_for(item.pickle)["packages"].items())).encode())
+        for part in (item.pickle, *item.buffers):
+            content.update(len(part).to_bytes(8))
+            content.update(part)
+    return content.digest()
 
 
 def _variables(space: dict[str, object]) -> dict[str, object]:

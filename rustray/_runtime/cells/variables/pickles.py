@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-import contextlib
 import io
 import os
 import pickle
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from contextvars import ContextVar
-from types import FunctionType, SimpleNamespace
+from types import FunctionType
 from typing import Any
 
-from rustray._base.model.atoms import ATOMS
+from rustray._base.errors import ObjectLostError
 from rustray._integrations import class_name
 from rustray._integrations.devices import is_on_gpu
-from rustray._pickling.serialization import classes
+from rustray._pickling.serialization import classes, writable
 from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.pickler import ByValuePickler, NumberedUnpickler, OnArrival
-from rustray._runtime.cells.variables.parts import Part, find, place_of
-from rustray._runtime.cells.variables.records import Bundle
+from rustray._pickling.serialization.random_generators import GeneratorSearch
+from rustray._runtime.cells.variables.buffers import Sources, join
+from rustray._runtime.cells.variables.parts import Part, Place, find, place_of
+from rustray._runtime.cells.variables.records import FORWARDED_NAME, Bundle
 from rustray._runtime.maps.records import Item, decode
 from rustray.stable import stable_name
 
@@ -49,6 +50,7 @@ class _Pickler(ByValuePickler):
         self.reads: set[str] = set()
         self.classes: list[type] = []
         self.is_on_gpu = False
+        self.generators = GeneratorSearch()
 
     def reducer_override(self, value: Any) -> object:
         kind = type(value)
@@ -67,6 +69,7 @@ class _Pickler(ByValuePickler):
             if not self._allows_gpu:
                 raise OnGpu
             self.is_on_gpu = True
+        self.generators.visit(value)
         return super().reducer_override(value)
 
     def _add_globals(self, function: FunctionType, sent: dict[str, object]) -> None:
@@ -101,7 +104,13 @@ class Writer:
         """Pickle variables together. The notebook has the `originals`. Raises OnGpu, or any error of pickle."""
         by_id = {id(part.value): part for part in originals if place_of(part)}
         item, pickler = self._dump({name: self._space[name] for name in names}, by_id, allows_gpu)
-        bundle = Bundle(tuple(names), item, frozenset(pickler.reads), is_on_gpu=pickler.is_on_gpu)
+        bundle = Bundle(
+            tuple(names),
+            item,
+            frozenset(pickler.reads),
+            is_on_gpu=pickler.is_on_gpu,
+            has_generators=bool(pickler.generators.found),
+        )
         if not isinstance(pickler, _ReferringPickler):
             return bundle
         # The notebook need not find the parts inside these. It may lack some, such as the cached views of a graph.
@@ -125,21 +134,31 @@ class Writer:
         return Item(file.getvalue(), [buffer.raw() for buffer in pickler.buffers], refs), pickler
 
 
-def load(bundle: Bundle, space: dict[str, Any], originals: Mapping[str, object]) -> dict[str, object]:
+def find_originals(places: Sequence[Place], variables: Mapping[str, object]) -> list[object] | None:
+    """Return the objects at these places, or None if the variables lack one of them."""
+    try:
+        return [find(place, variables) for place in places]
+    except LookupError:
+        return None
+
+
+def load(
+    bundle: Bundle, space: dict[str, Any], originals: list[object] | None, sources: Sources
+) -> dict[str, object]:
     """Return the variables of a bundle. Their functions use the global variables `space`, which do not change.
 
-    `originals` are the variables that the cell has received, if this process still has them.
+    `originals` is the result of `find_originals`.
     """
     builtins = space.get("__builtins__")
     token = _receiver.set(space)
     try:
+        item = join(bundle.item, bundle.extents, sources)
         if bundle.copies is None:
-            return dict(decode(bundle.item))
-        unpickler = NumberedUnpickler(io.BytesIO(bundle.item.pickle), buffers=bundle.item.buffers)
-        try:
-            unpickler.objects = [find(place, originals) for place in bundle.places]
-        except LookupError:
-            unpickler.objects = decode(bundle.copies)
+            return dict(decode(item))
+        if originals is None:
+            originals = decode(join(bundle.copies, bundle.extents_of_copies, sources))
+        unpickler = NumberedUnpickler(io.BytesIO(item.pickle), buffers=list(map(writable, item.buffers)))
+        unpickler.objects = originals
         return dict(unpickler.load())
     finally:
         _receiver.reset(token)
@@ -147,11 +166,17 @@ def load(bundle: Bundle, space: dict[str, Any], originals: Mapping[str, object])
             space["__builtins__"] = builtins  # cloudpickle replaces the module by its dict
 
 
-def names_read_by(value: object, space: dict[str, Any]) -> set[str]:
-    """Return the names in `space` that the functions and classes inside a value use."""
-    if type(value) in ATOMS:
-        return set()
-    pickler = _Pickler(SimpleNamespace(write=id), space, allows_gpu=True)
-    with collecting(), contextlib.suppress(Exception):  # the snapshot of the cell reports this error
-        pickler.dump(value)
-    return pickler.reads
+def load_forwarded(variables: dict[str, Any], space: dict[str, Any]) -> dict[str, object]:
+    """In a worker, remove the list of `Forwarded` from the variables of a cell, and return their values.
+
+    Raises ObjectLostError.
+    """
+    values: dict[str, object] = {}
+    for forwarded in variables.pop(FORWARDED_NAME, ()):
+        try:
+            bundle = decode(forwarded.bundles)[forwarded.position]
+            loaded = load(bundle, space, forwarded.originals, forwarded.sources)
+        except ObjectLostError:
+            raise ObjectLostError(forwarded.lost_text) from None
+        values |= {name: loaded[name] for name in forwarded.names}
+    return values

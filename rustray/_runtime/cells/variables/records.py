@@ -2,24 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray._runtime.cells.variables.parts import Place
 from rustray._runtime.cells.variables.random_states import States
+from rustray._runtime.maps.kinds import REUSED_BUFFERS
 from rustray._runtime.maps.records import Item
 from rustray.stable import stable_name
 
-OUTPUTS = "<returned>", "<stored>"
-"""The results of a cell without `-o`, after its value: a `Returned`, and the list of the bundles that stay behind."""
-BACKGROUND_OUTPUTS = "<waiting>", "<stored>"
-"""The same results of a background cell. A later kernel knows by these names that they wait for `%rustray get`."""
+RETURNED = "<returned>"
+WAITING = "<waiting>"
+"""The names of the first result after the value of a cell: its `Returned`. `WAITING` is for a background cell. A later
+kernel knows by this name that the variables wait for `%rustray get`."""
 IMPORTED_NAME = "__cell_imported__"
 """The variable of a cell with the modules that its first lines import, if the notebook has already imported them."""
 FORWARDED_NAME = "__cell_forwarded__"
 """The variable of a cell with its list of `Forwarded`."""
+
+
+def result_names(*, is_background: bool, new_sources: int) -> tuple[str, ...]:
+    """Return the names of a cell's results after its value.
+
+    These are its `Returned`, the list of the bundles that stay on the cluster, and the sources of `buffers`.
+    Version 0.3 has saved only the first two.
+    """
+    first = WAITING if is_background else RETURNED
+    return first, "<stored>", REUSED_BUFFERS, *["<buffers>"] * new_sources
 
 
 class Import(NamedTuple):
@@ -50,6 +61,38 @@ class Targets(NamedTuple):
     imports: Sequence[Import]
 
 
+class ReturnRules(NamedTuple):
+    """What the kernel tells the worker of a cell about the return of its variables.
+
+    Attributes
+    ----------
+    only
+        The names of the option `-o`, or None for all variables that the cell assigns or changes.
+    node
+        The kernel's node, or NO_NODE on an engine.
+    free_bytes
+        The memory that the kernel can still use.
+    new_sources
+        See `buffers.NEW_SOURCES`.
+    """
+
+    targets: Targets
+    only: tuple[str, ...] | None
+    node: int
+    free_bytes: int
+    new_sources: int
+
+
+@stable_name("Extent")
+class Extent(NamedTuple):
+    """Where a large part of an `Item` is stored: see `buffers`. Part 0 is the pickle, and the buffers follow."""
+
+    part: int
+    source: int
+    position: int
+    size: int
+
+
 @stable_name("Bundle")
 class Bundle(NamedTuple):
     """Variables in one pickle.
@@ -62,6 +105,10 @@ class Bundle(NamedTuple):
         Where the notebook has the objects that `item` only refers to.
     copies
         The list of these objects, for a receiver that does not have them.
+    has_generators
+        Whether it contains random generators, of which each element of a map needs its own stream.
+    extents, extents_of_copies
+        The parts that `item` and `copies` lack, because they are stored apart.
     """
 
     names: tuple[str, ...]
@@ -70,12 +117,16 @@ class Bundle(NamedTuple):
     places: Sequence[Place] = ()
     copies: Item | None = None
     is_on_gpu: bool = False
+    has_generators: bool = False
+    extents: Sequence[Extent] = ()
+    extents_of_copies: Sequence[Extent] = ()
 
     @property
     def size(self) -> int:
-        if self.copies is None:
-            return self.item.size
-        return self.item.size + self.copies.size
+        size = self.item.size + sum(extent.size for extent in (*self.extents, *self.extents_of_copies))
+        if self.copies is not None:
+            size += self.copies.size
+        return size
 
 
 @stable_name("Reason")
@@ -85,7 +136,7 @@ class Reason(Enum):
     LARGE = auto()
     ON_GPU = auto()
     KEPT = auto()
-    """The notebook keeps its own value, such as a widget. Only for this reason do later cells not get the new value."""
+    """The notebook keeps its own value, such as a widget. Only for this reason does the old value stay in use."""
     NOT_PICKLED = auto()
     NOT_LOADED = auto()
     """The kernel cannot unpickle it, for example because a package is missing."""
@@ -95,13 +146,40 @@ class Reason(Enum):
 
 @stable_name("Stayed")
 class Stayed(NamedTuple):
-    """Variables that have stayed behind together. `position` is the index of their bundle, if they have one."""
+    """Variables that have stayed on the cluster together. It has all that the kernel must know without their bundle.
+
+    Attributes
+    ----------
+    position
+        The index of their bundle among the stored ones, or None if they have none.
+    reads, size, places, has_generators
+        As in their `Bundle`.
+    sources
+        The numbers of the sources that have its large buffers.
+    content
+        The hash of the bundle for the cache and for resume, or b"" if it has none.
+    """
 
     names: tuple[str, ...]
     reason: Reason
     text: str
     position: int | None = None
     reads: frozenset[str] = frozenset()
+    size: int = 0
+    places: Sequence[Place] = ()
+    has_generators: bool = False
+    sources: frozenset[int] = frozenset()
+    content: bytes = b""
+
+    def with_bundle(self, bundle: Bundle, position: int) -> Stayed:
+        return self._replace(
+            position=position,
+            reads=bundle.reads,
+            size=bundle.size,
+            places=bundle.places,
+            has_generators=bundle.has_generators,
+            sources=frozenset(extent.source for extent in (*bundle.extents, *bundle.extents_of_copies)),
+        )
 
 
 @stable_name("Returned")
@@ -141,8 +219,31 @@ class Returned:
 
 
 class Forwarded(NamedTuple):
-    """Variables that an earlier cell has left behind. `bundles` is an encoded list, or its ref."""
+    """Variables that an earlier cell has left on the cluster, as a later cell gets them.
+
+    Attributes
+    ----------
+    bundles, position
+        An encoded list of bundles or its ref, and the index in this list.
+    sources
+        See `buffers`.
+    originals
+        The notebook's objects at the `Bundle.places`, or None if the notebook does not have them.
+    lost_text
+        The message of the error if the value is lost.
+    content
+        The hash of the bundle, as in `Stayed`.
+    """
 
     names: tuple[str, ...]
     bundles: object
     position: int
+    sources: Mapping[int, object]
+    originals: list[object] | None
+    lost_text: str
+    content: bytes
+
+
+def forwarded_in(variables: Mapping[str, Any]) -> list[Forwarded]:
+    """Return the waiting values among the variables of a cell."""
+    return list(variables.get(FORWARDED_NAME, ()))

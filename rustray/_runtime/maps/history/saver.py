@@ -9,10 +9,13 @@ import time
 from collections.abc import Iterator, Sequence
 
 from rustray._base.metrics.runs import QUICK_S
+from rustray._base.system.buffers import pickle_buffer
+from rustray._pickling.serialization import serialize
 from rustray._runtime.cache.comparison import compare_variables
 from rustray._runtime.cache.verdicts import State
 from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.client.objects import ObjectRef, error_of, is_ready, size_of
+from rustray._runtime.client.repeated_parts import read_parts
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import TaskLog
 from rustray._runtime.maps.file_access import file_access
@@ -23,7 +26,8 @@ from rustray._runtime.maps.history.resume import is_same_program
 from rustray._runtime.maps.history.segments import Attachment
 from rustray._runtime.maps.history.writer import SMALL_BYTES, RunWriter
 from rustray._runtime.maps.job.tracker import RunTracker
-from rustray._runtime.maps.records import Chunk, Item, MapRequest, Origin, Outcome, Piece, Rows
+from rustray._runtime.maps.kinds import REUSED_BUFFERS
+from rustray._runtime.maps.records import Chunk, Item, MapRequest, Origin, Outcome, Piece, Rows, decode
 from rustray._runtime.maps.saved import needs_cluster
 from rustray._storage.durable.runs import MANIFESTS, RECEIVED, RELEASED, VALUES, StoredRun, read_all
 
@@ -47,6 +51,7 @@ class RunSaver:
     def __init__(self, session: Session, request: MapRequest, tracker: RunTracker) -> None:
         self._session = session
         self._tracker = tracker
+        self._outputs = request.layout.outputs
         self._is_listed = bool(request.program)
         # The request has the variables, so it must not stay.
         self._access = functools.partial(
@@ -253,10 +258,12 @@ class RunSaver:
     def _save_results(self, refs: Sequence[ObjectRef]) -> bool:
         """Save the results of a cell without `--map`, if it is one. Return whether nothing of the run is missing."""
         results: list[Item | bytes] = []
-        for ref in refs:
+        for name, ref in zip(self._outputs, refs, strict=False):
             if not is_ready(ref):  # Dask cannot stop a running task
                 return False
             result = error_of(ref) or stored_item(self._session, ref)
+            if name == REUSED_BUFFERS and isinstance(result, Item):
+                result = Item(*serialize(list(map(pickle_buffer, read_parts(decode(ref))))))
             if result is None or (isinstance(result, Item) and needs_cluster(result)):
                 return False
             results.append(result)

@@ -390,7 +390,8 @@ class MapCore:
         self, batch: Batch[Chunk], positions: range, outcome: Outcome, ref: ObjectRef[Outcome] | None = None
     ) -> None:
         """End the elements at these positions of the chunk. The outcome begins at the position `batch.first`."""
-        if not positions:
+        # A stopped cell has no ended element, but it has moved the notebook's generators on.
+        if not (positions or outcome.generator_states):
             return
         chunk = batch.chunk
         errors = {

@@ -83,9 +83,9 @@ class Outbox:
     def has_ended(self) -> bool:
         return self.state.status is not Status.RUNNING
 
-    def wait_for_end(self) -> Report:
+    def wait_for_end(self, timeout: float | None) -> Report:
         with self._changed:
-            self._changed.wait_for(lambda: self.has_ended)
+            self._changed.wait_for(lambda: self.has_ended, timeout)
             return self.state
 
     @property

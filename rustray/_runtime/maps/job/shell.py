@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import assert_never
 
+from rustray._runtime.client import cancellation
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Sink
@@ -133,9 +134,16 @@ class MapJob:
         return self._outbox.read(received, timeout)
 
     def stop(self) -> Stopped:
-        """Stop the map within two seconds. The finished elements stay."""
+        """Stop the map within a few seconds. The finished elements stay. A cell may need longer, and is then `left`."""
         self._request_stop()
-        return self._outbox.wait_for_end().stopped or Stopped()
+        timeout = None
+        if not self.layout.kind.has_several_tasks:
+            timeout = 2 * cancellation.INTERRUPT_S + cancellation.KILL_S
+        report = self._outbox.wait_for_end(timeout)
+        if report.status is Status.RUNNING:
+            reason = f"its code is killed {cancellation.CELL_INTERRUPT_S:g} s after the interrupt"
+            return Stopped(left=1, functions=(reason,))
+        return report.stopped or Stopped()
 
     def _request_stop(self) -> None:
         self._post(events.StopRequested(Status.STOPPED))

@@ -25,9 +25,9 @@ from rustray._base.model.ids import task_id
 from rustray._base.model.options import TaskOptions
 from rustray._base.model.resources import GPU_JOB, YES
 from rustray._base.wire.messages.queries import FindLargerMemory
-from rustray._base.wire.messages.tasks import CallBegun, Notice, Stall
+from rustray._base.wire.messages.tasks import CallBegun, CodeEnded, Notice, Stall
 from rustray._pickling.serialization import serialize
-from rustray._runtime.client.cancellation import Stop, Stopped, finish_stop
+from rustray._runtime.client.cancellation import Stop, Stopped, finish_cell_stop, finish_stop
 from rustray._runtime.client.objects import (
     ObjectRef,
     error_of,
@@ -109,10 +109,13 @@ class BatchTasks:
         """The batches that have ended, while their outcomes are copied from other machines."""
         self._result_bytes = 0
         self._ended_retries = 0
+        self._has_code_ended = False
         self._prepare()
 
     def _prepare(self) -> None:
         self._target = self._scheduling_class(self._request.options, self._request.content)
+        if not self._request.layout.kind.has_several_tasks:
+            self._session.backend.use_last_worker(self._target)
 
     def _on_larger_node(self, memory: int) -> Target:
         """Return the scheduling class of the elements that have run out of memory."""
@@ -171,7 +174,14 @@ class BatchTasks:
         # The plan divides a larger batch instead, to find the element that crashes.
         if not batch.is_alone or self._request.rules.core_retries_crashes:
             return 0
-        return max(-1, self._request.options.max_retries - batch.retries)
+        options = self._request.options
+        # Ray also uses the retries of a finished task, to compute its lost results again. A cell must not run twice.
+        is_cell_on_engine = not (
+            self._request.layout.kind.has_several_tasks or self._session.backend.is_native
+        )
+        if is_cell_on_engine and not options.has_explicit_retries:
+            return 0
+        return max(-1, options.max_retries - batch.retries)
 
     def _elements(self, action: events.Submit) -> Elements | bytes:
         batch = action.batch
@@ -201,9 +211,13 @@ class BatchTasks:
         return f"element {items_text(chunk.indices[start:stop])}"
 
     def stop(self, unfinished: int) -> Stopped:
-        """Stop all tasks within two seconds. Return what has happened to the `unfinished` elements."""
+        """Stop all tasks. Return what has happened to the `unfinished` elements."""
         tasks = [sent.task for sent in self._sent.values() if sent.task is not None]
-        stopped = finish_stop(Stop(self._session, tasks), time.monotonic())
+        stop = Stop(self._session, tasks)
+        if self._request.layout.kind.has_several_tasks:
+            stopped = finish_stop(stop, time.monotonic())
+        else:
+            stopped = finish_cell_stop(stop, lambda: self._has_code_ended)
         # Finished elements stay, so the job now waits for their outcomes.
         with self._session.objects.lock:
             for batch in list(self._fetching):
@@ -296,6 +310,12 @@ class BatchTasks:
 
     def _on_notice(self, batch: Batch[Chunk], notice: Notice, name: str, task: Task | None) -> None:
         """Called in the thread that receives messages."""
+        if isinstance(notice, CodeEnded):
+            self._has_code_ended = True
+            if task is not None:
+                # A second run would repeat the cell's side effects, and could give other values than the notebook has
+                # received. Without retries, the task also leaves no lineage for its lost results.
+                task.retries = 0
         if isinstance(notice, Stall):
             self._post(partial(self._stalled, batch, notice))
         elif isinstance(notice, CallBegun):

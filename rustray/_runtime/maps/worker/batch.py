@@ -188,7 +188,7 @@ class BatchRunner:
                     error = run.run(call, items)
                 run.outcome.reads = observed.report(range(len(run.outcome.values)), loads.has_changed)
         run.outcome.changed = copy.change()
-        if copy.drawn and error is None and not run.outcome.errors:
+        if copy.drawn:
             run.outcome.generator_states = copy.continued_states()
         task.elements = len(run.outcome.values)
         if self.kind.has_several_tasks:

@@ -5,23 +5,38 @@ from __future__ import annotations
 import dataclasses
 import functools
 import sys
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
-from rustray._base.errors import DeserializationError
+from rustray._base.errors import (
+    DeserializationError,
+    ObjectLostError,
+    OptionError,
+    OutOfMemoryError,
+    RustRayError,
+    WorkerCrashedError,
+)
+from rustray._base.errors.error_packing import unpack_error
 from rustray._base.model.atoms import ATOMS
+from rustray._base.system import limits
+from rustray._base.text import byte_size
 from rustray._integrations import class_name
 from rustray._integrations.settings.cell_settings import receive_changes
 from rustray._pickling.serialization import classes
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables import pickles
+from rustray._runtime.cells.variables.buffers import Sources
 from rustray._runtime.cells.variables.parts import MAX_PARTS, parts_of
 from rustray._runtime.cells.variables.random_states import write_states
 from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, Stayed
-from rustray._runtime.maps.records import encode
+from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import current
+from rustray._runtime.maps.records import decode, encode
+from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook.named_cells import CELLS
 from rustray._ui.notebook.variables.background import BackgroundCell
+from rustray._ui.notebook.variables.downloads import download
 from rustray._ui.notebook.variables.left_behind import Group, left_behind
 
 if TYPE_CHECKING:
@@ -29,6 +44,7 @@ if TYPE_CHECKING:
 
 NEAR_PARTS = 300
 """How far each variable of the notebook is searched for a replaced object."""
+LOST = "The variables of {} are lost. The notebook keeps its earlier values."
 CONFLICT = "the notebook has assigned or changed it since the start of {}"
 
 
@@ -42,68 +58,121 @@ def user_variables(shell: InteractiveShell) -> dict[str, object]:
     }
 
 
-def receive(
-    shell: InteractiveShell, cell: str, returned: Returned, stored: object, conflicts: Collection[str] = ()
-) -> dict[str, object]:
-    """Update the notebook after a cell, and return the new values. `stored` is described at `Group.bundles`.
+def returned_by(state: MapState, result: object) -> Returned | None:
+    """Load the `Returned` of a cell that has ended. Return None if the cell has failed without returning anything."""
+    stopped = state.report.stopped
+    if stopped is not None and stopped.left:  # Dask cannot stop a running task
+        return None
+    try:
+        returned: Returned = load_result(result)
+    except RustRayError:
+        if state.done:
+            raise
+        return None  # the caller raises the error of the cell
+    return returned
 
-    `conflicts` are the variables that the notebook has assigned since the start of the cell. They keep their values.
+
+def load_result(result: object) -> Any:
+    """Return the value of a cell's result, which is an `Item` or a ref. Raises the error of the cell."""
+    if type(result) is ObjectRef:
+        return core.get(result)
+    return decode(result)
+
+
+def may_have_run(state: MapState) -> bool:
+    """Return whether the code of a cell without a `Returned` may have run, so that its variables are lost."""
+    stopped = state.report.stopped
+    if stopped is not None and (stopped.interrupted or stopped.killed or stopped.left):
+        return True
+    crashes = WorkerCrashedError, OutOfMemoryError
+    return any(isinstance(unpack_error(error), crashes) for error in state.errors.values())
+
+
+def receive(
+    shell: InteractiveShell,
+    cell: str,
+    returned: Returned,
+    results: Sequence[object],
+    conflicts: Collection[str] = (),
+) -> dict[str, object]:
+    """Update the notebook after a cell, and return the new values.
+
+    `results` follow `returned` among the results of the cell: see `records.result_names`. `conflicts` are the variables
+    that the notebook has assigned since the start of the cell. They keep their values.
     """
     space = shell.user_ns
     table = left_behind(space)
-    count = sum(stayed.position is not None for stayed in returned.stayed)
+    stored, *sources = results
+    received = {name: space[name] for name in returned.received if name in space and name not in conflicts}
+
+    def group_of(stayed: Stayed, bundles: object, count: int) -> Group:
+        needed = {number: sources[number] for number in stayed.sources}
+        return Group(cell, stayed, bundles, count, needed, pickles.find_originals(stayed.places, received))
+
+    def postponed(bundle: Bundle, names: tuple[str, ...], reason: Reason, text: str) -> Group:
+        return group_of(Stayed(names, reason, text).with_bundle(bundle, 0), encode([bundle], cell), count=1)
+
     in_place = frozenset(returned.in_place)
     groups = []
     # The worker has decided whether a change inside a module needs a note.
     modules = {name for name in in_place if issubclass(type(space.get(name)), ModuleType)}
     fixed = {name for name in in_place - modules if name in space and _belongs_to_module(space[name])}
+    stored_count = sum(stayed.position is not None for stayed in returned.stayed)
     for stayed in returned.stayed:
         if stayed.reason is Reason.NEVER_REPLACED:
             fixed.update(stayed.names)
         elif stayed.position is None:
             groups.append(Group(cell, stayed))
         else:
-            groups.append(Group(cell, stayed, stored, count, in_place))
+            groups.append(group_of(stayed, stored, stored_count))
 
-    originals = {name: space[name] for name in returned.received if name in space and name not in conflicts}
     values: dict[str, object] = {}
+    interrupt = None
     for bundle in returned.bundles:
         try:
-            loaded = _load(bundle, space, originals)
+            loaded = _load(
+                bundle, space, pickles.find_originals(bundle.places, received), dict(enumerate(sources))
+            )
+        except KeyboardInterrupt as error:  # the old values must not stay in use
+            interrupt = error
+            groups.append(postponed(bundle, bundle.names, Reason.LARGE, byte_size(bundle.size)))
+            continue
         except Exception as error:  # the class of a value may raise any error
-            reason = error.reason if isinstance(error, DeserializationError) else repr(error)
-            stayed = Stayed(bundle.names, Reason.NOT_LOADED, reason, 0, bundle.reads)
-            groups.append(Group(cell, stayed, encode([bundle], cell), in_place=in_place))
+            groups.append(postponed(bundle, bundle.names, Reason.NOT_LOADED, _reason(error)))
             continue
         skipped = tuple(name for name in loaded if name in conflicts and not _has(space, name, loaded[name]))
         if skipped:
-            stayed = Stayed(skipped, Reason.KEPT, "", 0, bundle.reads)
-            groups.append(Group(cell, stayed, encode([bundle], cell), in_place=in_place))
+            groups.append(postponed(bundle, skipped, Reason.KEPT, ""))
         values |= {name: value for name, value in loaded.items() if name not in conflicts}
 
     # An object that is pickled by its name, such as a logger, arrives without its changes.
     fixed |= {name for name in in_place - modules if name in values and values[name] is space.get(name)}
     untouched = fixed & in_place
     values = {name: value for name, value in values.items() if name not in untouched}
-    groups = [part for group in groups for part in _divided(group, conflicts, untouched)]
-    write_states(returned.random_states)
-    receive_changes(returned.settings)
-    _update(shell, values, returned.deleted.difference(conflicts), returned.changed)
     sentences = []
     # The table has one value for each variable, and a value that later cells use must stay in it.
     if occupied := table.newest().keys() & conflicts & set(returned.names()):
         sentences.append(f"Skipped {_listed(sorted(occupied))} of {cell}: a newer value is on the cluster.")
-        groups = [part for group in groups for part in _divided(group, conflicts, occupied)]
-    for group in groups:
-        table.add(group)
-    _report(sentences + _stayed_sentences([group.stayed for group in groups], fixed, space))
+    groups = [part for group in groups for part in _divided(group, conflicts, untouched | occupied)]
+    leaving = {name for group in groups if group.is_newest for name in group.stayed.names if name in space}
+    write_states(returned.random_states)
+    receive_changes(returned.settings)
+    _update(shell, values, groups, returned.deleted.difference(conflicts), returned.changed)
+    _report(sentences + _stayed_sentences([group.stayed for group in groups], fixed, leaving, space))
+    if interrupt is not None:
+        raise interrupt
     return values
 
 
-def receive_background(shell: InteractiveShell, cell: BackgroundCell, forced: Collection[str]) -> list[str]:
+def _reason(error: Exception) -> str:
+    return error.reason if isinstance(error, DeserializationError) else repr(error)
+
+
+def receive_background(
+    shell: InteractiveShell, cell: BackgroundCell, returned: Returned, forced: Collection[str]
+) -> list[str]:
     """Update the notebook after a background cell, and return the new names. The `forced` ones are never skipped."""
     space = shell.user_ns
-    returned: Returned = core.get(cell.refs[1])
     conflicts = cell.conflicts(space, returned.received)
     conflicts -= set(returned.names()).intersection(forced)
     inherited = {}
@@ -111,7 +180,7 @@ def receive_background(shell: InteractiveShell, cell: BackgroundCell, forced: Co
         if later.state.started > cell.state.started:
             later.compare(space)
             inherited[later] = set(returned.names()) - later.assigned
-    values = receive(shell, cell.name, returned, cell.refs[2], conflicts)
+    values = receive(shell, cell.name, returned, cell.refs[2:], conflicts)
     for later, names in inherited.items():
         later.inherit(names, space)
     return sorted(values)
@@ -132,40 +201,101 @@ def _divided(group: Group, conflicts: Collection[str], dropped: Collection[str])
 
 
 def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:
-    """Assign variables that have stayed behind, with those that share objects with them. Return all these names."""
-    groups = left_behind(shell.user_ns).groups()
-    values: dict[str, object] = {}
-    changed: set[str] = set()
+    """Assign variables that are on the cluster, with those that share objects with them. Return all these names.
+
+    Raises ObjectLostError and DeserializationError. The variables before the failed one have arrived.
+    """
+    space = shell.user_ns
+    table = left_behind(space)
+    fetched: list[str] = []
     for name in names:
-        if name not in values:
-            group = groups[name]
-            loaded = _load(group.fetch(name), shell.user_ns, {})
-            values |= {other: value for other, value in loaded.items() if groups.get(other) is group}
-            changed |= group.in_place
-    _update(shell, values, (), changed)
-    return list(values)
+        if name in fetched:
+            continue
+        groups = table.groups()
+        group = groups[name]
+        try:
+            loaded = _load(group.bundle(name), space, group.originals, group.sources)
+        except ObjectLostError:
+            raise ObjectLostError(table.lost_text(name)) from None
+        except OptionError:
+            raise
+        except Exception as error:  # the class of a value may raise any error
+            raise DeserializationError(
+                f"`{name}` of {group.cell} cannot be loaded in the notebook: {_reason(error).rstrip('.')}. Use it in a "
+                f"cell with %%remote, or install what it needs.{table.older_advice(name)}"
+            ) from None
+        values = {other: value for other, value in loaded.items() if groups.get(other) is group}
+        space.update(values)
+        table.note_fetched(values)
+        fetched += values
+    return fetched
 
 
-def _load(bundle: Bundle, space: dict[str, Any], originals: Mapping[str, object]) -> dict[str, object]:
+def fetch_needed(shell: InteractiveShell, needed: Mapping[str, Group]) -> None:
+    """Fetch the variables that code in the kernel is about to read. Raises OptionError, and the errors of `fetch`."""
+    if not needed:
+        return
+    free = free_memory()
+    for group, name in {group: name for name, group in needed.items()}.items():
+        size = group.stayed.size
+        # Loading it would take a GPU of the kernel's machine, which no scheduler has granted.
+        if group.stayed.reason is Reason.ON_GPU:
+            raise OptionError(
+                f"`{name}` of {group.cell} is on a GPU. Use it in a cell with %%remote, or fetch it: "
+                f"%rustray get {name}"
+            )
+        if size > free:
+            raise OptionError(
+                f"`{name}` of {group.cell} needs {byte_size(size)}, but the kernel has only {byte_size(free)} of free "
+                f"memory. Use it in a cell with %%remote, or free some memory. To fetch it anyway: %rustray get {name}"
+            )
+        free -= size
+    fetch(shell, needed)
+
+
+def free_memory() -> int:
+    """Return the bytes that the kernel can still use, within the limits of its machine, its cgroup and its job."""
+    used, limit = limits.memory()
+    return max(0, limit - used)
+
+
+def _load(
+    bundle: Bundle, space: dict[str, Any], originals: list[object] | None, sources: Sources
+) -> dict[str, object]:
+    objects = download(_listed(bundle.names), bundle.extents, sources)
     with classes.recording() as updates:
-        values = pickles.load(bundle, space, originals)
+        values = pickles.load(bundle, space, originals, sources)
     for update in updates:
         if update.cls.__module__ == "__main__":
             classes.adopt(update.cls)
+    if objects and current().backend.is_native:
+        current().parts.remember(objects)
     return values
 
 
 def _update(
-    shell: InteractiveShell, values: dict[str, object], deleted: Collection[str], changed: set[str]
+    shell: InteractiveShell,
+    values: dict[str, object],
+    groups: Sequence[Group],
+    deleted: Collection[str],
+    changed: set[str],
 ) -> None:
     space = shell.user_ns
-    replaced = {name: space[name] for name in sorted(changed) if name in values and name in space}
+    table = left_behind(space)
+    new = values | {
+        name: group.originals for group in groups if group.is_newest for name in group.stayed.names
+    }
+    replaced = {name: space[name] for name in sorted(changed) if name in new and name in space}
     space.update(values)
     for name in deleted:
         space.pop(name, None)
-    left_behind(space).forget([*values, *deleted])
+    table.forget([*values, *deleted])
+    for group in groups:
+        table.add(group)
     if replaced:
-        _report(_holder_sentences(replaced, values, user_variables(shell)))
+        # Of a waiting value, only the parts that it shares with the notebook are known.
+        waiting = {name: group.originals for name, group in table.newest().items()}
+        _report(_holder_sentences(replaced, new, user_variables(shell) | waiting))
 
 
 def _holder_sentences(
@@ -199,7 +329,10 @@ def _memory_of(variables: dict[str, object], limit: int) -> set[int]:
     return ids
 
 
-def _stayed_sentences(groups: list[Stayed], fixed: set[str], space: dict[str, object]) -> list[str]:
+def _stayed_sentences(
+    groups: list[Stayed], fixed: set[str], leaving: set[str], space: dict[str, object]
+) -> list[str]:
+    """`leaving` are the variables whose old values have left the notebook."""
     sentences = []
     stored = []
     for stayed in groups:
@@ -209,19 +342,24 @@ def _stayed_sentences(groups: list[Stayed], fixed: set[str], space: dict[str, ob
             )
         elif stayed.position is not None:
             stored.append(stayed)
-        elif older := [name for name in stayed.names if name in space]:
+        elif kept := [name for name in stayed.names if name in space]:
             sentences.append(
-                f"The notebook keeps its old {_listed(older)}, because the new value cannot be pickled."
+                f"The notebook keeps its old {_listed(kept)}, because the new value cannot be pickled."
             )
+        elif replaced := [name for name in stayed.names if name in leaving]:
+            sentences.append(f"The new {_listed(replaced)} cannot be pickled.")
     if fixed:
         sentences.append(
             f"The changes to {_listed(sorted(fixed))} have not reached the notebook. Make them in a local cell, "
             "or with %%remote --setup."
         )
-    if stored:  # last, so that nothing follows the command
+    if stored:
         described = ", ".join(f"{_listed(stayed.names)} ({stayed.text})" for stayed in stored)
-        names = " ".join(stayed.names[0] for stayed in stored)
-        sentences.append(f"Not copied to the notebook: {described}. To fetch: %rustray get {names}")
+        sentences.append(f"Not copied to the notebook: {described}.")
+    if leaving:
+        sentences.append(f"The notebook no longer has its old {_listed(sorted(leaving))}.")
+    if stored:  # last, so that nothing follows the command
+        sentences.append(f"To fetch: %rustray get {' '.join(stayed.names[0] for stayed in stored)}")
     return sentences
 
 

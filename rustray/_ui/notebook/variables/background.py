@@ -9,7 +9,7 @@ from types import ModuleType
 
 from rustray._base.model.atoms import ATOMS
 from rustray._runtime.cells.variables.digests import digest
-from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS
+from rustray._runtime.cells.variables.records import WAITING
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.state import MapState
@@ -18,8 +18,8 @@ _MISSING = object()
 
 
 def waiting_names(state: MapState, expected: Iterable[str]) -> list[str]:
-    """Return the variables of a background cell. Before its end, only those are known that its code lets us expect."""
-    if state.layout.outputs[1:] != BACKGROUND_OUTPUTS or (state.has_ended and not state.is_success):
+    """Return the variables of a background cell. Without a success, only those are known that its code names."""
+    if WAITING not in state.layout.outputs:
         return []
     if state.done:
         return list(state.value(0))
@@ -33,13 +33,15 @@ class BackgroundCell:
     Attributes
     ----------
     refs
-        Its value. Without `-o` and `-w`, the two `BACKGROUND_OUTPUTS` follow.
+        Its value. Without `-w`, the results of `records.result_names` follow.
     release
         Lets the cell server drop these results.
     expected
         See `waiting_names`. It is None for a cell of an earlier kernel.
     before
         The variables that the notebook had at the start of the cell, and has not assigned since.
+    received
+        The variables that the cell has received, from the notebook or from the cluster.
     digests
         The hashes of the notebook's objects that the cell has received.
     assigned
@@ -56,6 +58,7 @@ class BackgroundCell:
     release: Callable[[], object] = lambda: None
     expected: frozenset[str] | None = None
     before: dict[str, object] = field(default_factory=dict)
+    received: frozenset[str] = frozenset()
     digests: dict[str, object] = field(default_factory=dict)
     assigned: set[str] = field(default_factory=set)
     inherited: set[str] = field(default_factory=set)
@@ -75,14 +78,22 @@ class BackgroundCell:
             return name in self.names()
         if self.expected is None:
             return self.returns_variables and not self.state.has_ended
-        return name in self.expected or name in self.digests
+        return name in self.expected or name in self.digests or name in self.received - self.before.keys()
 
     def remember(self, space: dict[str, object], received: Iterable[str]) -> None:
         """Record the notebook's variables at the start of the cell."""
-        self.before = space.copy()
-        for name in self.before.keys() & received:
-            if type(space[name]) not in ATOMS and not issubclass(type(space[name]), ModuleType):
-                self.digests[name] = digest(space[name])
+        self.received = frozenset(received)
+        self._add(space.copy())
+
+    def note_fetched(self, values: Mapping[str, object]) -> None:
+        """These values were on the cluster at the start of the cell, unless a later cell has assigned them."""
+        self._add({name: value for name, value in values.items() if name not in self.assigned})
+
+    def _add(self, values: dict[str, object]) -> None:
+        self.before |= values
+        for name in values.keys() & self.received:
+            if type(values[name]) not in ATOMS and not issubclass(type(values[name]), ModuleType):
+                self.digests[name] = digest(values[name])
 
     def compare(self, space: dict[str, object]) -> None:
         """Note the variables that have other objects now. This frees their old objects."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import shlex
 from collections.abc import Collection, Iterable
@@ -9,14 +10,15 @@ from dataclasses import dataclass, field
 from types import FunctionType
 from typing import Any
 
-from rustray._base.errors import OptionError, TaskError
+from rustray._base.errors import ObjectLostError, OptionError, TaskError
 from rustray._runtime.api import core
-from rustray._runtime.cells.variables.pickles import names_read_by
+from rustray._runtime.cells.variables.buffers import Sources
 from rustray._runtime.cells.variables.records import Bundle, Forwarded, Reason, Stayed
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.records import decode
 from rustray._ui.notebook.variables.background import BackgroundCell
+from rustray._ui.notebook.variables.reads import ReadSearch, names_read_by
 
 TABLE_NAME = "__rustray_left_behind__"
 """The table is a variable of the notebook, so that `%reset` frees its values."""
@@ -26,34 +28,41 @@ _MISSING = object()
 
 @dataclass(eq=False)
 class Group:
-    """Variables that one cell has left behind together.
+    """Variables that one cell has left on the cluster together.
 
     Attributes
     ----------
     bundles
-        The encoded list of all bundles of that cell, or its ref. `count` is the length of the list.
-    in_place
-        See `Returned.in_place`.
+        The encoded list of all stored bundles of that cell, or its ref. `count` is the length of the list.
+    sources
+        The results of that cell that have the large buffers of this group.
+    originals
+        The notebook's objects that these variables contain, or None if the notebook does not have them.
     """
 
     cell: str
     stayed: Stayed
     bundles: object = None
     count: int = 1
-    in_place: frozenset[str] = frozenset()
+    sources: Sources = field(default_factory=dict)
+    originals: list[object] | None = None
     session: Session | None = field(default_factory=current_or_none)
 
+    @property
+    def is_newest(self) -> bool:
+        """Whether these values replace those of the notebook."""
+        return self.stayed.reason is not Reason.KEPT
+
     def position(self, name: str) -> int:
-        """Return the index of the bundle. Raises OptionError if the value of the variable does not exist."""
+        """Return the index of the bundle. Raises OptionError if there is none, and ObjectLostError."""
         if self.stayed.position is None:
             raise OptionError(self.advice(name))
-        if type(self.bundles) is ObjectRef and self.session is not current_or_none():
-            raise OptionError(
-                f"The new value of `{name}` was on a cluster that this notebook has left. Run {self.cell} again."
-            )
+        is_on_cluster = ObjectRef in map(type, (self.bundles, *self.sources.values()))
+        if is_on_cluster and self.session is not current_or_none():
+            raise ObjectLostError("The notebook has left the cluster that had the value.")
         return self.stayed.position
 
-    def fetch(self, name: str) -> Bundle:
+    def bundle(self, name: str) -> Bundle:
         position = self.position(name)
         bundle: Bundle
         if type(self.bundles) is ObjectRef and self.count > 1:
@@ -74,6 +83,11 @@ class Group:
             f"%rustray get {name}"
         )
 
+    def release(self) -> None:
+        """Free the values. The traceback of a refused cell may keep this object."""
+        self.bundles = self.originals = None
+        self.sources = {}
+
 
 def fetch_variable(bundles: list[Bundle], position: int) -> Bundle:
     return bundles[position]
@@ -81,15 +95,23 @@ def fetch_variable(bundles: list[Bundle], position: int) -> Bundle:
 
 @dataclass
 class _Entry:
-    """`old` is the notebook's value at the end of the cell. `is_edited`: a local cell has assigned a part of it."""
+    """One variable of a group.
+
+    Attributes
+    ----------
+    visible
+        What the notebook has under this name. The entry ends when that changes. For a newest value, it is nothing.
+    older
+        The notebook's own value, which has left the notebook. It is the way back if the newest value is lost.
+    """
 
     group: Group
-    old: object
-    is_edited: bool = False
+    visible: object = _MISSING
+    older: object = _MISSING
 
 
 class LeftBehind:
-    """An entry lasts until the notebook assigns or deletes its variable.
+    """The table. An entry lasts until the notebook fetches, assigns or deletes its variable.
 
     Attributes
     ----------
@@ -136,9 +158,43 @@ class LeftBehind:
         }
 
     def add(self, group: Group) -> None:
-        self.forget(group.stayed.names)
+        """Add a group. If its values are the newest ones, the old values leave the notebook."""
+        self.groups()
+        entries = {}
         for name in group.stayed.names:
-            self._entries[name] = _Entry(group, self._space.get(name, _MISSING))
+            if not group.is_newest:
+                entries[name] = _Entry(group, visible=self._space.get(name, _MISSING))
+            elif name in self._space:
+                entries[name] = _Entry(group, older=self._space.pop(name))
+            else:
+                entries[name] = _Entry(group, older=self._older(name))
+        self.forget(group.stayed.names)
+        self._entries |= entries
+
+    def _older(self, name: str) -> object:
+        return self._entries[name].older if name in self._entries else _MISSING
+
+    def restore_older(self, name: str) -> None:
+        """Give up the value on the cluster, and assign the notebook's own older value. Raises OptionError."""
+        if name not in self.groups() or (older := self._older(name)) is _MISSING:
+            raise OptionError(f"%rustray get --old: the notebook has no older value of `{name}`.")
+        self._space[name] = older
+        self.forget([name])
+
+    def prepare_del(self, name: str) -> None:
+        """A local cell is about to run `del name`. Free a waiting value, and give the statement something to delete."""
+        if name in self.groups():
+            self._space.setdefault(name, None)
+            self.forget([name])
+
+    def note_fetched(self, values: dict[str, object]) -> None:
+        """The notebook now has these waiting values. For a background cell, these variables have not changed."""
+        newest = {name: value for name, value in values.items() if self._entries[name].group.is_newest}
+        self.forget(values.keys() - newest.keys())
+        for cell in self.background():
+            cell.note_fetched(newest)
+        for name in newest:
+            self._remove(name)
 
     def note_dropped(self, cell: str, names: Iterable[str]) -> None:
         for name in names:
@@ -150,14 +206,12 @@ class LeftBehind:
     def note_failed(self, cell: str, names: Iterable[str]) -> None:
         for name in names:
             self._dropped[name] = (
-                f"{cell} has not finished, so it has not returned `{name}`. Run that cell again."
+                f"{cell} has lost its variables, so it has not returned `{name}`. Run that cell again."
             )
 
     def note_edited(self, names: Collection[str]) -> None:
         for cell in self.background():
             cell.note_assigned(names)
-        for name in self._entries.keys() & names:
-            self._entries[name].is_edited = True
 
     def forget(self, names: Collection[str]) -> None:
         """These variables have got newer values."""
@@ -171,42 +225,42 @@ class LeftBehind:
     def _remove(self, name: str) -> None:
         removed = self._entries.pop(name, None)
         if removed is not None and all(entry.group is not removed.group for entry in self._entries.values()):
-            removed.group.bundles = None  # the traceback of a refused cell may keep the group
+            removed.group.release()
 
     def groups(self) -> dict[str, Group]:
         """Return the group of each variable, after removing the entries that are out of date."""
         for name, entry in list(self._entries.items()):
-            if self._space.get(name, _MISSING) is not entry.old:
+            if self._space.get(name, _MISSING) is not entry.visible:
                 self._remove(name)
         return {name: entry.group for name, entry in list(self._entries.items())}
 
     def newest(self) -> dict[str, Group]:
-        """Return the `groups` whose values replace those of the notebook in later remote cells."""
-        return {
-            name: group
-            for name, group in self.groups().items()
-            if group.stayed.reason is not Reason.KEPT
-            # If neither an old nor a new value exists, a real use raises NameError.
-            and (group.stayed.position is not None or name in self._space)
-        }
+        """Return the `groups` whose values replace those of the notebook."""
+        return {name: group for name, group in self.groups().items() if group.is_newest}
 
-    def needed_by(self, names: Iterable[str], hidden: Iterable[str] = ()) -> dict[str, Group]:
-        """Return the newly assigned variables that code with these global names may read, also through functions."""
-        groups = self.newest()
+    def needed_by(
+        self,
+        statements: Iterable[ast.stmt] = (),
+        names: Iterable[str] = (),
+        *,
+        hidden: Iterable[str] = (),
+        calls_definitions: bool = False,
+    ) -> dict[str, Group]:
+        """Return the waiting variables that these statements, or code with these global names, may read.
+
+        `hidden` is described at `ReadSearch`. `calls_definitions`: whether each function that they define counts too.
+        """
+        # If a value has not left its worker, a real use raises NameError.
+        groups = {name: group for name, group in self.newest().items() if group.stayed.position is not None}
         if not groups:
             return {}
-        needed = {}
-        seen = set(hidden)
-        waiting = set(names) - seen
-        while waiting:
-            name = waiting.pop()
-            seen.add(name)
-            if name in groups:
-                needed[name] = groups[name]
-                waiting |= groups[name].stayed.reads - seen
-            elif name in self._space:
-                waiting |= names_read_by(self._space[name], self._space) - seen
-        return needed
+        reads = {name: group.stayed.reads for name, group in groups.items()}
+        search = ReadSearch(self._space, reads, hidden)
+        search.add_names(names)
+        search.add_statements(statements)
+        if calls_definitions:
+            search.add_definitions()
+        return {name: groups[name] for name in sorted(search.names & groups.keys())}
 
     def reminder(self, names: Iterable[str], hidden: Iterable[str] = ()) -> str:
         """Return a message if code with these global names reads a variable that a background cell has not brought."""
@@ -226,20 +280,37 @@ class LeftBehind:
         return f"This cell reads the old {described}. To fetch the result of the background cell: %rustray get {cells}"
 
     def forward(self, needed: dict[str, Group]) -> list[Forwarded]:
-        """Return how a worker gets these variables, and the others of their groups. Raises OptionError."""
+        """Return how a worker gets these variables, and the others of their groups. Raises ObjectLostError."""
         groups = self.groups()
         forwarded = {}
         for name, group in needed.items():
-            position = group.position(name)
-            if self._entries[name].is_edited:
-                raise OptionError(
-                    f"%%remote: the notebook has changed its old `{name}`, but {group.cell} has left a newer value "
-                    f"on the cluster. Choose the newer value with %rustray get {name}, or the notebook's value with "
-                    f"{name} = {name}"
-                )
-            names = tuple(other for other in group.stayed.names if groups.get(other) is group)
-            forwarded[group] = Forwarded(names, group.bundles, position)
+            try:
+                position = group.position(name)
+            except ObjectLostError:
+                raise ObjectLostError(self.lost_text(name)) from None
+            forwarded[group] = Forwarded(
+                names=tuple(other for other in group.stayed.names if groups.get(other) is group),
+                bundles=group.bundles,
+                position=position,
+                sources=group.sources,
+                originals=group.originals,
+                lost_text=self.lost_text(name),
+                content=group.stayed.content,
+            )
         return list(forwarded.values())
+
+    def lost_text(self, name: str) -> str:
+        cell = self._entries[name].group.cell
+        return (
+            f"`{name}` of {cell} is lost, because the node or the cluster that had it has ended. Run that cell again."
+            f"{self.older_advice(name)}"
+        )
+
+    def older_advice(self, name: str) -> str:
+        """Return a further sentence for a variable whose newest value is out of reach, or ""."""
+        if self._older(name) is _MISSING:
+            return ""
+        return f" To get the notebook's older value back: %rustray get --old {name}"
 
     def hint(self, error: BaseException | None) -> str:
         """Return where the variable of a NameError is, or "". The error may come from a task."""
@@ -255,6 +326,8 @@ class LeftBehind:
         if name in self.workspaces:
             return f"`{name}` is in the workspace {self.workspaces[name]!r}. To fetch it: %rustray get {name}"
         if group := self.groups().get(name):
+            if group.stayed.position is None and (older := self.older_advice(name)):
+                return f"{group.advice(name)}.{older}"
             return group.advice(name)
         return self._dropped.get(name, "")
 

@@ -1,0 +1,162 @@
+"""Finds the global variables that code reads when it runs, also through the functions that it calls.
+
+The search only decides which values are fetched or forwarded. If it misses a variable, the code raises NameError.
+"""
+
+from __future__ import annotations
+
+import ast
+import copy
+import gc
+import re
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
+
+from rustray._base.model.atoms import ATOMS
+from rustray._pickling.serialization.bindings import Bindings, is_code
+from rustray._pickling.serialization.changes import is_large_container
+from rustray._pickling.serialization.global_names import names_in_query
+from rustray._ui.notebook.cell_source import read_cell, strings_in
+
+MAX_OBJECTS = 5000
+"""The search for code visits this many objects of a variable, so that it takes a few milliseconds at most."""
+_OWN_MAGIC = re.compile(r"""%%(remote|actor)\b|run_\w+_magic\(\\*['"](remote|actor|rustray)\\*['"]""")
+
+
+def calls_own_magic(source: str) -> bool:
+    """Return whether transformed code calls a magic of RustRay, perhaps inside another one such as `%%time`."""
+    return _OWN_MAGIC.search(source) is not None
+
+
+def names_read_by(value: object, space: dict[str, Any]) -> set[str]:
+    """Return the names in `space` that the functions and classes in a value use.
+
+    It runs before local cells. So it does not pickle the value, which may take seconds and runs the value's own code.
+    """
+    bindings = Bindings(enters_modules=False)
+    names = set()
+    waiting = deque([value])
+    # A library may have a reference to the notebook's variables. They are not parts of the value.
+    seen = {id(space)}
+    while waiting and len(seen) < MAX_OBJECTS:
+        part = waiting.popleft()
+        if type(part) in ATOMS or id(part) in seen:
+            continue
+        seen.add(id(part))
+        if is_code(part):
+            known = len(bindings.variables)
+            bindings.add(part)
+            for variable in bindings.variables[known:]:
+                if variable.owner is space:
+                    names.add(str(variable.key))
+                else:  # such as a default argument, or an attribute of a class
+                    waiting.append(variable.value)
+        elif not (is_large_container(part) or _is_of_runtime(part)):
+            waiting.append(type(part))
+            waiting += gc.get_referents(part)
+    return names
+
+
+def _is_of_runtime(value: object) -> bool:
+    """Such objects lead to the whole kernel, and so to all functions of the notebook."""
+    return str(type(value).__module__).partition(".")[0] in ("rustray", "IPython", "ipykernel")
+
+
+class ReadSearch:
+    """Follows the statements of one cell in their order.
+
+    Parameters
+    ----------
+    space
+        The notebook's variables.
+    on_cluster
+        The variables whose values are on the cluster, each with the names that its functions use.
+    hidden
+        The names that the code does not read from the notebook, such as those of a workspace.
+
+    Attributes
+    ----------
+    names
+        The variables whose present values the code may read.
+    """
+
+    def __init__(
+        self, space: dict[str, Any], on_cluster: Mapping[str, Collection[str]], hidden: Iterable[str] = ()
+    ) -> None:
+        self._space = space
+        self._on_cluster = on_cluster
+        self._assigned = set(hidden)
+        self._definitions: dict[str, set[str]] = {}
+        """The functions and classes that the cell has defined but not used yet, with the names that they read."""
+        self.names: set[str] = set()
+
+    def add_names(self, names: Iterable[str]) -> None:
+        waiting = list(names)
+        while waiting:
+            name = waiting.pop()
+            if name in self._definitions:
+                waiting += self._definitions.pop(name)
+            elif name not in self._assigned and name not in self.names:
+                self.names.add(name)
+                if name in self._on_cluster:
+                    waiting += self._on_cluster[name]
+                elif name in self._space:
+                    waiting += names_read_by(self._space[name], self._space)
+
+    def add_statements(self, statements: Iterable[ast.stmt]) -> None:
+        """A definition, an assignment and `del` do not read their name. RustRay's magics get their own variables."""
+        for statement in statements:
+            source = ast.unparse(statement)
+            if calls_own_magic(source):
+                continue
+            executed = _WithoutDeletes().visit(copy.deepcopy(statement))
+            defined = _defined_name(executed)
+            if defined:
+                _drop_bodies(executed)
+            self.add_names(_names_in(executed))
+            for name in read_cell(ast.unparse(executed), "<cell>").always_binds:
+                self._assigned.add(name)
+                self._definitions.pop(name, None)
+            if defined:
+                self._definitions[defined] = _names_in(statement)
+                if defined in self.names:  # a function of the notebook calls it
+                    self.add_names([defined])
+
+    def add_definitions(self) -> None:
+        """Count all functions that the cell has defined as called."""
+        self.add_names(list(self._definitions))
+
+
+def _names_in(statement: ast.stmt) -> set[str]:
+    reads = read_cell(ast.unparse(statement), "<cell>").reads
+    return set(reads).union(*map(names_in_query, strings_in(statement)))
+
+
+def _defined_name(statement: ast.stmt) -> str:
+    match statement:
+        case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
+            return name
+        case ast.Assign(targets=[ast.Name(id=name)], value=ast.Lambda()):
+            return name
+    return ""
+
+
+def _drop_bodies(statement: ast.stmt) -> None:
+    """Leave only what a definition runs at once, such as its decorators and its default arguments."""
+    match statement:
+        case ast.FunctionDef() | ast.AsyncFunctionDef():
+            statement.body = [ast.Pass()]
+        case ast.Assign(value=ast.Lambda() as function):
+            function.body = ast.Constant(None)
+        case ast.ClassDef():
+            for member in statement.body:
+                _drop_bodies(member)
+
+
+class _WithoutDeletes(ast.NodeTransformer):
+    """Turns `del x` into `x = None`."""
+
+    def visit_Delete(self, node: ast.Delete) -> ast.stmt:
+        # The text of the targets is the same in both statements. `del table["a"]` still reads `table`.
+        return ast.Assign(node.targets, ast.Constant(None), lineno=node.lineno)
