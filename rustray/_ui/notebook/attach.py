@@ -6,7 +6,7 @@ import contextlib
 import dataclasses
 import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -39,7 +39,7 @@ from rustray._ui.notebook.cell_card import CellCard
 from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
-from rustray._ui.notebook.variables.background import BackgroundCell
+from rustray._ui.notebook.variables.background import BackgroundCell, waiting_names
 from rustray._ui.notebook.variables.left_behind import left_behind
 
 if TYPE_CHECKING:
@@ -68,6 +68,18 @@ class Attached(dict[str, Any]):
         self._cells = found
         self._others = others
         self._hint = hint
+
+    def only(self, names: Collection[str], without: Collection[str]) -> Attached:
+        """Return the cells and maps that have one of these names or variables, or all of them if there is no name.
+
+        `without` has names of cells to leave out.
+        """
+        chosen = {}
+        for label, cell in self._cells.items():
+            own_names = {label, *cell.state.wanted, *waiting_names(cell.card.state, ())}
+            if label not in without and not (names and own_names.isdisjoint(names)):
+                chosen[label] = cell
+        return Attached(chosen)
 
     def __repr__(self) -> str:
         if self._cells:
@@ -157,6 +169,7 @@ def _bind_variables(shell: InteractiveShell, label: str, cell: AttachedCell) -> 
     if WAITING in cell.state.wanted:
         if cell.results:
             waiting = BackgroundCell(label, cell.card.state, refs, cell.release, assigned=set(table.groups()))
+            waiting.on_removed = cast(CellCard, cell.card).forget_variables
             table.add_background(waiting)
             if waiting.state.is_success and not waiting.names():
                 cell.release()

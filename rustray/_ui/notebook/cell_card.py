@@ -54,10 +54,21 @@ class CellCard(MapCard):
         self.value: ObjectRef | None = None
         self.expected: frozenset[str] = frozenset()
         self.has_one_cpu = False
+        self._has_variables = True
 
     def note_output(self) -> None:
         if self.quiet_since is not None:
             self.quiet_since = time.monotonic()
+
+    def forget_variables(self) -> None:
+        """The variables of this background cell were fetched or replaced, so the card must no longer offer them."""
+        had_note = bool(self._waiting_names())
+        self._has_variables = False
+        if had_note:
+            self.update()
+
+    def _waiting_names(self) -> list[str]:
+        return waiting_names(self.state, self.expected) if self._has_variables else []
 
     def display(self) -> None:
         is_due = self.quiet_since is None or time.monotonic() - self.quiet_since >= CARD_S
@@ -127,9 +138,10 @@ class CellCard(MapCard):
 
     def _notes(self) -> list[str]:
         notes = self._starting()
-        if self.has_one_cpu:
+        # The user of a short cell has no reason to ask for more CPUs.
+        if self.has_one_cpu and not self.state.has_ended and self.state.elapsed_s > LONG_CELL_S:
             notes.append("A background cell uses 1 CPU. For more, add --num-cpus N.")
-        if names := waiting_names(self.state, self.expected):
+        if names := self._waiting_names():
             notes.append(f"Variables: {', '.join(names)}. To fetch: %rustray get {shlex.quote(self._label)}")
         return notes
 

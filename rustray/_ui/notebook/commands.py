@@ -194,7 +194,7 @@ def store(
         for row in list_names():
             if row.name in names and notebook in row.origins:
                 alias(row.name, notebook, row.origins[notebook])
-    print(f"Stored: {', '.join(names)}. Other notebooks can read them: rustray.get({names[0]!r})")
+    print(f"Stored: {', '.join(names)}. To restore: %rustray store -r")
     if no_durable and notebook and notebook != session.info["namespace"] and has_own_cluster(session):
         advise(
             "These values will not survive a restart of the kernel, because rustray.init() has started this cluster. "

@@ -98,10 +98,7 @@ def init(
     if name and not chosen:
         print(f"The new cluster runs until you stop it: %rustray stop {name}")
     if is_previous:
-        print(
-            "This is the cluster of the previous kernel. %rustray attach shows its cells and their results, and "
-            "%rustray store -r restores stored variables."
-        )
+        print("This is the cluster of the previous kernel. To get its results: %rustray attach")
     _link_dashboard()
 
 

@@ -49,8 +49,10 @@ def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> No
             raise OptionError("%rustray get -w needs the names of the variables to fetch.")
         _fetch_variables(names, workspace)
         return
-    if _may_mean_earlier_kernel(names, table) and (attached := attach()):
-        display(attached)
+    if _may_mean_earlier_kernel(names, table):
+        with_card = set(named_cells(space))
+        if attached := attach().only(names, without=with_card):
+            display(attached)
     cells = table.background()
     maps = sorted(background_maps, key=lambda state: state.started)
     if names:

@@ -178,6 +178,7 @@ def _leave_in_background(shell: InteractiveShell, cell: Cell, owner: _Owner, rec
     if WAITING in card.state.layout.outputs:
         waiting = BackgroundCell(cell.name, card.state, owner.refs, owner.drop_results, card.expected)
         waiting.remember(shell.user_ns, received)
+        waiting.on_removed = card.forget_variables
     else:  # the variables of a workspace
         waiting = BackgroundCell(cell.name, card.state, owner.refs[:1])
         shell.user_ns.update(zip(cell.wanted, owner.refs[1:], strict=True))

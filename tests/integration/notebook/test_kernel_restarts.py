@@ -116,8 +116,10 @@ def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
         assert notebook.run("%%remote\nscore").value == "0"
         assert notebook.run("%rustray get score\nscore, history").value == "(0.9, [2])"
         assert "%rustray get night" in notebook.run("late").text["stderr"]
+        notebook.run("%%remote -b --map 'n in [1]' --name unrelated\nn")
         notebook.restart()
-        assert notebook.run(f"{OPEN}\n%rustray get night\nlate").value == "[3]"
+        shown = notebook.run(f"{OPEN}\n%rustray get night\nlate")
+        assert shown.value == "[3]" and shown.card.startswith("night: done")
     finally:
         notebook.close()
 

@@ -5,6 +5,7 @@ None of these tests may be marked as slow, so that each change is checked agains
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -89,6 +90,26 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[10.0, 2.0, 3.0]"
 
 
+NOTES_OF_THE_DAY = {
+    "RustRay is ready with N CPUs, after N s.",
+}
+"""Each line that RustRay adds to the counts of its cards. It must change what the user does, or name a value's origin."""
+
+
+def notes_in(notebook: Notebook) -> set[str]:
+    """Return what RustRay has shown since the start of the kernel, without times and tracebacks."""
+    lines = []
+    for shown in notebook.shown.values():
+        lines += "".join(shown.text.values()).splitlines()
+        lines += shown.error.partition("\n-----")[0].splitlines()[1:]
+        for card in shown.cards.values():
+            lines += [line for line in card.splitlines()[1:] if not re.match(r"  (done|failed) after ", line)]
+    # These lines are from the cells themselves.
+    lines = [line for line in lines if not (line.endswith(") computing") or line.startswith("/"))]
+    lines = [re.sub(r"[\d.]+ (ms|s|min( \d+ s)?)\b|\w{3} \d+ \d\d:\d\d:\d\d", "TIME", line) for line in lines]
+    return {re.sub(r"\d+ CPUs?", "CPUS", " ".join(line.split())) for line in lines}
+
+
 def test_a_day_with_the_examples(tmp_path: Path) -> None:
     """This notebook has its own cluster, which stops in the evening."""
     init, first_cell = first_example()
@@ -114,10 +135,12 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         succeed(today, example("%%remote -b"))
         assert succeed(today, "%rustray get\nmodel.slope").value == "3.0"
         assert "2 of 3 done, 1 failed" in today.run(f"{magic}\n{body}").card
+        notes = notes_in(today)
         today.restart()
         succeed(today, beginning)
         assert succeed(today, fixed).text["stdout"].count("computing") == 1
         succeed(today, "%rustray shutdown")
+        notes |= notes_in(today)
 
     with closing(Notebook(**environment)) as tomorrow:
         listed = succeed(tomorrow, "%load_ext rustray\n%rustray runs").value
@@ -128,6 +151,8 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         assert succeed(tomorrow, fixed).text["stdout"].count("computing") == 1
         assert succeed(tomorrow, "fits.to_pandas()['mean'].tolist()").value == "[0.0, 1.0, 2.0, 3.0]"
         succeed(tomorrow, "%rustray shutdown")
+        notes |= notes_in(tomorrow)
+    assert notes == NOTES_OF_THE_DAY
 
 
 def test_the_card_names_an_element_that_hangs(notebook: Notebook) -> None:

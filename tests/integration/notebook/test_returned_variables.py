@@ -279,12 +279,13 @@ def test_the_variables_of_a_background_cell_wait_for_get(cells: Cells) -> None:
     cells.value("model, score, gone = [], 0, 1\ndef size(): return len(model)")
     shown = cells.run("%%remote -b --name fit\nmodel.append(1)\nscore = new = 2\ndel gone")
     eventually(lambda: cells.run("1") and "fit: done" in shown.card)
-    assert shown.value is None and "--num-cpus" in shown.card
+    assert shown.value is None
     assert "Variables: model, new, score. To fetch: %rustray get fit" in shown.card
     for source in ("assert not model", "size()", "new", "%%remote\nassert not score", "%rustray store model"):
         (line,) = cells.run(source).text["stderr"].splitlines()
         assert line.endswith("%rustray get fit")
     assert cells.value("%rustray get fit\nmodel, score, new, 'gone' in dir()") == "([1], 2, 2, False)"
+    assert "To fetch" not in shown.card
     cells.value("%rustray get fit")
 
 

@@ -50,6 +50,8 @@ class BackgroundCell:
         The variables of `before` whose values have since arrived from an older background cell.
     arrivals
         The threads with which `%rustray attach` assigns variables that do not wait for `%rustray get`.
+    on_removed
+        Updates its card when `%rustray get` no longer has anything to fetch.
     """
 
     name: str
@@ -63,6 +65,7 @@ class BackgroundCell:
     assigned: set[str] = field(default_factory=set)
     inherited: set[str] = field(default_factory=set)
     arrivals: Sequence[Thread] = ()
+    on_removed: Callable[[], object] = lambda: None
     session: Session | None = field(default_factory=current_or_none)
 
     @property

@@ -134,10 +134,12 @@ class LeftBehind:
         self.has_had_background = True
         other = self._background.get(cell.name)
         if other is None or other.state.started < cell.state.started:
+            self.remove_background(cell.name)
             self._background[cell.name] = cell
 
     def remove_background(self, name: str) -> None:
-        self._background.pop(name, None)
+        if (cell := self._background.pop(name, None)) is not None:
+            cell.on_removed()
 
     def background(self) -> list[BackgroundCell]:
         """Return the cells for which `%rustray get` has something to do, the oldest first."""

@@ -239,6 +239,13 @@ def test_only_the_card_of_a_running_cell_has_a_time() -> None:
     assert "&lt;fit&gt;" in done._repr_html_() and "(as of " not in done._repr_html_()
 
 
+@pytest.mark.parametrize("status", [Status.RUNNING, Status.DONE])
+def test_a_long_background_cell_names_its_one_cpu_while_it_runs(status: Status) -> None:
+    shown = card(status)
+    shown.has_one_cpu = True
+    assert ("--num-cpus" in repr(shown)) == (status is Status.RUNNING)
+
+
 def test_a_closed_card_keeps_its_last_state() -> None:
     closed = card()
     closed.close(Status.STOPPED)
