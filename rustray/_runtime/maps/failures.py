@@ -95,7 +95,7 @@ def _is_same(first: object, second: object) -> bool:
     """The `==` of other classes may be slow, raise an error, or return an array."""
     if type(first) is tuple and type(second) is tuple:
         return len(first) == len(second) and all(map(_is_same, first, second))
-    simple = Number | str | os.PathLike
+    simple = (Number, str, os.PathLike)
     return first is second or (isinstance(first, simple) and isinstance(second, simple) and first == second)
 
 

@@ -93,7 +93,7 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
 NOTES_OF_THE_DAY = {
     "RustRay is ready with N CPUs, after N s.",
 }
-"""Each line that RustRay adds to the counts of its cards. It must change what the user does, or name a value's origin."""
+"""All that RustRay shows besides counts. Each line must change what the user does, or name a value's origin."""
 
 
 def notes_in(notebook: Notebook) -> set[str]:
@@ -104,8 +104,8 @@ def notes_in(notebook: Notebook) -> set[str]:
         lines += shown.error.partition("\n-----")[0].splitlines()[1:]
         for card in shown.cards.values():
             lines += [line for line in card.splitlines()[1:] if not re.match(r"  (done|failed) after ", line)]
-    # These lines are from the cells themselves.
-    lines = [line for line in lines if not (line.endswith(") computing") or line.startswith("/"))]
+    of_cells_and_ipython = re.compile(r"\) computing$|^/|already loaded|%reload_ext")
+    lines = [line for line in lines if not of_cells_and_ipython.search(line)]
     lines = [re.sub(r"[\d.]+ (ms|s|min( \d+ s)?)\b|\w{3} \d+ \d\d:\d\d:\d\d", "TIME", line) for line in lines]
     return {re.sub(r"\d+ CPUs?", "CPUS", " ".join(line.split())) for line in lines}
 
@@ -152,7 +152,7 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         assert succeed(tomorrow, "fits.to_pandas()['mean'].tolist()").value == "[0.0, 1.0, 2.0, 3.0]"
         succeed(tomorrow, "%rustray shutdown")
         notes |= notes_in(tomorrow)
-    assert notes == NOTES_OF_THE_DAY
+    assert notes == NOTES_OF_THE_DAY, "\n".join(sorted(notes))
 
 
 def test_the_card_names_an_element_that_hangs(notebook: Notebook) -> None:
