@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import subprocess
@@ -11,7 +12,9 @@ import pytest
 
 from tests.launchers.conftest import require
 from tests.ssh.hosts import PIP_INSTALL, PYTHON, Hosts, LaptopNotebook
-from tests.support import Gate, eventually, ticks
+from tests.support import ROOT, Gate, eventually, ticks
+from tests.support.notebook import Notebook
+from tests.support.random_cells import LOW_LIMIT, compare_day
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -86,6 +89,39 @@ def test_a_model_stays_until_its_file_changes(hosts: Hosts, notebook: LaptopNote
     assert "4 from the cache" in notebook.run("run(cache=True)").card
     hosts.write(notebook.folder / "weights.txt", "3")
     assert notebook.ok("run(cache=True)").startswith("(3, 'srv1', ")
+
+
+def link_bytes(hosts: Hosts) -> int:
+    """Return the bytes that the laptop has sent and received."""
+    rows = [line.split() for line in hosts("run", "laptop", "cat /proc/net/dev").splitlines()[2:]]
+    return sum(int(row[1]) + int(row[9]) for row in rows if row[0] != "lo:")
+
+
+def test_the_table_of_the_guide_never_crosses_the_link(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    guide = (ROOT / "docs/guide/variables.md").read_text().split("## A large table")[1].split("\n## ")[0]
+    cells = re.findall(r"^```i?python\n(.*?)^```", guide, re.DOTALL | re.MULTILINE)
+    notebook.ok("%%remote\nimport numpy\n1")  # the server may have to install it
+    before = link_bytes(hosts)
+    shown = [notebook.ok(cell) for cell in cells]
+    assert "Not copied to the notebook: `table`" in shown[0] and "[0.5, 0.5, 0.5, 0.5]" in shown[-1]
+    assert link_bytes(hosts) - before < 2_000_000
+    # A local cell fetches the table. Remote cells then use the server's copy.
+    total = notebook.ok("float(table['value'].sum())").splitlines()[-1]
+    fetched = link_bytes(hosts)
+    assert fetched - before > 50_000_000
+    assert notebook.ok("%%remote\nfloat(table['value'].sum())") == total
+    assert link_bytes(hosts) - fetched < 2_000_000
+    notebook.ok("del table")
+
+
+def test_a_random_day(notebook: LaptopNotebook) -> None:
+    notebook.ok(LOW_LIMIT)
+    try:
+        with contextlib.closing(Notebook()) as oracle:
+            compare_day(notebook, oracle, seed=3, count=60)
+    finally:
+        notebook.restart()
+        notebook.ok("%load_ext rustray\nimport helper")
 
 
 def test_a_failed_map_is_saved_on_the_server_and_resumed(hosts: Hosts, notebook: LaptopNotebook) -> None:

@@ -61,6 +61,8 @@ if TYPE_CHECKING:
 
 LARGE_BYTES = 50 << 20
 """If the variables of a cell are larger, a card shows that they are being sent."""
+REMOTE_BYTES = 100_000_000
+"""The most that a cell sends from another node without being asked. The link to the notebook may be slow."""
 STOP_NOTE_S = 0.5
 SLOW_STOP = (
     f"Waiting for {{}} to end and to return its variables. Its code is killed {CELL_INTERRUPT_S:g} s after the "
@@ -153,10 +155,18 @@ def _return_rules(session: Session, cell: Cell, *, is_repeat: bool) -> ReturnRul
     only = cell.wanted or None
     if is_repeat:
         only = ()
-    if not session.backend.is_native:
-        # An engine copies all results anyway, and each further one costs time there.
-        return ReturnRules(cell.code.targets, only, NO_NODE, arrival.free_memory(), new_sources=1)
-    return ReturnRules(cell.code.targets, only, node_of(session.client), arrival.free_memory(), NEW_SOURCES)
+    free = arrival.free_memory()
+    rules = ReturnRules(
+        cell.code.targets,
+        only,
+        node=NO_NODE,
+        free_bytes=free,
+        remote_bytes=min(free, REMOTE_BYTES),
+        new_sources=1,  # an engine copies all results anyway, and each further one costs time there
+    )
+    if session.backend.is_native:
+        return rules._replace(node=node_of(session.client), new_sources=NEW_SOURCES)
+    return rules
 
 
 def _returning_work(cell: Cell, rules: ReturnRules, *, block: bool, is_repeat: bool) -> Work:

@@ -61,12 +61,12 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
         cards = notebook.finish(cell).cards
         fit, loop = cards.values()
         assert fit.startswith("fit: running ")
-        assert all(text in fit for text in ("(as of ", "model"))
+        assert "(as of " in fit
         assert loop.startswith("loop: 3 of 3 done")
         notebook.run("cells = _")
         gate.open()
         assert notebook.run("rustray.get([cells['fit'], rustray_cells['fit']])").value == "[42, 42]"
-        notebook.wait_until(lambda: notebook.run("model").value == "'m'")
+        assert notebook.run("%rustray get model\nmodel").value == "'m'"
         assert notebook.run("rustray.get(cells['loop'])").value == "[0, 2, 4]"
         # All output of the running cell appears in the cell that has attached it.
         notebook.wait_until(lambda: "continues" in notebook.shown[cell].text["stdout"])
@@ -368,7 +368,7 @@ def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runt
         attached = notebook.run("%rustray attach")
         assert len(attached.cards) == 4, (attached.error, attached.text, attached.cards)
         shown = notebook.run(
-            "rustray.get(rustray_cells['fit']), int(model.sum()), [int(one[0]) for one in parts]"
+            "%rustray get model\nrustray.get(rustray_cells['fit']), int(model.sum()), [int(one[0]) for one in parts]"
         )
         assert shown.value == "(42, 100000, [0, 1, 2])"
         assert notebook.run("%rustray get late\njson.dumps(late)").value == "'[3]'"

@@ -30,7 +30,7 @@ def test_a_cell_reserves_one_cpu_and_its_tasks_have_one_thread(notebook: Noteboo
         notebook.run("%%remote\nimport os\nrustray.map(os.getenv, ['LOKY_MAX_CPU_COUNT'])[0]").value == "'1'"
     )
     notebook.run(f"%%remote -b -o threads\n{THREADS}")
-    assert notebook.run("rustray.get(threads)").value == "1"
+    assert notebook.run("%rustray get\nthreads").value == "1"
 
 
 @pytest.mark.parametrize(("options", "threads"), [("", "4"), ("--ranks 2", "[2, 2]")])

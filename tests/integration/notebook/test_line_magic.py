@@ -115,8 +115,8 @@ def test_cancel_tasks(notebook: Notebook) -> None:
 
 
 def test_cancel_cells(notebook: Notebook) -> None:
-    for how in ("long", "ref", "ref2", "--all"):
-        started = notebook.run("%%remote -b --name long -o ref2\nimport time\nref2 = 1\ntime.sleep(3600)")
+    for how in ("long", "ref", "--all"):
+        started = notebook.run("%%remote -b --name long\nimport time\ntime.sleep(3600)")
         assert started.error == ""
         notebook.run("ref = rustray_cells['long']")
         assert completed(notebook, "%rustray cancel lo") == ["long"]

@@ -168,7 +168,7 @@ def test_a_cell_survives_a_restart_of_the_kernel(
     connect(notebook, cluster)
     succeed(notebook, "%rustray attach")
     gate.open()
-    notebook.wait_until(lambda: notebook.run("model").value == "'trained'")
+    assert notebook.run("%rustray get\nmodel").value == "'trained'"
     assert ticks(runs) == 1
 
 

@@ -112,12 +112,38 @@ def test_the_notebook_owns_a_returned_class(cells: Cells) -> None:
     assert cells.value("k = 4\nb.f()") == "(4, 3)"
 
 
-def test_nothing_else_comes_back_with_o_or_after_a_failure(cells: Cells) -> None:
-    cells.value("a = b = c = 0")
-    cells.value("%%remote -o a\na = b = 1")
-    assert "ZeroDivisionError" in cells.run("%%remote\nb = new = 2\ndel c\n1 / 0").kind
-    assert cells.value("a, b, c") == "(1, 0, 0)"
+def test_the_option_o_is_only_a_filter(cells: Cells) -> None:
+    cells.value("import random, decimal\nrandom.seed(1)\na = b = c = 0\nrows = []")
+    cells.value(
+        "%%remote -o a last\na = b = random.random()\ndel c\nrows.append(1)\ndecimal.getcontext().prec = 5\n7"
+    )
+    assert cells.value("last, b, c, rows, decimal.getcontext().prec") == "(7, 0, 0, [], 5)"
+    cells.value("decimal.getcontext().prec = 28\nrng = random.Random(1)")
+    assert cells.value("[a, random.random()] == [rng.random(), rng.random()]") == "True"
+    assert "has not assigned new" in cells.run("%%remote -o new\nif False: new = 1").error
+
+
+@pytest.mark.parametrize("options", ["", "-b"])
+def test_a_failed_cell_returns_what_it_has_done(cells: Cells, options: str) -> None:
+    cells.value("a = b = c = 0\nrows = []")
+    failed = cells.run(f"%%remote {options}\nb = new = 2\ndel c\nrows.append(1)\n1 / 0\na = 1")
+    if options:
+        failed = cells.run("%rustray get")
+    assert "ZeroDivisionError" in failed.kind
+    assert cells.value("a, b, new, 'c' in dir(), rows") == "(0, 2, 2, False, [1])"
+
+
+def test_a_crashed_cell_reports_that_its_variables_are_lost(cells: Cells) -> None:
+    assert "are lost" in cells.run("%%remote --retries 0\nimport os\nnew = 1\nos._exit(1)").error
     assert "has not returned `new`" in cells.run("new").text["stderr"]
+
+
+def test_consecutive_cells_use_one_worker(cells: Cells) -> None:
+    cells.value("import os\nworkers = set()")
+    cells.value(
+        "for n in range(6): get_ipython().run_cell_magic('remote', '', f'workers.add(os.getpid()); {n}')"
+    )
+    assert cells.value("len(workers)") == "1"
 
 
 @pytest.mark.parametrize(
@@ -163,10 +189,12 @@ def test_a_line_names_the_holders_of_an_old_object(cells: Cells) -> None:
     assert cells.note("%%remote\nx[0] = 1").endswith("is still in `head`.\n")
 
 
-def test_a_failed_cell_does_not_move_a_generator_on(cells: Cells) -> None:
+def test_a_failed_or_stopped_cell_moves_a_generator_on(cells: Cells) -> None:
     cells.value("import random\nrng = random.Random(1)")
     assert cells.run("%%remote\nrng.random() / 0").error
-    assert cells.value("rng.random() == random.Random(1).random()") == "True"
+    assert cells.run("%%remote\nrng.random()\nraise KeyboardInterrupt").error
+    cells.value("same = random.Random(1)")
+    assert cells.value("rng.random() == [same.random() for _ in range(3)][2]") == "True"
 
 
 @pytest.mark.parametrize(
@@ -338,19 +366,27 @@ def test_background_cells_with_the_same_number_keep_their_variables(cells: Cells
     assert cells.value("%rustray get\na, b") == "(1, 1)"
 
 
-def test_large_values_stay_behind_until_they_are_assigned(cells: Cells) -> None:
-    cells.value("import numpy as np\nfrom rustray.util import state\nb = None\ndef size(): return len(b)")
-    note = cells.note("%%remote\na, b, c = (np.zeros(n * 10**6, 'u1') for n in (50, 51, 52))\nsmall = [1]")
-    assert note.endswith("%rustray get b c\n")
-    assert cells.value("len(a), b, small") == "(50000000, None, [1])"
-    assert cells.value("%%remote\nsize()") == "51000000"
-    assert "%rustray get b" in cells.note("%%remote --map 'i in [1]'\nsize()")
-    assert "%rustray get b" in cells.note("%rustray store b")
-    assert "%rustray get c" in cells.run("c").text["stderr"]
-    assert cells.value("%rustray get c\nlen(c)") == "52000000"
-    cells.value("a = b = c = None")
-    assert cells.value("%%remote\n[b]") == "[None]"
-    eventually(lambda: cells.value("[1 for row in state.list_objects() if row['object_size'] > 1e7]") == "[]")
+def test_large_values_from_the_same_node_arrive_at_once(cells: Cells) -> None:
+    cells.value("import numpy as np\nfrom rustray.util import state")
+    cells.value("%%remote\na, b = (np.zeros(n * 10**6, 'u1') for n in (50, 51))\nsmall = [1]")
+    assert cells.value("len(a), len(b), small") == "(50000000, 51000000, [1])"
+    sizes = "[row['object_size'] // 10**6 for row in state.list_objects() if row['object_size'] > 1e7]"
+    cells.value("del b")
+    eventually(lambda: cells.value(sizes) == "[50]")
+
+
+def test_a_value_that_does_not_fit_waits_also_on_the_same_node(cells: Cells) -> None:
+    cells.value(
+        "from rustray._base.system import limits\nmemory, limits.memory = limits.memory, lambda: (0, 10**6)"
+    )
+    try:
+        assert cells.note("%%remote\nlarge, small = bytearray(2 * 10**6), [1]").endswith(
+            "%rustray get large\n"
+        )
+        assert cells.value("small") == "[1]" and cells.run("len(large)").kind == "FetchError"
+    finally:
+        cells.value("limits.memory = memory")
+    assert cells.value("len(large)") == "2000000"
 
 
 def test_later_cells_continue_with_a_value_on_a_gpu(cells: Cells) -> None:
@@ -363,13 +399,17 @@ def test_later_cells_continue_with_a_value_on_a_gpu(cells: Cells) -> None:
     assert cells.value("%rustray get model\nmodel['w'].steps, optimizer[0] is model['w']") == "(3, True)"
 
 
-def test_a_cell_is_refused_if_both_values_have_changed(cells: Cells) -> None:
+def test_a_local_cell_does_not_fetch_a_value_on_a_gpu(cells: Cells) -> None:
     cells.value(ON_GPU + "model = {}")
-    cells.note("%%remote\nmodel['w'] = Weights()")
-    cells.value("model['name'] = 'old'")
-    assert "model = model" in cells.note("%%remote\nlist(model)")
-    cells.value("model = model")
-    assert cells.value("%%remote\nlist(model)") == "['name']"
+    assert "no longer has its old `model`" in cells.note("%%remote\nmodel['w'] = Weights()")
+    assert cells.run("model['name'] = 'old'").error.endswith("%rustray get model")
+    assert cells.value("%%remote --map 'i in [0]'\nlist(model)") == "[['w']]"
+    assert cells.value("%rustray get --old model\nmodel") == "{}"
+
+
+def test_a_background_cell_returns_a_figure_as_its_value(cells: Cells) -> None:
+    cells.value("%%remote -b --name drawn\nfrom matplotlib.figure import Figure\nFigure()")
+    assert cells.value("type(rustray.get(rustray_cells['drawn'])).__name__") == "'Figure'"
 
 
 def test_a_value_that_cannot_be_pickled_does_not_fail_the_cell(cells: Cells) -> None:
@@ -377,7 +417,7 @@ def test_a_value_that_cannot_be_pickled_does_not_fail_the_cell(cells: Cells) -> 
     shown = cells.run("%%remote\nrows = [1]\nold = new = [rows, threading.Lock()]\nnew")
     assert "`old`" in shown.text["stderr"] and "`new`" not in shown.text["stderr"]
     assert "lock object" in (shown.value or "") and cells.value("rows") == "[1]"
-    for source in ("new", "%%remote\nnew", "%%remote\nold", "%rustray get new"):
+    for source in ("new", "old", "%%remote\nnew", "%%remote\nold", "%rustray get new"):
         assert "could not leave its worker" in cells.run(source).text["stderr"]
 
 
@@ -394,6 +434,7 @@ def test_a_value_that_the_kernel_cannot_load_is_left_to_remote_cells(cells: Cell
     )
     assert "`odd` cannot be loaded" in cells.note("%%remote\nodd, score = Odd(), 1")
     assert cells.value("%%remote\nodd, score") == "('made', 1)"
+    assert "Use it in a cell with %%remote" in cells.run("odd").error
 
 
 def test_get_fetches_from_a_workspace(cells: Cells) -> None:

@@ -48,6 +48,7 @@ ROUND = [
     Step("for _ in range(2):\n    cached = rustray.map(lambda i: Blob(1000), [0, turn], cache=True)"),
     Step("%%remote -b --name fit -o model\nmodel = Blob()"),
     Step("%%remote -b --map 'i in range(2)' -o later\nBlob()"),
+    Step("%rustray get model"),
     Step("later.wait(); made = rustray.get(rustray.remote(lambda model: [model, table]).remote(model))"),
 ]
 SLOW_STEPS = [

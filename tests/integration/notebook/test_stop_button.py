@@ -26,6 +26,7 @@ def test_stop_ends_the_cell_and_nothing_else(notebook: Notebook, tmp_path: Path)
     assert notebook.run("rustray.get([other, rustray_cells['background']])").value == "['held', 'background']"
 
 
+@pytest.mark.slow
 def test_stop_kills_tasks_that_ignore_the_interrupt(notebook: Notebook) -> None:
     source = (
         "%%remote\nimport time\nwhile True:\n    try:\n        print('begins')\n        time.sleep(3600)\n"
@@ -34,7 +35,8 @@ def test_stop_kills_tasks_that_ignore_the_interrupt(notebook: Notebook) -> None:
     cell = notebook.start(source)
     notebook.read_text("begins")
     notebook.interrupt()
-    assert "1 killed" in notebook.finish(cell).error
+    error = notebook.finish(cell).error
+    assert "1 killed" in error and "variables of" in error and "are lost" in error
     assert notebook.run("%%remote\n'free again'").value == "'free again'"
 
 
@@ -61,6 +63,29 @@ def test_a_second_interrupt_still_reports_the_stopped_tasks(
     shown = notebook.finish(cell)
     printed = shown.error if magic else shown.text["stderr"]
     assert ("1 killed" if magic else "2 killed") in printed
+
+
+@pytest.mark.parametrize("ending", ["1 / 0", "time.sleep(3600)", "pass"])
+def test_neither_an_error_nor_a_stop_ends_a_slow_return(
+    notebook: Notebook, tmp_path: Path, ending: str
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run("class Slow:\n    def __reduce__(self):\n        gate.wait()\n        return list, ()")
+    cell = notebook.start(f"%%remote\nmodel = Slow()\nprint('trained')\n{ending}")
+    shown = notebook.shown[cell]
+    if ending == "1 / 0":
+        notebook.read(lambda _message: "ZeroDivisionError" in "".join(shown.cards.values()))
+    else:
+        notebook.read_text("trained")
+        if ending == "pass":
+            gate.wait_for_waiters()
+        notebook.interrupt()
+        gate.wait_for_waiters()
+    gate.open()
+    notebook.finish(cell)
+    assert shown.error and "lost" not in shown.error and "Traceback" not in "".join(shown.cards.values())
+    assert notebook.run("model").value == "[]"
+    notebook.run("del model")
 
 
 def test_suppressed_output_is_reported_above_the_interrupt(notebook: Notebook) -> None:

@@ -30,8 +30,6 @@ from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import Item
 from rustray.stable import stable_name
 
-REMOTE_BYTES = 100_000_000
-"""The most that a cell sends from another node without being asked. The link to the notebook may be slow."""
 _MISSING = object()
 
 
@@ -53,9 +51,9 @@ class Packer:
         self._targets = targets = rules.targets
         self._forwarded = set(forwarded)
         self._before = _variables(space)
-        self._limit = rules.free_bytes
-        if rules.node == NO_NODE or rules.node != node_of(session.client):
-            self._limit = min(rules.free_bytes, REMOTE_BYTES)
+        self._limit = rules.remote_bytes
+        if rules.node != NO_NODE and rules.node == node_of(session.client):
+            self._limit = rules.free_bytes
         # Only now, because the cell may get the results of tasks, which would run again if they were lost.
         self._received_objects = session.parts.received() if session.backend.is_native else []
         only_edited = targets.edited - targets.bound  # they go back in any case

@@ -71,7 +71,9 @@ class ReturnRules(NamedTuple):
     node
         The kernel's node, or NO_NODE on an engine.
     free_bytes
-        The memory that the kernel can still use.
+        The memory that the kernel can still use. A worker on the kernel's node returns this much at once.
+    remote_bytes
+        The same limit for workers on other nodes.
     new_sources
         See `buffers.NEW_SOURCES`.
     """
@@ -80,6 +82,7 @@ class ReturnRules(NamedTuple):
     only: tuple[str, ...] | None
     node: int
     free_bytes: int
+    remote_bytes: int
     new_sources: int
 
 

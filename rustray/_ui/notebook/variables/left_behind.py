@@ -260,7 +260,10 @@ class LeftBehind:
         search.add_statements(statements)
         if calls_definitions:
             search.add_definitions()
-        return {name: groups[name] for name in sorted(search.names & groups.keys())}
+        fetched = {groups[name] for name in search.fetched & groups.keys()}
+        return {
+            name: groups[name] for name in sorted(search.names & groups.keys()) if groups[name] not in fetched
+        }
 
     def reminder(self, names: Iterable[str], hidden: Iterable[str] = ()) -> str:
         """Return a message if code with these global names reads a variable that a background cell has not brought."""

@@ -22,6 +22,7 @@ from rustray._ui.notebook.cell_source import read_cell, strings_in
 MAX_OBJECTS = 5000
 """The search for code visits this many objects of a variable, so that it takes a few milliseconds at most."""
 _OWN_MAGIC = re.compile(r"""%%(remote|actor)\b|run_\w+_magic\(\\*['"](remote|actor|rustray)\\*['"]""")
+_GET = re.compile(r"get_ipython\(\)\.run_line_magic\('rustray', 'get (.*)'\)")
 
 
 def calls_own_magic(source: str) -> bool:
@@ -79,6 +80,8 @@ class ReadSearch:
     ----------
     names
         The variables whose present values the code may read.
+    fetched
+        The variables that the code fetches itself, with `%rustray get`.
     """
 
     def __init__(
@@ -90,6 +93,7 @@ class ReadSearch:
         self._definitions: dict[str, set[str]] = {}
         """The functions and classes that the cell has defined but not used yet, with the names that they read."""
         self.names: set[str] = set()
+        self.fetched: set[str] = set()
 
     def add_names(self, names: Iterable[str]) -> None:
         waiting = list(names)
@@ -108,6 +112,8 @@ class ReadSearch:
         """A definition, an assignment and `del` do not read their name. RustRay's magics get their own variables."""
         for statement in statements:
             source = ast.unparse(statement)
+            if get := _GET.fullmatch(source):
+                self.fetched.update(re.findall(r"\w+", get[1]))
             if calls_own_magic(source):
                 continue
             executed = _WithoutDeletes().visit(copy.deepcopy(statement))

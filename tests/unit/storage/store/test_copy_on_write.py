@@ -14,6 +14,7 @@ import numpy as np
 import psutil
 import pytest
 
+from rustray._base.system import mappings
 from rustray._storage.store import copy_on_write
 from rustray._storage.store.copy_on_write import SMALL_BYTES, private_view
 from rustray._storage.store.shared_memory import create_segment
@@ -138,3 +139,21 @@ def test_threads_view_and_write_the_same_range(fd: int) -> None:
     for thread in threads:
         thread.join()
     assert not wrong
+
+
+@pytest.mark.linux
+def test_only_an_unwritten_buffer_has_an_origin(fd: int) -> None:
+    first, second = (private_view(fd, 0, 3 * SMALL_BYTES, nothing) for _view in range(2))
+    start, rest = first[:SMALL_BYTES], first[SMALL_BYTES:]
+    bytes(first)
+    assert copy_on_write.show_same_range(rest, second[SMALL_BYTES:])
+    assert not copy_on_write.show_same_range(start, second[SMALL_BYTES : 2 * SMALL_BYTES])
+    assert copy_on_write.origin_of(memoryview(bytes(start))) is None
+    os.preadv(fd, [rest[-1:]], 0)  # the system writes, and not this process
+    assert copy_on_write.origin_of(rest) is None and copy_on_write.origin_of(start) is not None
+
+
+def test_a_page_map_that_reports_nothing_is_not_trusted(fd: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mappings, "_has_private_page", lambda _address, _size: False)
+    monkeypatch.setattr(mappings, "_reports_writes", mappings._reports_writes.__wrapped__)
+    assert copy_on_write.origin_of(private_view(fd, 0, SMALL_BYTES, nothing)) is None

@@ -171,7 +171,9 @@ def test_what_a_cell_loads_stays_for_later_elements(test: str) -> None:
 
 
 def test_a_semicolon_suppresses_the_value() -> None:
-    assert worker_cell.run("a = 1\na;\n", "c", ("a",), {}) == (None, {"a": 1})
+    space: dict[str, object] = {}
+    worker_cell.execute(worker_cell.compiled("a = 1\na;\n", "c"), space)
+    assert space["a"] == 1 and worker_cell.VALUE_NAME not in space
 
 
 def test_equal_errors_are_grouped() -> None:

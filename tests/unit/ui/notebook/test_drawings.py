@@ -12,6 +12,7 @@ import pytest
 from rustray._integrations.matplotlib_backend import is_drawing
 from rustray._pickling import serialization
 from rustray._runtime.cells import worker_cell
+from rustray._runtime.cells.variables import pickles
 
 pytest.importorskip("matplotlib")
 from matplotlib.figure import Figure
@@ -25,10 +26,11 @@ class Report:
     parts: list[Any]
 
 
-def value_of(source: str, waited_for: bool = True, **names: object) -> Any:
-    cell = worker_cell.PlainCell(source, "c", (), waited_for, names)
-    cell(None)
-    return cell.results[1]
+def value_of(source: str, **space: object) -> Any:
+    """Return the value of a cell that a notebook waits for."""
+    worker_cell.execute(worker_cell.compiled(source, "c"), space)
+    value = space[worker_cell.VALUE_NAME]
+    return None if worker_cell.show_figures(value) else value
 
 
 def received(value: object) -> Any:
@@ -91,13 +93,7 @@ def test_figures_are_returned_at_any_depth() -> None:
 
 def test_returned_variables_contain_their_figures() -> None:
     (line,) = Figure().subplots().plot(np.arange(3.0))
-    cell = worker_cell.PlainCell("lines = {'a': line}\n1", "c", ("lines",), True, {"line": line})
-    cell(None)
-    given = cell.results[2]
-    received(given)["a"].get_xdata()[0] = 7
-
-
-def test_loops_and_background_cells_return_figures() -> None:
-    (line,) = Figure().subplots().plot([1, 2])
-    assert received(value_of("[line, x]", x=3, waited_for=False, line=line))[1] == 3
-    assert type(received(value_of("line", waited_for=False, line=line))) is type(line)
+    space = {"lines": {"a": line}}
+    bundle = pickles.Writer(space).bundle(["lines"], allows_gpu=False)
+    given: Any = pickles.load(bundle, {}, None, {})["lines"]
+    given["a"].get_xdata()[0] = 7

@@ -11,7 +11,6 @@ from rustray._runtime.cells import worker_cell
 from rustray._runtime.console.cells import CellTable
 from rustray._ui.notebook.cell_inputs import captured
 from rustray._ui.notebook.cell_source import read_cell
-from rustray.errors import OptionError
 
 
 @pytest.mark.parametrize(
@@ -104,10 +103,14 @@ def test_only_variables_of_the_user_are_sent() -> None:
     assert captured(("a", "exit", "open", "print", "unknown"), shell) == {"a": 1, "open": "mine"}
 
 
-def test_a_cell_returns_its_last_value_and_the_wanted_variables() -> None:
-    assert worker_cell.run("a = n + 1\na * 2", "c", ("a",), {"n": 1}) == (4, {"a": 2})
-    assert worker_cell.run("a = 1", "c", (), {}) == (None, {})
-    assert worker_cell.run("", "c", (), {}) == (None, {})
+def value_of(source: str, **space: object) -> object:
+    worker_cell.execute(worker_cell.compiled(source, "c"), space)
+    return space.get(worker_cell.VALUE_NAME)
+
+
+def test_the_value_of_a_cell_is_its_last_expression() -> None:
+    assert value_of("a = n + 1\na * 2", n=1) == 4
+    assert value_of("a = 1") is None and value_of("") is None
 
 
 def test_await_outside_functions() -> None:
@@ -117,16 +120,11 @@ def test_await_outside_functions() -> None:
         yield 1
         yield 2
 
-    assert worker_cell.run(source, "c", (), {"numbers": numbers}) == ([1, 2], {})
-
-
-def test_a_wanted_variable_that_was_not_assigned_is_an_error() -> None:
-    with pytest.raises(OptionError, match="has not assigned b"):
-        worker_cell.run("if False: b = 1", "c", ("b",), {})
+    assert value_of(source, numbers=numbers) == [1, 2]
 
 
 def test_functions_of_a_cell_see_its_variables() -> None:
-    assert worker_cell.run("def f():\n    return n + k\nk = 2\nf()", "c", (), {"n": 1}) == (3, {})
+    assert value_of("def f():\n    return n + k\nk = 2\nf()", n=1) == 3
 
 
 def test_a_task_belongs_to_the_cell_that_was_running_when_it_was_numbered() -> None:

@@ -1,0 +1,215 @@
+"""Whatever reads a name gets its newest value, also if that value waits on another node."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support import eventually
+from tests.support.notebook import PATIENT, Notebook
+from tests.support.random_cells import LOW_LIMIT, compare_day
+
+TWO_NODES = """%load_ext rustray
+import numpy as np, rustray.testing, time
+from rustray.util import state
+cluster = rustray.testing.Cluster(nodes=1, num_cpus=0)
+rustray.init(cluster.address)
+job = cluster.add_node(2)
+def first(index): return int(field[index])
+"""
+LOSE_NODE = "cluster.kill_node(job)\njob = cluster.add_node(2)"
+DOUBLE = "%%remote\nfield *= 2"
+STORED_MB = (
+    "round(sum({row['object_id']: row['object_size'] for row in state.list_objects()}.values()) / 1e6)"
+)
+
+
+def ok(notebook: Notebook, source: str) -> str | None:
+    shown = notebook.run(source)
+    assert not shown.error and "UsageError" not in shown.text["stderr"], (shown.error, shown.text)
+    return shown.value
+
+
+def is_in_kernel(notebook: Notebook, name: str) -> bool:
+    return ok(notebook, f"{name!r} in get_ipython().user_ns") == "True"
+
+
+@pytest.fixture(scope="module")
+def two_nodes() -> Iterator[Notebook]:
+    """The kernel's node has no CPUs, like a login node."""
+    with contextlib.closing(Notebook()) as notebook:
+        try:
+            ok(notebook, f"{TWO_NODES}\n{PATIENT}\n{LOW_LIMIT}")
+            yield notebook
+        finally:
+            notebook.run("rustray.shutdown()\ncluster.stop()")
+
+
+@pytest.fixture
+def far(two_nodes: Notebook) -> Notebook:
+    """The notebook has had ones in `field`, and twos wait on the other node."""
+    ok(two_nodes, "field = np.ones(500_000)")
+    note = two_nodes.run(DOUBLE).text["stderr"]
+    assert "Not copied to the notebook: `field`" in note and "no longer has its old `field`" in note
+    return two_nodes
+
+
+@pytest.mark.parametrize(
+    ("reader", "is_fetched"),
+    [
+        ("got = int(field[0])", True),
+        ("got = first(0)", True),
+        ("%time got = first(0)", True),
+        ("def second(): return first(1)\ngot = second()", True),
+        ("got = holder['reader'].read()", True),
+        ("got = rustray.map(first, [0])[0]", True),
+        ("got = rustray.get(rustray.remote(first).remote(0))", True),
+        ("%%remote --map 'x in field[:1]' -o got\nint(x)", True),
+        ("%%remote\ngot = first(0)", False),
+        ("%%remote --map 'i in [0]' -o got\nfirst(i)", False),
+        ("%%remote -w near -o got\ngot = first(0)", False),
+    ],
+)
+def test_each_reader_gets_the_newest_value(far: Notebook, reader: str, is_fetched: bool) -> None:
+    ok(far, "class Reader:\n    def read(self): return first(0)")
+    ok(far, "got, holder = None, {'reader': eval('Read' + 'er')()}")
+    ok(far, reader)
+    far.run("%rustray close near")
+    assert ok(far, "got") in ("2", "[2]")
+    assert is_in_kernel(far, "field") == is_fetched
+
+
+def test_a_definition_an_assignment_and_del_fetch_nothing(far: Notebook) -> None:
+    ok(far, "def f(): return field\nclass A:\n    def f(self): return field\ng = lambda: field\n'data/field'")
+    assert not is_in_kernel(far, "field")
+    assert "%rustray get field" in far.run("eval('fi' + 'eld')").text["stderr"]
+    ok(far, "for _ in range(1):\n    del field")
+    assert far.run("%%remote\nfield").kind == "TaskError(NameError)"
+
+
+def test_a_value_that_does_not_fit_stops_the_cell(far: Notebook) -> None:
+    ok(
+        far,
+        "from rustray._base.system import limits\nmemory, limits.memory = limits.memory, lambda: (0, 10**6)",
+    )
+    try:
+        shown = far.run("ran = True\nfield.sum()")
+        assert "needs 3.8 MiB" in shown.error and "%%remote" in shown.error and not is_in_kernel(far, "ran")
+        assert ok(far, "%rustray get field\nint(field[0])") == "2"
+    finally:
+        ok(far, "limits.memory = memory")
+
+
+def test_a_lost_value_is_an_error_and_its_cell_does_not_run_again(far: Notebook, tmp_path: Path) -> None:
+    ok(far, f"%%remote --name split\nopen('{tmp_path}/runs', 'a').write('x')\nfield += 1")
+    ok(far, "%%remote\nfetched = np.full(500_000, 7.0)")
+    ok(far, "fetched[0]")
+    ok(far, LOSE_NODE)
+    for reader in ("first(0)", "%%remote\nfirst(0)", "%%remote --map 'i in [0]'\nfirst(i)"):
+        error = far.run(reader).error
+        assert "`field` of split is lost" in error and "%rustray get --old field" in error
+    assert (tmp_path / "runs").read_text() == "x"
+    assert ok(far, "%%remote\nint(fetched[0])") == "7"
+    assert ok(far, "%rustray get --old field\nfirst(0)") == "1"
+
+
+def test_a_lost_value_does_not_stop_the_cell_that_assigns_it(far: Notebook) -> None:
+    ok(far, "from rustray._ui.notebook.variables.left_behind import left_behind")
+    ok(far, "left_behind(get_ipython().user_ns).groups()['fi' + 'eld'].session = None")
+    assert "is lost" in far.run("first(0)").error
+    assert ok(far, "%%remote\nfield = np.zeros(500_000)\nfirst(0)") == "0"
+
+
+def test_the_cache_hashes_a_waiting_value_where_it_is(far: Notebook) -> None:
+    cell = "%%remote --map 'i in range(2)' -o got --cache\nfirst(i)"
+    assert "from the cache" not in far.run(cell).card
+    ok(far, "field = np.ones(500_000)")
+    ok(far, DOUBLE)
+    assert "2 from the cache" in far.run(cell).card
+    ok(far, DOUBLE)
+    assert "`field` has changed" in far.run(cell).card
+    assert ok(far, "list(got)") == "[4, 4]" and not is_in_kernel(far, "field")
+
+
+def test_a_generator_in_a_waiting_value_gives_new_numbers(far: Notebook) -> None:
+    ok(far, "%%remote\nsim = {'rng': np.random.default_rng(1), 'data': np.ones(500_000)}")
+    drawn = [ok(far, "%%remote\nsim['rng'].random()") for _cell in range(2)]
+    assert drawn == [ok(far, f"float(np.random.default_rng(1).random(2)[{at}])") for at in range(2)]
+    ok(far, "%%remote --map 'i in range(8)' -o got\nsim['rng'].random()")
+    assert ok(far, "len(set(got))") == "8"
+
+
+def test_a_waiting_value_keeps_its_part_of_the_notebook(far: Notebook) -> None:
+    ok(far, "options = {'rate': 1}")
+    ok(far, "%%remote\nmodel = {'options': options, 'weights': np.ones(500_000)}")
+    ok(far, "options['rate'] = 2")
+    assert ok(far, "%%remote\nmodel['options']['rate']") == "2"
+    assert ok(far, "model['options'] is options") == "True"
+
+
+def test_a_fetch_is_no_conflict_for_a_background_cell(far: Notebook) -> None:
+    ok(far, "%%remote -b\nfield += 1")
+    assert ok(far, "first(0)") == "2"
+    ok(far, "%rustray get")
+    assert ok(far, "first(0)") == "3"
+
+
+def test_a_slow_fetch_shows_a_bar_and_can_be_stopped(far: Notebook) -> None:
+    # The list of bundles is read first. Only the large buffer must be slow.
+    ok(
+        far,
+        "from rustray._ui.notebook.variables import downloads\nobjects_of = downloads.objects_of\n"
+        "downloads.objects_of = lambda *arguments: (objects_of(*arguments), job.pause())[0]",
+    )
+    try:
+        cell = far.start("ran = True\nfirst(0)")
+        far.read(lambda _message: bool(far.shown[cell].cards))
+        assert (
+            "Fetching `field`: 0 B of 3.8 MiB" in far.shown[cell].card and "%%remote" in far.shown[cell].card
+        )
+        far.interrupt()
+        shown = far.finish(cell)
+    finally:
+        ok(far, "downloads.objects_of = objects_of\njob.resume()")
+    assert "was stopped" in shown.error and shown.card == "" and not is_in_kernel(far, "ran")
+    assert ok(far, "first(0)") == "2"
+
+
+def test_a_table_exists_once(notebook: Notebook) -> None:
+    ok(notebook, "import numpy as np, pandas as pd\nfrom rustray.util import state")
+    ok(notebook, "%%remote\ndf = pd.DataFrame(np.random.rand(500_000, 10), columns=list('abcdefghij'))")
+    for number, column in enumerate("xyz", 1):
+        assert notebook.run(f"%%remote\ndf['{column}'] = df.a + {number}").text["stderr"] == ""
+        assert ok(notebook, f"bool((df.{column} == df.a + {number}).all())") == "True"
+    ok(notebook, "%%remote --map 'i in range(2)'\nlen(df)")
+    eventually(lambda: ok(notebook, STORED_MB) == "52")
+    assert ok(notebook, "len([row for row in state.list_objects() if row['object_size'] > 1e6])") == "4"
+    ok(notebook, "df.iloc[7, 1] = 5.0")
+    assert ok(notebook, "%%remote\ndf.iloc[8, 1] = 6.0\nfloat(df.b[7])") == "5.0"
+    assert ok(notebook, "df.b[7:9].tolist()") == "[5.0, 6.0]"
+    ok(notebook, "del df")
+    eventually(lambda: ok(notebook, STORED_MB) == "0")
+
+
+def test_a_saved_cell_has_the_bytes_of_the_buffers_that_it_has_reused(notebook: Notebook) -> None:
+    ok(notebook, "import numpy as np\ntable = {'old': np.arange(500_000)}")
+    ok(notebook, "%%remote -b --name grown\ntable['new'] = np.ones(9_000_000)")  # above `HELD_BYTES`
+    saved = "[int(array[-1]) for array in rustray.runs('grown')[0].variables['table'].values()]"
+    eventually(lambda: notebook.run(saved).value == "[499999, 1]")
+    ok(notebook, "%rustray get\ndel table")
+
+
+def test_a_random_day_on_one_machine(notebook: Notebook) -> None:
+    with contextlib.closing(Notebook()) as oracle:
+        compare_day(notebook, oracle, seed=0, count=30)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_random_day_with_a_second_node(two_nodes: Notebook, seed: int) -> None:
+    with contextlib.closing(Notebook()) as oracle:
+        compare_day(two_nodes, oracle, seed, count=90, lose_node=lambda: ok(two_nodes, LOSE_NODE))
