@@ -24,6 +24,7 @@ PROGRAMS = {
     "cached": "cached_map",
     "waiting": "waiting_map",
     "cell": "remote_cell",
+    "table": "table_day",
     "on_dask": "engines dask",
     "on_threads": "engines threads",
     "on_ray": "engines ray",
@@ -175,6 +176,12 @@ SECTIONS = {
     "A remote cell": [
         Row("cell_matrices", "a cell that multiplies two matrices of 5,000 x 5,000", "s", "cell", "kernel",
             reason="The cell is sent to a worker, and its variables come back."),
+        Row("table_day", "ten cells on a table of 0.5 GB", "s", "table", "kernel", in_readme=True,
+            reason="The table is copied to shared memory once, and each cell maps it again."),
+        Row("table_day_cpu", "the CPU time of these cells", "s", "table", "kernel",
+            reason="The same copy, and the page faults of each new mapping."),
+        Row("table_day_memory", "the most memory between these cells", "MiB", "table", "kernel",
+            reason="The workers keep some freed memory."),
     ],
     "The cost of a task": [
         Row("first_result", "from `import` to the first result", "s", "tasks", ALL, in_readme=True, reason=FORKS),

@@ -41,7 +41,9 @@ CELLS = [
     ("%%remote\n", "df['z'] = df.y - df.c"),
     ("", "last = df.z.tail().tolist()"),
 ]
-CHECK = "assert np.allclose([*parts, last[-1]], [*df.groupby('site').a.mean(), (np.log1p(df.a * df.b) - df.c).iloc[-1]])"
+CHECK = """assert np.allclose(list(parts), df.groupby("site").a.mean())
+assert np.allclose(last, (np.log1p(df.a * df.b) - df.c).tail())
+"""
 SETTLE_S = 5.0
 """Warm workers import the notebook's packages in the background."""
 

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import os
@@ -14,6 +15,7 @@ import subprocess
 import sys
 import uuid
 import zipfile
+from collections.abc import Iterator
 from pathlib import Path
 
 from jupyter_client import BlockingKernelClient
@@ -97,6 +99,22 @@ class Hosts:
         page.mkdir(parents=True, exist_ok=True)
         (page / wheel.name).hardlink_to(wheel)
 
+    @contextlib.contextmanager
+    def extra_wheels(self, pattern: str) -> Iterator[None]:
+        """Install wheels that only some tests need on the laptop, and add them to the index of the servers."""
+        added = [
+            wheel for wheel in WHEELS.glob(f"scikit-learn/{pattern}") if not (WHEELS / wheel.name).exists()
+        ]
+        for wheel in added:
+            if not (self.shared / "wheels" / wheel.name).exists():
+                self.publish(Path(shutil.copy(wheel, self.shared / "wheels")))
+        names = " ".join(wheel.name.partition("-")[0] for wheel in added)
+        self("run", "laptop", f"{PIP_INSTALL} {names}")
+        try:
+            yield
+        finally:
+            self("run", "laptop", f"/mnt/uv pip uninstall -q --python {PYTHON} {names}")
+
     def build(self, name: str, version: str) -> Path:
         """Create the wheel of a module with the variable `VERSION`. Only the laptop finds it, until it is published."""
         path, info = self.shared / f"wheels/{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
@@ -153,6 +171,9 @@ class LaptopNotebook(Notebook):
         shown = self.run(source)
         assert not shown.error and "UsageError" not in shown.text["stderr"], shown
         return shown.text["stdout"] + (shown.value or "")
+
+    def interrupt(self) -> None:
+        self._hosts("run", "laptop", f"kill -INT $(cat /mnt/kernels/{self._name}.pid)")
 
     def close(self) -> None:
         """Kill the kernel. After a failed test, it may be too busy for a normal end."""
