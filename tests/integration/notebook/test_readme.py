@@ -91,7 +91,14 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
 
 
 NOTES_OF_THE_DAY = {
-    "RustRay is ready with N CPUs, after N s.",
+    "RustRay is ready with CPUS, after TIME.",
+    "Fetched from CELL: model.",
+    "data/run_1.csv AttributeError: 'DataFrame' object has no attribute 'y', at CELL:3",
+    "To compute only the rest, run it again with --resume. You may edit the code first.",
+    "fits has the 2 finished values.",
+    "This is the cluster of the previous kernel. To get its results: %rustray attach",
+    "Only the computed elements show their prints and figures.",
+    "Disconnected. This notebook's cluster has stopped.",
 }
 """All that RustRay shows besides counts. Each line must change what the user does, or name a value's origin."""
 
@@ -107,6 +114,7 @@ def notes_in(notebook: Notebook) -> set[str]:
     of_cells_and_ipython = re.compile(r"\) computing$|^/|already loaded|%reload_ext")
     lines = [line for line in lines if not of_cells_and_ipython.search(line)]
     lines = [re.sub(r"[\d.]+ (ms|s|min( \d+ s)?)\b|\w{3} \d+ \d\d:\d\d:\d\d", "TIME", line) for line in lines]
+    lines = [re.sub(r"cell_\d+|Cell In\[\d+\]", "CELL", line) for line in lines]
     return {re.sub(r"\d+ CPUs?", "CPUS", " ".join(line.split())) for line in lines}
 
 

@@ -79,9 +79,9 @@ class MapCard:
         # Jupyter has cleared the output of the cell, and only the computed elements fill it again.
         if state.outputs and state.done > state.counts[Origin.COMPUTED] and not self._is_attached:
             notes.append("Only the computed elements show their prints and figures.")
-        # A blocking map has this hint in its error.
-        if state.resume_hint and state.keeps_stored and state.has_failed:
-            notes.append(state.resume_hint)
+        # A blocking map has this hint in its error. Its last line says where that error has the values.
+        if state.keeps_stored and state.has_failed:
+            notes += state.resume_hint.splitlines()[:-1]
         if self._is_attached:
             notes.append(
                 f"Results: {', '.join(state.layout.outputs[1:]) or f'rustray_cells[{self._label!r}]'}"

@@ -595,9 +595,12 @@ class MapRun(MapReader):
         elif state.layout.outputs:
             where = f"rustray_cells[{state.layout.name!r}] has"
         option = "--resume" if state.layout.outputs else "resume=True"
-        state.resume_hint = f"{where} the {counted(state.done, 'finished value')}."
+        lines = []
         if can_resume and subject.is_resumable:
-            state.resume_hint += " To compute only the others, also after you have changed the code, "
-            state.resume_hint += f"run it again with {option}."
+            lines.append(
+                f"To compute only the rest, run it again with {option}. You may edit the code first."
+            )
             if this_program().kernel and not subject.is_named:
-                state.resume_hint += f" {UNKNOWN_NOTEBOOK}"
+                lines.append(UNKNOWN_NOTEBOOK)
+        lines.append(f"{where} the {counted(state.done, 'finished value')}.")
+        state.resume_hint = "\n".join(lines)
