@@ -165,7 +165,7 @@ class RaftCluster:
                 "others": [other for other in addresses if other != address],
                 "bind": bind,
                 "folder": str(folder / address.replace(":", "-")),
-                "password": TOKEN,
+                "token": TOKEN,
                 "state": "Tape",
                 **({"timing": FAST} if count > 1 else {}),
                 **settings,

@@ -16,6 +16,7 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from rustray._base.wire.security import Security
 from rustray._cluster.consensus import journal, snapshot
 from rustray._cluster.consensus.raft import Timing
 from rustray._cluster.consensus.replica import Replica
@@ -147,6 +148,7 @@ async def serve(settings: dict[str, Any]) -> None:
     timing = Timing(*settings.pop("timing")) if "timing" in settings else None
     try:
         replica = Replica(
+            security=Security(settings.pop("token")),
             state=make(),
             loop=loop,
             on_leader=lambda: report("leader"),

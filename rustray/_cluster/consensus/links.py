@@ -1,18 +1,17 @@
-"""Authenticated and encrypted TCP connections between heads. PySyncObj's poller serves them."""
+"""The TLS connections between heads. PySyncObj's poller serves them."""
 
 from __future__ import annotations
 
 import hmac
 import marshal
-import os
 import socket
+import ssl
 import struct
 from collections.abc import Callable
-from hashlib import sha256
 from typing import Protocol
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+from rustray._base.wire.security import TLS_NAME
+from rustray._cluster.consensus.tls import Contexts
 
 # PySyncObj's POLL_EVENT_TYPE.
 READ = 1
@@ -25,8 +24,8 @@ SILENCE_TIMEOUT_S = 3.0  # a peer that has sent nothing for this time is conside
 PING_S = 0.5  # a ping is sent after this time without another message
 BACKLOG_LIMIT = 64 << 20  # a peer with more unread bytes than this is considered lost
 
-_HANDSHAKE_BYTES = 128  # the maximum size of one read from an unauthenticated peer
 _READ_BYTES = 256 << 10
+_TLS_RECORD_BYTES = 16 << 10  # `ssl` returns at most one record for each call
 
 
 class Poller(Protocol):
@@ -133,7 +132,7 @@ class PeerConnection:
 
     def _read(self) -> None:
         try:
-            data = self._socket.recv(_READ_BYTES if self._link.established else _HANDSHAKE_BYTES)
+            data = self._socket.recv(_READ_BYTES)
         except (BlockingIOError, InterruptedError):
             return
         except OSError as error:
@@ -157,62 +156,88 @@ class PeerConnection:
                 self._on_message(self, message)
 
 
-# The protocol between two heads: both prove that they know the token, then they exchange encrypted frames.
-#
-#     dialer                                      listener
-#     MAGIC, nonce d (32 bytes)           ->
-#                                         <-      MAGIC, nonce l, HMAC(key, "listener" d l)
-#     HMAC(key, "dialer" d l)             ->
-#     frames                             <->      frames
-#
-# A frame consists of its length (4 bytes) and a ChaCha20-Poly1305 ciphertext of marshalled plain values. Each direction
-# has its own key, derived from the token and both nonces. The cipher's nonce is the number of the frame. So attackers
-# cannot read frames. If they create, change, repeat or drop frames, the receiver closes the connection.
-#
-# Data is decoded only after the handshake, and only from authenticated frames. Buffers are limited to `FRAME_BYTES`,
-# and to less than 200 bytes during the handshake.
+# The protocol between two heads is TLS 1.3, in which both show a certificate: see `tls`. It carries frames. A frame
+# consists of its length (4 bytes) and its data. The first frame of the dialer is the cluster's token, because several
+# clusters may use the same certificates. All other frames contain marshalled plain values, and the listener decodes
+# none of them before it has checked the token.
 
-MAGIC = b"RRAFT\0\0\1"
 FRAME_BYTES = 1 << 20
-_NONCE = 32
-_PROOF = sha256().digest_size
 _LENGTH = struct.Struct("<I")
-_COUNTER = struct.Struct("<4xQ")  # the 12 bytes of the cipher's nonce
 
 
 class LinkRefused(Exception):
-    """The peer does not know the token, or has sent invalid data."""
+    """The peer does not belong to the cluster, or has sent invalid data."""
 
 
 class SecureLink:
-    """One end of a connection without its socket. `outgoing` contains the bytes to send."""
+    """One end of a connection without its socket. `outgoing` contains the bytes to send.
 
-    def __init__(self, token: bytes, dials: bool) -> None:
-        self._key = hmac.digest(token, b"rustray raft link", sha256)
+    The link is `established` when the peer is authenticated.
+    """
+
+    def __init__(self, contexts: Contexts, token: str, dials: bool) -> None:
+        self._token = token.encode()
         self._dials = dials
-        self._nonce = os.urandom(_NONCE)
-        self._received = bytearray()
-        self._encryption: ChaCha20Poly1305 | None = None
-        self._decryption: ChaCha20Poly1305 | None = None
-        self._frames_sent = self._frames_received = 0
-        self._expected_proof = b""
+        self._from_peer = ssl.MemoryBIO()
+        self._to_peer = ssl.MemoryBIO()
+        self._has_handshake = False
+        self._received = bytearray()  # decrypted bytes that are not a whole frame yet
         self.established = False
-        self.outgoing = bytearray(MAGIC + self._nonce if dials else b"")
+        self.outgoing = bytearray()
+        if dials:
+            self._tls = contexts.dialer.wrap_bio(self._from_peer, self._to_peer, server_hostname=TLS_NAME)
+            self.receive(b"")  # the dialer begins the handshake
+        else:
+            self._tls = contexts.listener.wrap_bio(self._from_peer, self._to_peer, server_side=True)
 
     def send(self, message: object) -> None:
         """Encrypt a message of plain values and add it to `outgoing`. The link must be `established`."""
-        assert self._encryption is not None
-        data = self._encryption.encrypt(_COUNTER.pack(self._frames_sent), marshal.dumps(message, 4), None)  # type: ignore[arg-type]
-        self._frames_sent += 1
-        self.outgoing += _LENGTH.pack(len(data))
-        self.outgoing += data
+        assert self.established
+        self._send_frame(marshal.dumps(message, 4))  # type: ignore[arg-type]
 
     def receive(self, data: bytes) -> list[object]:
         """Process received bytes. Return all messages that are complete now. Raises LinkRefused."""
-        self._received += data
-        if not self.established and not self._continue_handshake():
-            return []
+        self._from_peer.write(data)
+        try:
+            self._decrypt()
+        except ssl.SSLWantReadError:
+            pass  # all bytes are processed
+        except ssl.SSLCertVerificationError as error:
+            raise LinkRefused(
+                f"the peer has a different token or other certificates ({error.verify_message})"
+            ) from None
+        except ssl.SSLError as error:
+            raise LinkRefused(f"TLS has failed ({error.reason})") from None
+        self.outgoing += self._to_peer.read()
         messages = []
+        for frame in self._take_frames():
+            if self.established:
+                messages.append(marshal.loads(frame))
+            elif hmac.compare_digest(frame, self._token):
+                self.established = True
+            else:
+                raise LinkRefused("the peer has a different token")
+        return messages
+
+    def _decrypt(self) -> None:
+        """Continue the handshake, and then fill `_received`. Raises SSLWantReadError when it needs more bytes."""
+        if not self._has_handshake:
+            self._tls.do_handshake()
+            self._has_handshake = True
+            if self._dials:
+                self._send_frame(self._token)
+                self.established = True
+        while data := self._tls.read(_TLS_RECORD_BYTES):
+            self._received += data
+        raise LinkRefused("the peer has ended its TLS session")
+
+    def _send_frame(self, data: bytes) -> None:
+        self._tls.write(_LENGTH.pack(len(data)) + data)
+        self.outgoing += self._to_peer.read()
+
+    def _take_frames(self) -> list[bytes]:
+        """Remove the whole frames from `_received`, and return their data."""
+        frames = []
         start = 0
         while len(self._received) - start >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(self._received, start)
@@ -221,51 +246,7 @@ class SecureLink:
             end = start + _LENGTH.size + length
             if end > len(self._received):
                 break
-            messages.append(self._decrypt(bytes(self._received[start + _LENGTH.size : end])))
+            frames.append(bytes(self._received[start + _LENGTH.size : end]))
             start = end
         del self._received[:start]
-        return messages
-
-    def _decrypt(self, data: bytes) -> object:
-        assert self._decryption is not None
-        try:
-            plain = self._decryption.decrypt(_COUNTER.pack(self._frames_received), data, None)
-        except InvalidTag:
-            raise LinkRefused("a frame was changed, repeated or dropped") from None
-        self._frames_received += 1
-        return marshal.loads(plain)
-
-    def _continue_handshake(self) -> bool:
-        """Process the next part of the handshake. Return whether it is complete."""
-        if not self._expected_proof:
-            if not MAGIC.startswith(self._received[: len(MAGIC)]):
-                raise LinkRefused("the peer is not a head of this version of RustRay")
-            # The dialer sends its proof only if the listener's proof is valid.
-            if len(self._received) < len(MAGIC) + _NONCE + (_PROOF if self._dials else 0):
-                return False
-            self._take(len(MAGIC))
-            self._derive_keys(self._take(_NONCE))
-        if len(self._received) < _PROOF:
-            return False
-        if not hmac.compare_digest(self._take(_PROOF), self._expected_proof):
-            raise LinkRefused("the peer has a different token")
-        self.established = True
-        return True
-
-    def _derive_keys(self, nonce: bytes) -> None:
-        """Derive the keys and proofs from both nonces, and add the proof of this head to `outgoing`."""
-        nonces = self._nonce + nonce if self._dials else nonce + self._nonce
-        derived = {
-            label: hmac.digest(self._key, label + nonces, sha256)
-            for label in (b"dialer", b"listener", b"to listener", b"to dialer")
-        }
-        own, other = (b"dialer", b"listener") if self._dials else (b"listener", b"dialer")
-        self._encryption = ChaCha20Poly1305(derived[b"to " + other])
-        self._decryption = ChaCha20Poly1305(derived[b"to " + own])
-        self._expected_proof = derived[other]
-        self.outgoing += derived[own] if self._dials else MAGIC + self._nonce + derived[own]
-
-    def _take(self, count: int) -> bytes:
-        taken = bytes(self._received[:count])
-        del self._received[:count]
-        return taken
+        return frames

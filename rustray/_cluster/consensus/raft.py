@@ -20,6 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray._base.model.rows import HeadRow
+from rustray._base.wire.security import Security
 from rustray._cluster.consensus.journal import STORE, STORE_REST, JournalFull, common_space, should_step_down
 from rustray._cluster.consensus.links import READ
 from rustray._cluster.consensus.pysyncobj import Raft, SyncObjConf
@@ -88,7 +89,7 @@ class RaftThread:
     def __init__(
         self,
         folder: HeadFolder,
-        token: bytes,
+        security: Security,
         bind: str,
         timing: Timing,
         compact_entries: int,
@@ -142,7 +143,7 @@ class RaftThread:
                 others=others,
                 membership=self._membership,
                 journal=self._journal,
-                token=token,
+                security=security,
                 bind=bind,
                 on_broadcast=on_broadcast,
             )

@@ -23,7 +23,7 @@ from typing import ClassVar, NamedTuple, Protocol, Self
 from rustray._base.errors import OptionError
 from rustray._base.model.rows import HeadRow
 from rustray._base.wire import disk_format
-from rustray._base.wire.security import join_address, split_address
+from rustray._base.wire.security import Security, join_address, split_address
 from rustray._cluster.consensus.journal import SEGMENT_BYTES, STORE
 from rustray._cluster.consensus.raft import (
     COMPACT_ENTRIES,
@@ -86,8 +86,8 @@ class Replica:
         The addresses of the other heads. There are 0, 2 or 4, and they never change.
     folder
         The folder for the state of this head. It is created if necessary.
-    password
-        The cluster's token. Heads use it to authenticate each other and to encrypt their messages.
+    security
+        The cluster's token and certificates, with which heads authenticate each other.
     state
         The initial state. A snapshot replaces the attribute `state` by a new object of the same class.
     on_leader
@@ -109,7 +109,7 @@ class Replica:
         address: str,
         others: list[str],
         folder: Path | str,
-        password: str | bytes,
+        security: Security,
         state: ReplicatedState,
         loop: asyncio.AbstractEventLoop,
         on_leader: Callable[[], None],
@@ -126,7 +126,7 @@ class Replica:
             raise OptionError(
                 f"A cluster has 1, 3 or 5 heads with different addresses, not {[address, *others]}."
             )
-        if others and not password:
+        if others and not security.token:
             raise OptionError("Several heads need a token to authenticate each other.")
         self.address = address
         self.state: ReplicatedState = state
@@ -150,7 +150,7 @@ class Replica:
                 self.on_snapshot(self._folder.snapshot.state)
             self._thread = RaftThread(
                 self._folder,
-                token=password.encode() if isinstance(password, str) else password,
+                security=security,
                 bind=bind or address,
                 timing=timing or (SEVERAL_HEADS if others else SINGLE_HEAD),
                 compact_entries=compact_entries,

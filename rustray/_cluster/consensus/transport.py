@@ -2,7 +2,7 @@
 
 It replaces PySyncObj's own transport, which unpickles data from unauthenticated peers. It adds:
 
-- Peers prove that they know the token, and all messages are encrypted: see `links`.
+- Peers are authenticated, and all messages are encrypted with TLS: see `links`.
 - A head that has lost its disk takes part only when that is safe: see `membership`.
 - `sanitize_append` and the functions below it correct messages before PySyncObj receives or sends them.
 - Entries are on disk before a head acknowledges them.
@@ -23,11 +23,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from rustray._base.errors import ClusterStartError
-from rustray._base.wire.security import split_address
+from rustray._base.wire.security import Security, split_address
 from rustray._cluster.consensus.journal import VOTES, Disk, Entry, Journal, index_of, term_of
 from rustray._cluster.consensus.links import ERROR, READ, REFUSED, PeerConnection, SecureLink
 from rustray._cluster.consensus.membership import BLANK, Hello, HelloRefused, Membership
 from rustray._cluster.consensus.pysyncobj import Raft, TCPNode, Transport
+from rustray._cluster.consensus.tls import Contexts, create_contexts
 
 RETRY_DIAL_S = 0.2
 PAUSE_S = 1.0
@@ -56,6 +57,16 @@ class _Peer:
     disk: Disk | None = None  # from the last answer
 
 
+def _create_contexts(security: Security) -> Contexts:
+    try:
+        return create_contexts(security)
+    except (OSError, ValueError) as error:
+        raise ClusterStartError(
+            f"The head cannot prepare TLS for its connections to other heads: {error}. Check that the temporary "
+            "folder is writable, and that a TLS folder was created with 'rustray certs DIR'."
+        ) from error
+
+
 class RaftTransport(Transport):  # type: ignore[misc]
     """The connections to the other heads. A single head does not listen.
 
@@ -69,7 +80,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         others: Iterable[TCPNode],
         membership: Membership,
         journal: Journal,
-        token: bytes,
+        security: Security,
         bind: str,
         on_broadcast: Callable[[bytes], None],
     ) -> None:
@@ -78,7 +89,8 @@ class RaftTransport(Transport):  # type: ignore[misc]
         self._peers = {node.address: _Peer(node) for node in others}
         self._membership = membership
         self._journal = journal
-        self._token = token
+        self._token = security.token
+        self._contexts = _create_contexts(security) if self._peers else None
         self._take_broadcast = on_broadcast
         self._now = 0.0
         self._unauthenticated: set[PeerConnection] = set()
@@ -133,7 +145,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         sock.setblocking(False)  # noqa: FBT003
         error = sock.connect_ex(place)
         if error in (0, errno.EINPROGRESS):  # the poller reports when it is connected
-            self._add(sock, SecureLink(self._token, dials=True), address)
+            self._add(sock, address)
         else:
             sock.close()
             self._log_problem(address, os.strerror(error))
@@ -148,9 +160,12 @@ class RaftTransport(Transport):  # type: ignore[misc]
         if len(self._unauthenticated) >= MAX_UNAUTHENTICATED:
             oldest = min(self._unauthenticated, key=lambda connection: connection.started)
             oldest.close("too many unauthenticated connections")
-        self._add(sock, SecureLink(self._token, dials=False), "")
+        self._add(sock, peer="")
 
-    def _add(self, sock: socket.socket, link: SecureLink, peer: str) -> None:
+    def _add(self, sock: socket.socket, peer: str) -> None:
+        """Start the handshake on a new socket. `peer` is the address that this head has dialed, or ""."""
+        assert self._contexts is not None
+        link = SecureLink(self._contexts, self._token, dials=bool(peer))
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection = PeerConnection(
             poller=self._raft.poller,

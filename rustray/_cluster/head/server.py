@@ -89,7 +89,7 @@ class HeadProcess(Daemon[HeadSettings]):
             address=raft_address(self._address),
             others=others,
             folder=self._storage,
-            password=security.token,
+            security=security,
             state=ClusterState(),
             loop=self.loop,
             on_leader=self._on_leader,

@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from rustray._cluster.consensus import links, replica
+from rustray._base.wire.security import Security
+from rustray._cluster.consensus import links, replica, tls
 from rustray._cluster.consensus.replica import Replica
 from rustray.errors import ClusterStartError, OptionError
 from tests.support.raft_cluster import free_addresses
@@ -30,7 +31,15 @@ def run(test: Awaitable[None]) -> None:
 async def alone(folder: Path, **settings: Any) -> AsyncIterator[Replica]:
     leads = asyncio.Event()
     replica = Replica(
-        "127.0.0.1:1", [], folder, "", Tape(), asyncio.get_running_loop(), leads.set, leads.clear, **settings
+        "127.0.0.1:1",
+        [],
+        folder,
+        Security(""),
+        Tape(),
+        asyncio.get_running_loop(),
+        leads.set,
+        leads.clear,
+        **settings,
     )
     try:
         await leads.wait()
@@ -174,9 +183,9 @@ def test_the_number_of_heads(tmp_path: Path) -> None:
         loop = asyncio.get_running_loop()
         for others in (["b:1"], ["b:1", "b:1"], ["a:1", "b:1"], ["b:1", "c:1", "d:1"]):
             with pytest.raises(OptionError, match="1, 3 or 5"):
-                Replica("a:1", others, tmp_path, "token", Tape(), loop, lambda: None, lambda: None)
+                Replica("a:1", others, tmp_path, Security("token"), Tape(), loop, lambda: None, lambda: None)
         with pytest.raises(OptionError, match="token"):
-            Replica("a:1", ["b:1", "c:1"], tmp_path, "", Tape(), loop, lambda: None, lambda: None)
+            Replica("a:1", ["b:1", "c:1"], tmp_path, Security(""), Tape(), loop, lambda: None, lambda: None)
 
     run(test())
 
@@ -214,17 +223,26 @@ def test_unauthenticated_connections_are_closed(tmp_path: Path) -> None:
         one, two, three = free_addresses(3)
         loop = asyncio.get_running_loop()
         replica = Replica(
-            one, [two, three], tmp_path / "one", "token", Tape(), loop, lambda: None, lambda: None
+            one, [two, three], tmp_path / "one", Security("token"), Tape(), loop, lambda: None, lambda: None
         )
         try:
             host, port = one.split(":")
             with pytest.raises(ClusterStartError):
-                Replica(one, [two, three], tmp_path / "1", "token", Tape(), loop, lambda: None, lambda: None)
+                Replica(
+                    one,
+                    [two, three],
+                    tmp_path / "1",
+                    Security("token"),
+                    Tape(),
+                    loop,
+                    lambda: None,
+                    lambda: None,
+                )
             data = pickle.dumps(Bomb(tmp_path / "exploded"))
             for hello in (
                 data,
                 len(data).to_bytes(4, "little") + data,
-                links.SecureLink(b"x", dials=True).outgoing,
+                links.SecureLink(tls.create_contexts(Security("other")), "other", dials=True).outgoing,
             ):
                 reader, writer = await asyncio.open_connection(host, int(port))
                 writer.write(bytes(hello) + bytes(200))

@@ -1,14 +1,46 @@
-"""Links between heads: no data is decoded before the peer has proved the token, and changed frames are refused."""
+"""Links between heads: no data is decoded before the peer is authenticated, and changed data is refused."""
 
 from __future__ import annotations
 
 import marshal
 import random
+import ssl
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
-from rustray._cluster.consensus import links
-from rustray._cluster.consensus.links import FRAME_BYTES, MAGIC, LinkRefused, SecureLink
+from rustray._base.wire.security import Security
+from rustray._cluster.consensus import links, tls
+from rustray._cluster.consensus.links import FRAME_BYTES, LinkRefused, SecureLink
+from rustray._cluster.deploy import certificates
+
+WITHOUT_FOLDER = Security("the token of the cluster")
+
+
+def with_folder(folder: Path) -> Security:
+    certificates.make(str(folder), [])
+    return Security.load(WITHOUT_FOLDER.token, str(folder))
+
+
+@pytest.fixture(params=["own certificate", "TLS folder"])
+def security(request: pytest.FixtureRequest, tmp_path: Path) -> Security:
+    if request.param == "TLS folder":
+        return with_folder(tmp_path / "tls")
+    return WITHOUT_FOLDER
+
+
+@pytest.fixture
+def no_decoding(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Marshal:
+        dumps = staticmethod(marshal.dumps)
+        loads = staticmethod(lambda data: pytest.fail("data was decoded"))
+
+    monkeypatch.setattr(links, "marshal", Marshal)
+
+
+def link(security: Security, dials: bool) -> SecureLink:
+    return SecureLink(tls.create_contexts(security), security.token, dials=dials)
 
 
 def flow(source: SecureLink, target: SecureLink, chunk: int = 1 << 20) -> list[object]:
@@ -21,92 +53,86 @@ def flow(source: SecureLink, target: SecureLink, chunk: int = 1 << 20) -> list[o
     return messages
 
 
-def established(token: bytes = b"token") -> tuple[SecureLink, SecureLink]:
-    dialer, listener = SecureLink(token, dials=True), SecureLink(token, dials=False)
-    flow(dialer, listener)
-    flow(listener, dialer)
-    flow(dialer, listener)
-    assert dialer.established and listener.established
+def greet(dialer: SecureLink, listener: SecureLink, chunk: int = 1 << 20) -> None:
+    """Connect as heads do: the dialer sends its first message together with the end of the handshake."""
+    flow(dialer, listener, chunk)
+    flow(listener, dialer, chunk)
+    assert not listener.established
+    dialer.send("hello")
+    assert flow(dialer, listener, chunk) == ["hello"]
+    assert listener.established
+
+
+def established() -> tuple[SecureLink, SecureLink]:
+    dialer, listener = link(WITHOUT_FOLDER, dials=True), link(WITHOUT_FOLDER, dials=False)
+    greet(dialer, listener)
     return dialer, listener
 
 
-@pytest.mark.parametrize("chunk", [1, 7, 1 << 20])
-def test_messages_in_both_directions(chunk: int) -> None:
-    dialer, listener = SecureLink(b"token", dials=True), SecureLink(b"token", dials=False)
-    flow(dialer, listener, chunk)
-    flow(listener, dialer, chunk)
-    dialer.send({"type": "hello"})
-    assert flow(dialer, listener, chunk) == [{"type": "hello"}]
-    listener.send([1, b"two", (None, 3.5)])
-    listener.send("more")
-    assert flow(listener, dialer, chunk) == [[1, b"two", (None, 3.5)], "more"]
+@pytest.mark.parametrize("chunk", [7, 1 << 20])
+def test_messages_in_both_directions(security: Security, chunk: int) -> None:
+    dialer, listener = link(security, dials=True), link(security, dials=False)
+    greet(dialer, listener, chunk)
+    messages = [[1, b"two", (None, 3.5)], bytes(40_000), "more"]
+    for message in messages:
+        listener.send(message)
+    assert flow(listener, dialer, chunk) == messages
 
 
-def test_both_sides_refuse_another_token() -> None:
-    dialer, listener = SecureLink(b"token", dials=True), SecureLink(b"other", dials=False)
-    flow(dialer, listener)
+@pytest.mark.usefixtures("no_decoding")
+def test_another_token_is_refused(security: Security) -> None:
+    stranger = replace(security, token="the token of another cluster")
     with pytest.raises(LinkRefused, match="different token"):
-        flow(listener, dialer)
-    forged = SecureLink(b"wrong", dials=True)
-    listener = SecureLink(b"token", dials=False)
-    flow(forged, listener)
-    forged.outgoing.clear()
-    with pytest.raises(LinkRefused, match="different token"):
-        listener.receive(bytes(32))
+        greet(link(stranger, dials=True), link(security, dials=False))
 
 
-def test_a_reflected_proof_is_refused() -> None:
-    dialer, listener = SecureLink(b"token", dials=True), SecureLink(b"token", dials=False)
-    flow(dialer, listener)
-    reply = bytes(listener.outgoing)
+@pytest.mark.usefixtures("no_decoding")
+def test_a_listener_with_other_certificates_does_not_get_the_token(
+    security: Security, tmp_path: Path
+) -> None:
+    dialer, stranger = link(security, dials=True), link(with_folder(tmp_path / "other"), dials=False)
+    flow(dialer, stranger)
+    with pytest.raises(LinkRefused, match="other certificates"):
+        flow(stranger, dialer)
+    assert not dialer.established and not dialer.outgoing
+
+
+@pytest.mark.usefixtures("no_decoding")
+@pytest.mark.parametrize("has_certificate", [True, False])
+def test_the_token_is_not_enough_without_the_certificate(tmp_path: Path, has_certificate: bool) -> None:
+    security = with_folder(tmp_path / "tls")
+    contexts = tls.create_contexts(WITHOUT_FOLDER)
+    if not has_certificate:
+        contexts = replace(contexts, dialer=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    contexts.dialer.load_verify_locations(cadata=security.ca.decode())
     with pytest.raises(LinkRefused):
-        listener.receive(reply[-32:])
+        greet(SecureLink(contexts, security.token, dials=True), link(security, dials=False))
 
 
-def test_unauthenticated_data_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(links.marshal, "loads", lambda data: pytest.fail("decoded"))
-    rng = random.Random(5)
-    for data in (b"GET / HTTP/1.1\r\n\r\n", rng.randbytes(500), MAGIC + rng.randbytes(500), bytes(100)):
+@pytest.mark.usefixtures("no_decoding")
+@pytest.mark.parametrize("dials", [True, False])
+def test_other_protocols_are_refused(dials: bool) -> None:
+    for data in (b"GET / HTTP/1.1\r\n\r\n", random.Random(5).randbytes(500), bytes(100)):
         with pytest.raises(LinkRefused):
-            SecureLink(b"token", dials=False).receive(data)
-        with pytest.raises(LinkRefused):
-            SecureLink(b"token", dials=True).receive(data)
+            link(WITHOUT_FOLDER, dials).receive(data)
 
 
-def test_changed_repeated_and_missing_frames_are_refused() -> None:
-    for spoil in (
-        lambda one, two: one[:-1] + bytes([one[-1] ^ 1]),
-        lambda one, two: one + one,
-        lambda one, two: two,
-        lambda one, two: two + one,
-    ):
-        dialer, listener = established()
-        dialer.send("one")
-        one = bytes(dialer.outgoing)
-        dialer.outgoing.clear()
-        dialer.send("two")
-        with pytest.raises(LinkRefused, match="changed"):
-            listener.receive(spoil(one, bytes(dialer.outgoing)))
-
-
-def test_reflected_frames_are_refused() -> None:
-    dialer, _listener = established()
-    dialer.send("one")
-    with pytest.raises(LinkRefused):
-        dialer.receive(bytes(dialer.outgoing))
+def test_messages_are_encrypted_and_changes_are_refused() -> None:
+    dialer, listener = established()
+    dialer.send("a secret")
+    data = bytes(dialer.outgoing)
+    assert b"a secret" not in data
+    with pytest.raises(LinkRefused, match="TLS has failed"):
+        listener.receive(data[:-1] + bytes([data[-1] ^ 1]))
 
 
 def test_a_frame_has_a_limit() -> None:
-    _dialer, listener = established()
+    dialer, listener = established()
+    dialer.send(bytes(FRAME_BYTES))
     with pytest.raises(LinkRefused, match="a frame has"):
-        listener.receive((FRAME_BYTES + 1).to_bytes(4, "little"))
+        flow(dialer, listener)
 
 
-def test_each_link_has_its_own_keys() -> None:
-    frames = []
-    for _ in range(2):
-        dialer, _listener = established()
-        dialer.send("the same")
-        frames.append(bytes(dialer.outgoing))
-    assert frames[0] != frames[1]
-    assert marshal.dumps("the same", 4) not in frames[0]
+def test_the_own_certificate_never_expires() -> None:
+    dialer, _listener = established()
+    assert dialer._tls.getpeercert()["notAfter"] == "Dec 31 23:59:59 9999 GMT"
