@@ -75,8 +75,8 @@ def preload() -> Callable[..., bytes]:
     return dumps
 
 
-def serialize(value: object, name: str = "value") -> Packed:
-    """Pickle `value`.
+def serialize(value: object, name: str = "value", dumps: Callable[..., bytes] | None = None) -> Packed:
+    """Pickle `value`. `dumps` replaces `pickler.dumps` for the values that need it.
 
     Raises SerializationError with the path to the part that cannot be pickled. `name` describes the value in this
     error, such as "argument 'config' of f()".
@@ -92,7 +92,7 @@ def serialize(value: object, name: str = "value") -> Packed:
     if is_bare_array(value, kind) and kind not in reducers and is_common(value):
         data = _dumps(CommonArray(value), 5, buffer_callback=buffers.append)
         return _new(Packed, (data, [buffer.raw() for buffer in buffers], ()))
-    return serialize_with(_by_value_dumps or preload(), value, name)
+    return serialize_with(dumps or _by_value_dumps or preload(), value, name)
 
 
 def serialize_with(dumps: Callable[..., bytes], value: object, name: str, has_buffers: bool = True) -> Packed:

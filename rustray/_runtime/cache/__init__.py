@@ -14,11 +14,11 @@ tests/unit/runtime/cache/test_rules.py has the tests of these rules.
 - Files, in a worker: `events` go to the `element_files` of the running element. The `observer` reports their `stamps`.
   `holders` finds the files that stay in memory, and `loading` has the files of `per_worker`.
   `imported` has the local modules of the worker.
-- Files, in the driver: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
+- Files, in the owner: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
   `listings`. `verdicts` later compares all of them with the present state.
 - On disk: `manifests`, and the command in `results`.
 
-`maps/driver/reuse.py`, `maps/driver/saving.py` and `maps/history/` put these together.
+`maps/driver/reuse.py` and `maps/history/` put these together.
 """
 
 import time

@@ -28,6 +28,8 @@ MAPPED = "\nmapped"
 """The end of the part for the mapped function."""
 SOURCES = "the module ", "the package "
 """The beginnings of the parts for the source of local modules."""
+GENERATOR = "the random generator in "
+"""The beginning of the part for the seed of a generator."""
 MAX_TITLES = 8
 _WAS_IGNORED = "\nwas ignored"
 _IN = "\nmember of "

@@ -98,6 +98,8 @@ class Key(Struct, frozen=True, gc=False):
         See `ValueHasher`.
     doubt
         The reason why the cache cannot have its result, or "".
+    cache_name
+        If `name` is only the hash of a pickle, the hash of the content. Equal values may have different pickles.
     """
 
     name: Any
@@ -105,6 +107,7 @@ class Key(Struct, frozen=True, gc=False):
     strings: Collection[str] = ()
     identities: Mapping[bytes, bytes] | None = None
     doubt: str = ""
+    cache_name: Any = None
 
 
 class Fingerprint:
@@ -130,6 +133,7 @@ class Fingerprint:
     def __init__(self, subject: Subject, options: TaskOptions, streams: Mapping[int, object]) -> None:
         self.ignore = subject.ignore
         self._declared = subject.depends_on
+        self._is_for_cache = options.cache
         # An ignored variable leads to further parts, such as its class. So for the cache, it is not even visited.
         skipped = NOTHING
         if options.cache:
@@ -163,9 +167,19 @@ class Fingerprint:
         )
         return compare_variables(saved, self.variables, self.ignore)
 
-    def key(self, value: Any) -> Key:
-        """Describe an input. The paths from `depends_on` replace its strings."""
-        key = self.key_of_value(value)
+    def key(self, value: Any, of_pickle: Key | None = None) -> Key:
+        """Describe an input. The paths from `depends_on` replace its strings.
+
+        `of_pickle` is a key from `InputPickler`. It is enough for resume, which tolerates a rare miss.
+        """
+        if of_pickle is None:
+            key = self.key_of_value(value)
+        elif self._is_for_cache:
+            # A run has the same names with and without the cache, so that each can resume the other.
+            key = self.key_of_value(value)
+            key = replace(key, name=of_pickle.name, cache_name=key.name)
+        else:
+            key = of_pickle
         if self._declared is None:
             return key
         paths = self._declared.paths_of(value)

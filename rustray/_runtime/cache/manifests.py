@@ -13,7 +13,7 @@ from rustray._base.errors import RustRayError
 from rustray._runtime.cache.run_files import Look, RunFiles, present_state
 from rustray._runtime.cache.stamps import Folder
 from rustray._runtime.cache.verdicts import SAME, Evidence, Judge, Manifest, Present, State, Verdict
-from rustray._storage.durable.results import CacheEntry, ResultTable, size_limit
+from rustray._storage.durable.results import CacheEntry, ResultTable
 
 NAME = "(lists of files)"
 """The name of all manifests in the table. `rustray cache` hides it."""
@@ -27,18 +27,29 @@ class Continued(NamedTuple):
     folders: set[Folder]
 
 
-class Manifests:
-    """The manifests that one map reads and writes. The methods raise DurableStoreError.
+def load(table: ResultTable, keys: Collection[bytes]) -> dict[bytes, Manifest]:
+    """Return the manifests that the cache has for these keys. Raises DurableStoreError."""
+    return {key: pickle.loads(entry.data) for key, entry in table.load(_DIGEST, list(keys)).items()}
 
-    Without a `store`, they are only in memory. A saved run has its manifests in its own folder.
+
+def save(table: ResultTable, manifests: Mapping[bytes, Manifest], limit: int) -> None:
+    """Put manifests into the cache, which may have `limit` bytes. Raises DurableStoreError."""
+    entries = [CacheEntry(key, pickle.dumps(manifest, 5), seconds=0.0) for key, manifest in manifests.items()]
+    if entries:
+        table.save(NAME, _DIGEST, {}, entries, limit)
+
+
+class Manifests:
+    """The manifests of one map in memory. The driver judges saved values with them, and the owner updates them.
+
+    `source` loads the manifests that `add` has not given. Its errors pass through `verdicts`.
     """
 
-    def __init__(self, store: str | None) -> None:
-        self._table: ResultTable | None = None
-        if store is not None:
-            self._table = ResultTable(store)
+    def __init__(self, source: Callable[[Collection[bytes]], Mapping[bytes, Manifest]] | None = None) -> None:
+        self._source = source
         self._judges: dict[bytes, Judge] = {}
         self._stored: dict[bytes, Manifest] = defaultdict(Manifest)
+        self._changed: dict[bytes, Manifest] = {}
         self.continued: dict[bytes, Continued] = {}
 
     def add(self, manifests: Mapping[bytes, Manifest]) -> None:
@@ -88,19 +99,23 @@ class Manifests:
         return verdicts
 
     def _load(self, keys: Collection[bytes]) -> dict[bytes, Manifest]:
-        if keys and self._table is not None:
-            for key, entry in self._table.load(_DIGEST, list(filter(None, keys))).items():
-                self._stored[key] = pickle.loads(entry.data)
+        if self._source is not None and (wanted := list(filter(None, keys))):
+            self._stored.update(self._source(wanted))
         return {key: self._stored[key] for key in keys}
 
-    def save(self, run: RunFiles) -> None:
-        """Save the manifest of this run. Its writes are not changes for the earlier values that it has used either."""
+    def update(self, run: RunFiles) -> None:
+        """Take the manifest of this run. Its writes are not changes for the earlier values that it has used either."""
         self._write(run.key, run.manifest)
         for key, (manifest, folders) in self.continued.items():
             self._write(key, run.carried_over(manifest, folders))
 
     def _write(self, key: bytes, manifest: Manifest) -> None:
-        if self._table is not None and manifest != self._stored[key]:
-            entry = CacheEntry(key, pickle.dumps(manifest, 5), seconds=0.0)
-            self._table.save(NAME, _DIGEST, {}, [entry], size_limit().total)
-        self._stored[key] = manifest
+        if manifest != self._stored[key]:
+            self._stored[key] = manifest
+            self._changed[key] = manifest
+
+    def take_changed(self) -> dict[bytes, Manifest]:
+        """Return the manifests that `update` has changed since the last call."""
+        changed = self._changed
+        self._changed = {}
+        return changed

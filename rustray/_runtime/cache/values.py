@@ -44,8 +44,8 @@ from rustray._runtime.client.session import Session, current_or_none
 
 _MARSHALLED = ATOMS - {range}  # marshal cannot write a range
 _MARSHAL = 2  # later formats depend on reference counts
-_FEW_STRINGS = 20
-_MAX_PATH = 4096
+FEW_STRINGS = 20
+MAX_PATH = 4096
 _MAX_DEPTH = 30
 """A deeper object waits in a queue. So a long chain of linked objects does not overflow the stack."""
 MAX_MEMBERS = 500
@@ -53,7 +53,7 @@ _MEMBER_NAME = re.compile(r"[\w-]{1,80}")
 _RECORDS = frozenset(
     {"argparse.Namespace", "collections.OrderedDict", "collections.defaultdict", "types.SimpleNamespace"}
 )
-_DATA = "numpy.", "pandas.", "polars.", "pyarrow.", "scipy.sparse.", "torch.Tensor", "xarray."
+DATA_CLASSES = "numpy.", "pandas.", "polars.", "pyarrow.", "scipy.sparse.", "torch.Tensor", "xarray."
 """The inside of these classes is the user's data. After a change in it, resume computes without asking."""
 _WITHOUT_STATE = frozenset(
     {
@@ -260,7 +260,7 @@ class ValueHasher(ABC):
                 self._add(item)
 
     def _note_strings(self, items: Sequence[object], are_keys: bool) -> None:
-        is_few = len(items) <= _FEW_STRINGS
+        is_few = len(items) <= FEW_STRINGS
         for item in items:
             # A plain word as a key names an attribute or a column.
             if type(item) is not str or (are_keys and item.isidentifier()):
@@ -362,7 +362,7 @@ class ValueHasher(ABC):
         return self.identities[identity]
 
     def _note_string(self, string: str) -> None:
-        if len(string) <= _MAX_PATH:
+        if len(string) <= MAX_PATH:
             self.strings.add(string)
 
 
@@ -401,7 +401,7 @@ def _is_opaque_name(name: str) -> bool:
     top = name.partition(".")[0]
     if top == "rustray":  # a new cluster has new refs for the same values
         return name.endswith((".ObjectRef", ".ActorHandle"))
-    return not (name.startswith(_DATA) or top in sys.stdlib_module_names or modules.is_own(top))
+    return not (name.startswith(DATA_CLASSES) or top in sys.stdlib_module_names or modules.is_own(top))
 
 
 def _stable_state(value: Any, name: str) -> tuple[object, ...] | None:

@@ -8,6 +8,7 @@ import dataclasses
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from enum import Enum, auto
 from typing import NamedTuple
 
 from rustray._base.wire.messages.tasks import Notice
@@ -71,6 +72,48 @@ class EndedMap:
         self.state = Report(self.state.status)
 
 
+class Delivery(Enum):
+    """Who has the results of a cell or a map, and who may still need them."""
+
+    AWAITED = auto()  # its kernel waits for them
+    RECEIVED = auto()  # its kernel has the end, and is loading them
+    UNCLAIMED = auto()  # they are for a background cell or a later kernel, and no kernel has them yet
+    HELD = auto()  # a kernel has them, but they stay for a later kernel
+    ON_DISK = auto()  # the same, but they have left the memory
+    ATTACHED = auto()  # a later kernel has found the ended cell, and is loading them
+    SEEN = auto()  # that kernel has them, so they need not be saved
+    RELEASED = auto()  # no kernel needs them, and they are dropped
+
+
+class Handover(Enum):
+    """An event that changes the `Delivery`."""
+
+    TAKE_OVER = auto()  # a later kernel follows a cell whose results it does not get at once
+    ATTACH = auto()  # a later kernel gets the results of an ended cell
+    RECEIVE = auto()  # a kernel has the end
+    TRIM = auto()  # the memory is needed for newer results
+    RELEASE = auto()  # a kernel has loaded the results, or a newer run has replaced them
+
+
+TRANSITIONS = {
+    Handover.TAKE_OVER: {Delivery.AWAITED: Delivery.UNCLAIMED, Delivery.RECEIVED: Delivery.HELD},
+    Handover.ATTACH: {
+        Delivery.AWAITED: Delivery.ATTACHED,
+        Delivery.UNCLAIMED: Delivery.ATTACHED,
+        Delivery.RECEIVED: Delivery.SEEN,
+        Delivery.HELD: Delivery.SEEN,
+    },
+    Handover.RECEIVE: {
+        Delivery.AWAITED: Delivery.RECEIVED,
+        Delivery.UNCLAIMED: Delivery.HELD,
+        Delivery.ATTACHED: Delivery.SEEN,
+    },
+    Handover.TRIM: {Delivery.HELD: Delivery.ON_DISK, Delivery.SEEN: Delivery.RELEASED},
+    Handover.RELEASE: dict.fromkeys(Delivery, Delivery.RELEASED),
+}
+"""The next state for each event. Other states stay, because several kernels may report an event, also late."""
+
+
 class Record:
     """A cell or a map that is running or has ended, with its output.
 
@@ -82,10 +125,8 @@ class Record:
         Stops a cell with `--timeout`. After its end, it saves the results that no kernel takes.
     number
         The number of the task of a cell without `--map`, once a kernel has its refs.
-    is_received
-        Whether a kernel has got its end. is_seen: whether a later kernel has attached it after its end.
-    is_background
-        Whether its results wait for a later kernel, although its own kernel has received them.
+    delivery
+        Only `advance` changes it, once the cell has started.
     reader
         The channel of the kernel that has the last report, and may be loading the values.
     """
@@ -95,10 +136,7 @@ class Record:
     def __init__(self, id: str, loop: asyncio.AbstractEventLoop) -> None:
         self.id = id
         self.number: int | None = None
-        self.has_results = True
-        self.is_seen = False
-        self.is_received = False
-        self.is_background = False
+        self.delivery = Delivery.AWAITED
         self.reader: object = None
         self.timer: asyncio.TimerHandle | None = None
         self.ended = asyncio.Event()
@@ -124,9 +162,28 @@ class Record:
             has_results=self.has_results,
         )
 
-    def drop_results(self) -> None:
-        self.has_results = False
-        self.job.drop_results()
+    def advance(self, event: Handover) -> None:
+        """Follow `TRANSITIONS`, and free what the new state does not need."""
+        self.delivery = TRANSITIONS[event].get(self.delivery, self.delivery)
+        if self.delivery in (Delivery.SEEN, Delivery.RELEASED):
+            self._release()
+        if not self.has_results:
+            self.job.drop_results()
+
+    @property
+    def has_results(self) -> bool:
+        """Whether its results are still in memory."""
+        return self.delivery not in (Delivery.ON_DISK, Delivery.RELEASED)
+
+    @property
+    def is_received(self) -> bool:
+        """Whether a kernel has got its end."""
+        return self.delivery not in (Delivery.AWAITED, Delivery.UNCLAIMED, Delivery.ATTACHED)
+
+    @property
+    def needs_saving(self) -> bool:
+        """Whether a later kernel may need the results that are in memory."""
+        return self.has_results and self.delivery not in (Delivery.ATTACHED, Delivery.SEEN)
 
     @property
     def size(self) -> int:
@@ -136,11 +193,11 @@ class Record:
     def keep_on_disk(self) -> bool:
         """Save the results for a later kernel, and return whether that has worked. This blocks."""
         job = self.job
-        if isinstance(job, EndedMap) or self.is_seen or not self.has_results:
+        if isinstance(job, EndedMap) or not self.needs_saving:
             return True
         return job.saver.keep(job.labels, job.pieces, job.refs, self.log())
 
-    def release(self) -> None:
+    def _release(self) -> None:
         """No later kernel needs its results from the disk."""
         if not isinstance(self.job, EndedMap):
             self.job.saver.release()
@@ -211,7 +268,7 @@ class RestoredRecord(Record):
         self.ended_at = stored.run.started + (stored.run.seconds or 0.0)
         self.ended.set()
 
-    def release(self) -> None:
+    def _release(self) -> None:
         with contextlib.suppress(OSError):
             self._folder.mark(RECEIVED)
             self._folder.mark(RELEASED)

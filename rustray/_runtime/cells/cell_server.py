@@ -31,7 +31,14 @@ from rustray._base.wire.messages.queries import GetIdleState
 from rustray._base.wire.messages.tasks import Printed
 from rustray._pickling.serialization import Packed
 from rustray._runtime.api.progress import RunTimeQuery
-from rustray._runtime.cells.cell_records import CellState, EndedMap, Record, RestoredRecord
+from rustray._runtime.cells.cell_records import (
+    CellState,
+    Delivery,
+    EndedMap,
+    Handover,
+    Record,
+    RestoredRecord,
+)
 from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS
 from rustray._runtime.client import clock
 from rustray._runtime.client.cancellation import Stopped
@@ -42,7 +49,6 @@ from rustray._runtime.console.wait_warnings import WaitWarnings
 from rustray._runtime.maps.history.loading import load_run
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.job.shell import MapJob
-from rustray._runtime.maps.job.tracker import Conclusion
 from rustray._runtime.maps.records import (
     Chunk,
     Item,
@@ -54,6 +60,7 @@ from rustray._runtime.maps.records import (
     decode,
     refs_in,
 )
+from rustray._runtime.maps.tracker import Conclusion
 from rustray._runtime.worker.channel import Channel, running
 from rustray._runtime.workspaces.job import RanksJob, item_or_ref
 from rustray._storage.durable.runs import RunStore, StoredRun
@@ -73,6 +80,8 @@ MAX_REFUSED = 1000
 """Maximum number of remembered cells that were stopped before they arrived."""
 MAX_WAITS = 256
 """Maximum number of calls that wait for maps or for stops at the same time."""
+_TRIMMED = Delivery.HELD, Delivery.SEEN
+"""In these states, a kernel has the results, and the copy in memory counts for `HELD_BYTES`."""
 
 
 class CellEnd(NamedTuple):
@@ -168,7 +177,8 @@ class CellServer:
             kind, self._session, request, record.show, partial(self._on_end, record), keeps=True
         )
         record.job = job
-        record.is_background = request.keeps_stored
+        if request.keeps_stored:
+            record.delivery = Delivery.UNCLAIMED
         self._cells[request.id] = record
         return record, job
 
@@ -238,9 +248,11 @@ class CellServer:
         """Return the layout and the labels of a map whose kernel has ended."""
         job = self._job(cell)
         record = self._cells[cell]
-        record.is_background = True
         # The variables of a background cell stay until `delivered`, because they do not arrive by themselves.
-        record.is_seen = record.ended.is_set() and job.layout.outputs[1:] != BACKGROUND_OUTPUTS
+        if record.ended.is_set() and job.layout.outputs[1:] != BACKGROUND_OUTPUTS:
+            record.advance(Handover.ATTACH)
+        else:
+            record.advance(Handover.TAKE_OVER)
         if isinstance(job, MapJob):
             job.abandon()
         return job.layout, job.labels
@@ -315,10 +327,8 @@ class CellServer:
             record.timer.cancel()
         if not isinstance(record.job, EndedMap):
             saved = await self._loop.run_in_executor(self._threads, record.job.settle, is_success)
-        record.is_received = True
-        if record.is_seen:
-            record.release()
-        if record.is_background:
+        record.advance(Handover.RECEIVE)
+        if record.delivery in _TRIMMED:
             self._trim_soon()
         return saved
 
@@ -334,10 +344,7 @@ class CellServer:
                 await self.settle(cell, is_success)
             else:
                 job.settle(is_success)
-        record.is_received = True
-        record.is_background = False
-        record.release()
-        record.drop_results()
+        record.advance(Handover.RELEASE)
         if record.timer is not None:
             record.timer.cancel()
 
@@ -375,10 +382,8 @@ class CellServer:
         """A new run begins. Drop the received results of its name, and the oldest cells."""
         ended = [cell for cell in self._cells.values() if cell.ended.is_set()]
         for cell in ended:
-            if cell.is_background and cell.is_received and cell.job.layout.name == name:
-                cell.is_background = False
-                cell.release()
-                cell.drop_results()
+            if cell.delivery in (*_TRIMMED, Delivery.ON_DISK) and cell.job.layout.name == name:
+                cell.advance(Handover.RELEASE)
         for cell in ended[:-MAX_FINISHED]:
             if not cell.has_results:
                 del self._cells[cell.id]
@@ -390,15 +395,12 @@ class CellServer:
     async def _trim(self) -> None:
         """Move the oldest background results to the disk. If that fails, their kernel still has them."""
         while True:
-            cells = self._cells.values()
-            held = [cell for cell in cells if cell.is_background and cell.is_received and cell.has_results]
+            held = [cell for cell in self._cells.values() if cell.delivery in _TRIMMED]
             if len(held) <= MAX_FINISHED and sum(cell.size for cell in held) <= HELD_BYTES:
                 return
             oldest = held[0]
             await self._loop.run_in_executor(self._threads, oldest.keep_on_disk)
-            if not oldest.has_results:  # it was replaced or fetched meanwhile
-                oldest.release()
-            oldest.drop_results()
+            oldest.advance(Handover.TRIM)  # if it was replaced or fetched meanwhile, this releases it again
 
     async def _end_when_idle(self) -> None:
         if self._session.is_worker:
@@ -418,7 +420,7 @@ class CellServer:
     async def _save(self) -> bool:
         """Save the results that no kernel has received. Return whether the actor may end."""
         last_query = self._last_query
-        records = [cell for cell in self._cells.values() if cell.has_results and not cell.is_seen]
+        records = [cell for cell in self._cells.values() if cell.needs_saving]
         for record in records:
             if isinstance(record.job, MapJob):
                 record.job.abandon()
@@ -430,7 +432,8 @@ class CellServer:
                 self._last_query = time.monotonic()
         for record in self._cells.values():
             job = record.job
-            is_unfetched = record.is_background and not (record.is_seen or job.layout.kind.shows_elements)
+            is_waiting = record.delivery in (Delivery.UNCLAIMED, Delivery.HELD, Delivery.ON_DISK)
+            is_unfetched = is_waiting and not job.layout.kind.shows_elements
             if is_unfetched and not isinstance(job, EndedMap):
                 job.saver.withdraw_receipt()
         return self._last_query == last_query

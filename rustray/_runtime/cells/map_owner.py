@@ -14,9 +14,9 @@ from rustray._runtime.console.cells import CellOutput
 from rustray._runtime.maps.driver.run import Owner
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
-from rustray._runtime.maps.job.tracker import Conclusion
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Status
 from rustray._runtime.maps.state import MapState
+from rustray._runtime.maps.tracker import Conclusion
 
 OUTPUT_S = 2.0
 """Maximum number of seconds to wait for the last output of a map."""

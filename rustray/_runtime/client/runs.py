@@ -18,7 +18,7 @@ REPEAT_S = 10.0
 
 
 class OwnedRun(Protocol):
-    """See `maps.job.tracker.RunTracker`."""
+    """See `maps.tracker.RunTracker`."""
 
     id: str
 

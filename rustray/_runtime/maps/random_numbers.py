@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -50,6 +50,14 @@ class _Split(NamedTuple):
     seed: Seed
     restore: Callable[[], None]
     state: object
+    next_seed: Seed | None  # the seed that the generator would give to the next map
+
+
+def _peek_seed(generator: object) -> Seed:
+    restore = restorer(generator)
+    seed = take_seed(generator)
+    restore()
+    return seed
 
 
 class Splitter:
@@ -78,16 +86,38 @@ class Splitter:
         for generator in taken.generators:
             if id(generator) not in self._splits:
                 restore = restorer(generator)
+                next_seed = None
                 if self._continues:
                     seed: Seed = dump_state(generator)
                 else:
                     seed = take_seed(generator)
+                    next_seed = _peek_seed(generator)
                 self.seeds[id(generator)] = seed
                 self._splits[id(generator)] = _Split(
-                    len(self._splits), generator, seed, restore, state_of(generator)
+                    len(self._splits), generator, seed, restore, state_of(generator), next_seed
                 )
         splits = [self._splits[id(generator)] for generator in taken.generators]
         return SeededSnapshot(taken.packed, [(split.number, split.seed) for split in splits])
+
+    def saved_seeds(self) -> dict[str, str]:
+        """Return `Signature.seeds`."""
+        splits = self._splits.values()
+        return {str(split.next_seed): str(split.seed) for split in splits if split.next_seed is not None}
+
+    def is_as_left_by(self, saved: Mapping[str, str]) -> bool:
+        """Return whether a generator was as the map with these `saved_seeds` has left it, and no other has changed."""
+        seeds = {str(seed) for seed in self.seeds.values()}
+        return not seeds.isdisjoint(saved) and seeds <= {*saved, *saved.values()}
+
+    def repeat_streams(self, saved: Mapping[str, str]) -> None:
+        """Use the streams of the map with these `saved_seeds`. Generators that it has moved on stay as they are."""
+        for key, split in self._splits.items():
+            if (earlier := saved.get(str(split.seed))) is not None:
+                split.restore()
+                self.seeds[key] = int(earlier)
+                self._splits[key] = split._replace(
+                    seed=int(earlier), state=state_of(split.generator), next_seed=split.seed
+                )
 
     def continue_from(self, states: dict[int, bytes]) -> None:
         """Give the generators the `Outcome.generator_states`."""

@@ -141,7 +141,7 @@ class MapResults(Sequence[T]):
         self._state.cancel()
         self._wait()
 
-    def to_pandas(self, *, time: bool = False, error: bool = False) -> pandas.DataFrame:
+    def to_pandas(self, *, time: bool = False, error: bool = False, wait: bool = True) -> pandas.DataFrame:
         """Return a table with a row for each element. The inputs and the values are its columns.
 
         An input or a value that is a dict, a named tuple, a dataclass or a Series fills several columns. A failed
@@ -153,11 +153,14 @@ class MapResults(Sequence[T]):
             Add the column "seconds" with the running time of each element.
         error
             Add the column "error" with a description of each failure.
+        wait
+            If False, do not wait for a running map. The table then has only the elements that have ended so far.
         """
         import pandas
 
         self._check_unchanged()
-        columns = self._table(self._indices, time, error)
+        indices = self._indices if wait or self.done else self._ended_indices()
+        columns = self._table(indices, time, error)
         table = pandas.DataFrame(columns)
         for position, column in enumerate(columns.values()):
             # Beside a missing value, integers become floats. Those have only 53 bits.
@@ -165,7 +168,7 @@ class MapResults(Sequence[T]):
                 if any(isinstance(value, Integral) for value in column):
                     table.isetitem(position, pandas.array(column, dtype=object))
         if self._state.index is not None:
-            table.index = self._state.index.take(self._indices)
+            table.index = self._state.index.take(indices)
         return table
 
     # -- values ----------------------------------------------------------------------------------------
@@ -230,6 +233,11 @@ class MapResults(Sequence[T]):
             if self._state.layout.may_skip
             else indices
         )
+
+    def _ended_indices(self) -> list[int]:
+        with self._state.changed:
+            pieces = self._state.order.copy()
+        return sorted(index for index in chain.from_iterable(pieces) if not self._is_skipped(index))
 
     @cached_property
     def _values(self) -> list[T]:
@@ -298,7 +306,7 @@ class MapResults(Sequence[T]):
         """Return columns by their names."""
         state = self._state
         layout = state.layout
-        if len(indices) == len(state.values) and not state.has_stored:
+        if state.has_ended and len(indices) == len(state.values) and not state.has_stored:
             inputs = state.inputs
             values: list[Any] = self._values
         else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from rustray._base.errors import DurableStoreError, RustRayError
+from rustray._base.errors import RustRayError
 from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.run_files import RunFiles, Steps
 from rustray._runtime.cache.verdicts import Evidence
@@ -20,31 +20,29 @@ MAX_PAUSE_S = 5.0
 
 
 class Stamper:
-    """Turns `Finished` into `Stamped`. The methods raise DurableStoreError.
+    """Turns `Finished` into `Stamped`. Each map has one, in the owner of its tasks.
 
     Attributes
     ----------
     ready
-        The results, whose manifest is saved. The caller removes them.
+        The results. The caller saves the `manifests` before them, and removes them.
     """
 
-    def __init__(
-        self, files: RunFiles, manifests: Manifests, access: FileAccess, *, may_pause: bool = True
-    ) -> None:
+    def __init__(self, files: RunFiles, access: FileAccess, *, may_pause: bool = True) -> None:
         self._max_pause_s = MAX_PAUSE_S if may_pause else 0.0
         self.files = files
-        self.manifests = manifests
+        self.manifests = Manifests()
         self.ready: list[Stamped] = []
         self._access = access
         self._waiting: list[Finished] = []
-        self._has_elements = False
+        self._needs_last_look = False
         # The steps that wait for a look, and this look.
         self._paused: tuple[Steps[None], Any] | None = None
         self._due = 0.0
 
     def add(self, finished: Finished) -> None:
         self._waiting.append(finished)
-        self._has_elements = True
+        self._needs_last_look = True
 
     def poll(self) -> None:
         """Do as much as is possible without waiting."""
@@ -55,10 +53,12 @@ class Stamper:
 
     def drain(self, *, is_last: bool) -> None:
         """Make all elements ready. With `is_last`, no element of the run will use a file again."""
-        if self._waiting or (is_last and self._has_elements):
+        if self._waiting or (is_last and self._needs_last_look):
             # New steps repeat the work of the paused ones, and need fewer round trips than both.
             self._paused = self._steps(is_last), None
             self._continue(waits=True)
+        if is_last:  # a later look would take the user's next changes for writes of the run
+            self._needs_last_look = False
 
     def _continue(self, waits: bool) -> None:
         while self._paused is not None:
@@ -76,9 +76,6 @@ class Stamper:
                 self._paused = steps, self._access.start(look)
             except StopIteration:
                 return
-            except DurableStoreError:
-                self._waiting.clear()
-                raise
             except RustRayError:
                 self._release_in_doubt()
 
@@ -94,7 +91,7 @@ class Stamper:
         )
         began = time.thread_time()
         yield from files.update(is_last=is_last)
-        self.manifests.save(files)
+        self.manifests.update(files)
         self._due = time.monotonic() + min(SLOW_SHARE * (time.thread_time() - began), self._max_pause_s)
         shared = files.key, files.manifest.version
         without_files = Evidence({}, (), *shared)

@@ -38,7 +38,6 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.saver import RunSaver
-from rustray._runtime.maps.job.tracker import Conclusion, RunTracker
 from rustray._runtime.maps.records import (
     Chunk,
     Elements,
@@ -52,6 +51,7 @@ from rustray._runtime.maps.records import (
     Status,
     decode,
 )
+from rustray._runtime.maps.tracker import Conclusion, RunTracker
 from rustray._runtime.workspaces.rank import UNASSIGNED
 
 TICK_S = 0.1

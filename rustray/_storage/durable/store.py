@@ -324,6 +324,8 @@ class DurableStore:
             except OSError:
                 if not os.path.isdir(self.folder):  # otherwise another process was faster
                     raise
+        except (sqlite3.Error, OSError) as error:  # such as a full disk
+            raise self._unusable(error) from error
         finally:
             shutil.rmtree(new, ignore_errors=True)
 

@@ -13,12 +13,14 @@ from rustray._base.errors import GetTimeoutError, OptionError, RustRayError
 from rustray._base.model.option_checks import suggestion
 from rustray._runtime.api import core
 from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import Session
 from rustray._runtime.console.tracebacks import running_shell
 from rustray._runtime.maps.driver.run import background_maps
 from rustray._runtime.maps.records import Status
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.workspace import variables_by_workspace
+from rustray._ui.notebook import saved_maps
 from rustray._ui.notebook.attach import attach
 from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.named_cells import named_cells
@@ -31,11 +33,12 @@ def get(names: Sequence[str] = (), workspace: str = "") -> None:
     """Copy variables to the notebook. Each comes from the cell that has assigned it last, or from `workspace`.
 
     The name of a background cell stands for its variables. No name stands for all background cells and maps.
+    A name that this kernel does not know may also belong to a saved map.
     """
     space = running_shell().user_ns
     table = left_behind(space)
     names = [name for word in names for name in word.split(",") if name]
-    notebook_session(resumes=True)
+    session = notebook_session(resumes=True)
     if workspace:
         if not names:
             raise OptionError("%rustray get -w needs the names of the variables to fetch.")
@@ -43,6 +46,10 @@ def get(names: Sequence[str] = (), workspace: str = "") -> None:
         return
     if _may_mean_earlier_kernel(names, table) and (attached := attach()):
         display(attached)
+    if names:
+        names = [name for name in names if not _get_map(name, table, session)]
+        if not names:
+            return
     cells = table.background()
     maps = sorted(background_maps, key=lambda state: state.started)
     if names:
@@ -59,6 +66,29 @@ def get(names: Sequence[str] = (), workspace: str = "") -> None:
         _finish(cells, maps)
     else:
         print("No background cell or map is left to wait for.")
+
+
+def _get_map(name: str, table: LeftBehind, session: Session) -> bool:
+    """Bring the values of a map that this kernel follows, or that is only on the disk. Return False for other names."""
+    space = running_shell().user_ns
+    is_of_cell = name in table.groups() or any(
+        cell.name == name or cell.may_return(name) for cell in table.background()
+    )
+    if is_of_cell or name in table.workspaces:
+        return False
+    if (state := saved_maps.assign_followed(name, space)) is not None:
+        if state in background_maps:
+            _finish([], [state])
+        elif not state.is_success:
+            print(f"{state.layout.name}: {state.summary()}", *state.details(), sep="\n")
+        return True
+    # What this kernel has is newer than any saved run.
+    is_here = name in named_cells(space) or isinstance(space.get(name), ObjectRef | MapResults)
+    if is_here or any(state.layout.name == name for state in background_maps):
+        return False
+    if any(name in variables for variables in variables_by_workspace().values()):
+        return False
+    return saved_maps.assign_saved(name, space, session)
 
 
 def _may_mean_earlier_kernel(names: Sequence[str], table: LeftBehind) -> bool:

@@ -190,7 +190,7 @@ action.add_argument("-r", "--restore", action="store_true", help="set the variab
 action.add_argument("-l", "--list", action="store_true", help="list the names in the cluster")
 action.add_argument("--no-durable", action="store_true", help="keep the values only until the cluster ends")
 
-results.add_command(RUSTRAY, results.command)
+results.add_command(RUSTRAY, runs_command.cache)
 
 jobs = RUSTRAY.add_command(
     "jobs",

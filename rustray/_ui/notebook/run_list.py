@@ -107,7 +107,7 @@ class RunInfo:
     def _load(self) -> LoadedRun:
         run = self._view.run
         if self._on_disk is not None:
-            loaded = self._on_disk.access(partial(_load, self._on_disk.stored))
+            loaded = self._on_disk.access(partial(load_in_store, self._on_disk.stored))
             if loaded.results or (run.kind == "map" and (loaded.report.pieces or run.is_active)):
                 # A part of the values must not look like all of them.
                 if run.kind == "map" and loaded.missing_note:
@@ -116,8 +116,8 @@ class RunInfo:
         if run.is_active:
             raise RustRayError(f"{self.name} has not saved any values yet. Call rustray.runs() again later.")
         raise RustRayError(
-            f"The run {self.id[:ID_DIGITS]} of {self.name} has no saved values. A successful run keeps them only if it "
-            "took over a minute, and a newer attempt replaces them. To keep all values of a map, use its option cache."
+            f"The run {self.id[:ID_DIGITS]} of {self.name} has no saved values. A successful run keeps them only with "
+            "resume or if it took over a minute, and a newer attempt replaces them."
         )
 
     def __repr__(self) -> str:
@@ -212,7 +212,7 @@ def _read(store: RunStore) -> list[StoredRun]:
     return list(read_all(store.folders()))
 
 
-def _load(stored: StoredRun, _store: RunStore) -> LoadedRun:
+def load_in_store(stored: StoredRun, _store: RunStore) -> LoadedRun:
     return load_run(stored)
 
 
@@ -225,7 +225,7 @@ def _variable_columns(loaded: LoadedRun) -> dict[str, int]:
 
 def _columns(loaded: LoadedRun, columns: Sequence[int]) -> list[Any]:
     if loaded.layout.kind.shows_elements:
-        state = _ended_elements(loaded)
+        state = ended_elements(loaded)
         return [MapResults[Any](state, column)._as_list() for column in columns]
     values = []
     for column in columns:
@@ -236,7 +236,7 @@ def _columns(loaded: LoadedRun, columns: Sequence[int]) -> list[Any]:
     return values
 
 
-def _ended_elements(loaded: LoadedRun) -> MapState:
+def ended_elements(loaded: LoadedRun) -> MapState:
     """Return the state of a map that has only the saved elements."""
     pieces = loaded.report.pieces
     indices = sorted(index for piece in pieces for index in piece.indices)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from html import escape
 
@@ -11,8 +11,10 @@ from rustray._base.model.runs import Run, RunDetails
 from rustray._base.text import byte_size, clock, counted, short_duration
 from rustray._base.text.table import Column, Table
 from rustray._base.wire.messages.queries import StopRun
+from rustray._runtime.cache import results
+from rustray._runtime.cells.map_owner import saved_runs_of
 from rustray._runtime.client.notebook_identity import notebook_id
-from rustray._runtime.client.session import current
+from rustray._runtime.client.session import current, current_or_none
 from rustray._runtime.console.bars import laid_out
 from rustray._storage.durable.runs import RunFolder, RunStore
 from rustray._ui.dashboard.runs import RunView, dot, summary
@@ -78,6 +80,14 @@ def runs(
         footer.append(f"The runs on a server are saved there. To see them: %rustray init {address}")
     saved = {id: on_disk.stored.size for id, on_disk in listing.on_disk.items()}
     return RunTable(shown, listing.details(shown[:MAX_OPENING]), saved, footer)
+
+
+def cache(action: str, names: Sequence[str]) -> Table:
+    """`%rustray cache`. With `ssh://`, the cache of a notebook is on the server, beside its runs."""
+    session = current_or_none()
+    if session is None or session.ended is not None:
+        return results.command(action, names)
+    return results.command(action, names, saved_runs_of(session))
 
 
 def _usage(store: RunStore) -> str:

@@ -7,6 +7,7 @@ consecutive groups of a table, are stored as one object. A worker takes its inpu
 
 from __future__ import annotations
 
+import functools
 import itertools
 import sys
 import time
@@ -21,6 +22,7 @@ from rustray._integrations import class_name
 from rustray._integrations.registry import integration
 from rustray._pickling.serialization import Packed, serialize
 from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.cache.pickled_inputs import InputPickler
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import INLINE_LIMIT
 from rustray._runtime.client.repeated_parts import Keep
@@ -28,14 +30,12 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.maps.failures import label
 from rustray._runtime.maps.plan import whole_groups
 from rustray._runtime.maps.random_numbers import Repeats
-from rustray._runtime.maps.records import Item, Point, Rows, are_plain, decode, encode
+from rustray._runtime.maps.records import KEPT_BYTES, Item, Point, Rows, are_plain, decode, encode
 
 MAX_CHUNK = 65_536
 CHUNK_BYTES = 4 << 20
 READ_S = 0.05
 """After this many seconds, the inputs that were read are sent. So a slow iterator holds nothing back."""
-KEPT_BYTES = 4096
-"""If an input from an iterator is larger, the results keep only its description, unless its element has failed."""
 
 
 def grid(**values: Iterable[object]) -> list[Point]:
@@ -171,7 +171,7 @@ class Inputs:
     repeats
         Finds a random generator that is in several inputs.
     describe
-        If it is set, it gets each input that may change, before the next one is read.
+        If it is set, it gets each input that may change, before the next one is read. See `Fingerprint.key`.
     group
         The option `batch_size`. Each read but the last gives a multiple of it.
     """
@@ -201,7 +201,7 @@ class Inputs:
         self.count = 0
         self.group = 1
         self.repeats = Repeats()
-        self.describe: Callable[[object], Key] | None = None
+        self.describe: Callable[..., Key] | None = None
         self.is_exhausted = self.total == 0
 
     def read(self, session: Session, count: int, name: str, keep: Keep | None) -> InputChunk:
@@ -268,11 +268,14 @@ class Inputs:
         size = 0
         is_plain = True
         deadline = time.monotonic() + READ_S
+        # The items of a list are hashed later, if at all. The items of an iterator cannot wait, so they need cheap keys.
+        pickler = InputPickler()
+        encode_input = encode if self._iterator is None else functools.partial(encode, dumps=pickler.dumps)
         for index, (shown, value) in enumerate(pairs, self.count):
             what = f"element {index} of {name}"
-            item = value if type(value) is ObjectRef else self.repeats.check(encode, value, what)
+            item = value if type(value) is ObjectRef else self.repeats.check(encode_input, value, what)
             if self.describe is not None:
-                keys.append(self.describe(value))
+                keys.append(self.describe(value, pickler.take_key()))
             if item is not value or type(value) is ObjectRef:
                 is_plain = False
             if type(item) is dict and self._iterator is not None and not self.has_keys:

@@ -1,4 +1,4 @@
-"""Finds the values that a map need not compute. `saving` and `history` save the values that it computes.
+"""Finds the values that a map need not compute. The package `history` saves the values that it computes.
 
 The cache is a look-up by all parts of the fingerprint, the input and its random stream. `resume` is the same look-up
 without the code, in the unfinished runs of the function or cell. Both use the same records and the same verdicts. They
@@ -9,16 +9,19 @@ from __future__ import annotations
 
 import functools
 import marshal
+import os
+import shlex
 from array import array
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from hashlib import sha256
-from typing import Any
+from typing import Any, TypeVar
 
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
+from rustray._base.text import clock
 from rustray._integrations.ipykernel import is_interactive
-from rustray._runtime.cache.comparison import differences, fewest_names, group_of, listed
+from rustray._runtime.cache.comparison import GENERATOR, differences, fewest_names, group_of, listed
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject
 from rustray._runtime.cache.ignoring import changes_to_itself, check_names, option_text
@@ -26,25 +29,28 @@ from rustray._runtime.cache.manifests import Continued, Manifests
 from rustray._runtime.cache.run_files import Look
 from rustray._runtime.cache.stamps import Paths, Stamps, Use
 from rustray._runtime.cache.verdicts import SAME, Evidence, State, Verdict
-from rustray._runtime.client.program_identity import this_program
+from rustray._runtime.client.notebook_identity import notebook_id
+from rustray._runtime.client.program_identity import PROCESS_ID, this_program
+from rustray._runtime.maps.driver.describer import ChunkInputs, Describer, Send
 from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.driver.options import Resume
-from rustray._runtime.maps.driver.saving import CacheSaver, ChunkInputs, noting
 from rustray._runtime.maps.file_access import FileAccess
-from rustray._runtime.maps.history.describer import Describer, Send
-from rustray._runtime.maps.history.messages import Description, Identity
-from rustray._runtime.maps.history.resume import EarlierRuns
+from rustray._runtime.maps.history.cache import NOT_SAVED, MapCache, noting
+from rustray._runtime.maps.history.messages import Description, Identity, WatchedFiles
+from rustray._runtime.maps.history.resume import EarlierRuns, StoreAccess, has_same_code
+from rustray._runtime.maps.history.scripts import is_script
 from rustray._runtime.maps.history.segments import addresses_of
 from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.maps.records import Chunk, Item, Origin, Outcome, Piece, Status, encode
-from rustray._runtime.maps.saved import Record, Recorder, with_identities
+from rustray._runtime.maps.saved import Record, with_identities
 from rustray._runtime.maps.state import MISSING, MapState
-from rustray._storage.durable.results import ResultTable
-from rustray._storage.durable.runs import Signature
+from rustray._storage.durable.runs import RunStore, Signature
 
+T = TypeVar("T")
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 25 ms."""
 NO_RUN = "There is no failed or stopped run to resume."
+FROM_DEAD_SCRIPT = "The values from {} are used again, because that run of the script did not end normally."
 UNKNOWN_NOTEBOOK = (
     "The file of this notebook is unknown, so another kernel can resume a run only in the same working directory, and "
     "with identical code or the same --name (for rustray.map: name=)."
@@ -58,13 +64,27 @@ UNSEEN = (
 )
 
 
+def _in_store(store: StoreAccess, function: Callable[..., T], *args: object) -> T:
+    """Call a function on the machine that has the runs, and so also the cache."""
+    return store(functools.partial(_without_runs, functools.partial(function, *args)))
+
+
+def _without_runs(function: Callable[[], T], _runs: RunStore) -> T:
+    return function()
+
+
 class Reuse:
-    """Belongs to one `MapRun`. With `is_lazy`, the variables and the inputs stay as they are until the map's end.
+    """The look-up of saved values for one `MapRun`. It also gives the owner the hashes under which it saves new values.
+
+    Parameters
+    ----------
+    store, series
+        Reaches the machine that has the runs and the cache. The series of the map's attempts there.
+    can_defer_hashing
+        Whether the variables and the inputs stay as they are until the map's end.
 
     Attributes
     ----------
-    cache
-        The recorder, if the cache is used.
     describe
         Gives the key of an input that must be described as soon as it is read. None if that can wait.
     """
@@ -78,62 +98,132 @@ class Reuse:
         *,
         resume: Resume,
         access: FileAccess,
-        runs: EarlierRuns,
+        store: StoreAccess,
+        series: str,
         is_copy: bool,
         is_blocking: bool,
-        is_lazy: bool,
+        can_defer_hashing: bool,
         calls_service: bool,
     ) -> None:
         self.subject = subject
         self._state = state
         self._splitter = splitter
         self._access = access
+        self._store = store
+        self._folder = os.getcwd()
         self._is_forced = resume == "force"
         self._fingerprint = functools.cache(lambda: Fingerprint(subject, options, splitter.seeds))
-        uses_runs = resume is True or self._is_forced
-        self._uses_runs = uses_runs
-        self._runs = runs
-        self._saver = CacheSaver(subject, self._fingerprint, state, access, calls_service=calls_service)
+        self._uses_runs = resume is True or self._is_forced
+        self._runs = EarlierRuns(store, series)
         # The run time of a call of a service says nothing about its price. Only a blocking map saves at SIGTERM.
-        self._is_requested = uses_runs or calls_service
-        self._is_urgent = calls_service or (uses_runs and not is_blocking)
+        self._is_requested = self._uses_runs or calls_service
+        self._is_urgent = calls_service or (self._uses_runs and not is_blocking)
         self._is_copy = is_copy
         self._is_identified = False
         self._describer = Describer(snapshot_s=state.elapsed_s)
-        self._describes_at_once = self._is_requested or not is_lazy
         self._is_cell = bool(state.layout.outputs)
         self._explained: set[str] = set()
         self._repeats: Counter[bytes] = Counter()
         self._given: dict[bytes, list[tuple[object, float]]] = defaultdict(list)
         # If an element of another map has started this one, it depends on the same files.
         self._outer = [observation.files() for observation in observations()]
-        self.cache: Recorder | None = None
+        self._cache: MapCache | None = None
+        self._cache_manifests = Manifests()
+        self._cache_keys: dict[int, bytes] = {}  # those that the owner does not have yet
         self.chunk_size = MAX_CHUNK
-        self.describe = None
-        if options.cache or resume or subject.depends_on or not is_lazy:
-            self.describe = self._fingerprint().key
-        if options.cache:
-            with noting(state.notes, "The cache is not used"):
-                self._open_cache()
-        refusal = SAME
-        if isinstance(resume, MapState):
-            self._open_given(resume)
-        elif uses_runs:
-            with noting(state.notes, "Nothing is resumed"):
-                refusal = self._open_runs()
         try:
-            if subject.ignore.names:
-                check_names(self._fingerprint(), state.layout.name)
-            if refusal is not SAME:
-                self._refuse_run(refusal)
+            self._open(resume, uses_cache=options.cache)
         except (OptionError, ResumeError):
             splitter.undo()  # the corrected map must get the same streams
             raise
+        self._describes_at_once = self._is_requested or self._cache is not None or not can_defer_hashing
+        self.describe = None
+        if options.cache or resume or subject.depends_on or not can_defer_hashing:
+            self.describe = self._fingerprint().key
+
+    def _open(self, resume: Resume, *, uses_cache: bool) -> None:
+        """Find the sources of saved values. Raises OptionError and ResumeError."""
+        notes = self._state.notes
+        refusal = SAME
+        is_running = False
+        if self._uses_runs:
+            with noting(notes, "Nothing is resumed"):
+                is_running = self._is_still_running()
+                if not is_running:
+                    # This may change the seeds, on which the keys of the cache depend.
+                    refusal = self._continue_generators()
+        if is_running:
+            name = self._state.layout.name
+            raise ResumeError(
+                f"{name} was not resumed, because its earlier attempt is still running. To follow it and get its "
+                f"values, run %rustray attach. To stop it, then run %rustray cancel {shlex.quote(name)}."
+            )
+        if uses_cache:
+            with noting(notes, "The cache is not used"):
+                self._open_cache()
+        if isinstance(resume, MapState):
+            self._open_given(resume)
+        elif self._uses_runs:
+            with noting(notes, "Nothing is resumed"):
+                refusal = self._open_runs(refusal)
+        if self.subject.ignore.names:
+            check_names(self._fingerprint(), self._state.layout.name)
+        if refusal is not SAME:
+            self._refuse_run(refusal)
+
+    def _is_still_running(self) -> bool:
+        """Return whether this notebook computes the same map already. Each element would then run twice."""
+        if not (notebook := notebook_id()):
+            return False
+        for stored in self._runs.running(notebook):
+            # A kernel may start one function several times in the background, each time for other inputs.
+            if stored.state.driver == PROCESS_ID and not self._is_cell:
+                continue
+            signature = stored.state.signature
+            if (
+                signature is None
+                or self._fingerprint().compare(signature.variables).state is not State.CHANGED
+            ):
+                return True
+        return False
+
+    def _continue_generators(self) -> Verdict:
+        """Use the streams of an unfinished run if only that run has moved the generators on. Return why not, or `SAME`.
+
+        This needs an edit of the code. Otherwise the map may be the next replicate in a loop, which needs new numbers.
+        """
+        if not self._splitter.seeds:
+            return SAME
+        own = self._signature()
+        compare = self._fingerprint().compare
+        for earlier in self._runs.unfinished(own):
+            if (
+                compare(earlier.variables).state is not State.CHANGED
+            ):  # the user has created the generators again
+                return SAME
+            if not self._splitter.is_as_left_by(earlier.seeds):
+                continue
+            others = {
+                part: digest for part, digest in earlier.variables.items() if not part.startswith(GENERATOR)
+            }
+            if compare(others).state is State.CHANGED:
+                continue
+            if has_same_code(earlier, own):
+                cause = f"{compare(earlier.variables).cause}, because that run has drawn from it"
+                return Verdict(
+                    State.CHANGED, f"{cause}. To keep the saved values, create the generator again first"
+                )
+            self._splitter.repeat_streams(earlier.seeds)
+            self._fingerprint.cache_clear()
+            return SAME
+        return SAME
 
     def _open_cache(self) -> None:
         fingerprint = self._fingerprint()
-        recorder = self._saver.recorder
-        before = ResultTable(recorder.store).other_parts(recorder.name, fingerprint.digest)
+        cache = _in_store(
+            self._store, MapCache.here, self.subject.name, fingerprint.digest, fingerprint.parts
+        )
+        before = _in_store(self._store, cache.earlier_parts)
         if fingerprint.doubt:
             names = fingerprint.unhashed
             if names and before:  # a first local call may have made other changes too
@@ -143,8 +233,11 @@ class Reuse:
             return
         if before and before != fingerprint.parts:
             self._state.notes[f"Not from the cache: {self._reason_for_miss(before)}"] = None
-        self.cache = recorder
-        self._saver.cache_keys = {}
+        self._cache = cache
+        store = (
+            self._store
+        )  # a reference to this object would keep the variables until the next garbage collection
+        self._cache_manifests = Manifests(lambda keys: _in_store(store, cache.load_manifests, keys))
         self.chunk_size = CACHED_CHUNK
 
     def _reason_for_miss(self, before: dict[str, bytes]) -> str:
@@ -161,11 +254,13 @@ class Reuse:
         option = option_text(dict.fromkeys([*self.subject.ignore.names, *names]), is_cell=self._is_cell)
         return f" {condition}, use {option}."
 
-    def _open_runs(self) -> Verdict:
-        """Return why no saved run can be used, or `SAME`."""
+    def _open_runs(self, of_generators: Verdict) -> Verdict:
+        """Return why no saved run can be used, or `SAME`. The result of `_continue_generators` is more helpful."""
         refusal = self._runs.open(self._signature(), self._fingerprint().compare, is_forced=self._is_forced)
         if self._runs.has_earlier:
             return SAME
+        if of_generators is not SAME:
+            return of_generators
         if refusal is SAME:
             hint = self._runs.other_notebooks_hint(self.subject.name)
             if self._runs.has_strangers:
@@ -197,7 +292,7 @@ class Reuse:
     def chunk(self, indices: range, read: InputChunk) -> Chunk:
         """Return the chunk for the next inputs, with the values that are known. Raises ResumeError."""
         inputs = self._add_inputs(indices, read)
-        if self.cache or self._runs.has_earlier or self._given:
+        if self._cache or self._runs.has_earlier or self._given:
             chunk = self._without_known(inputs, read)
         else:
             chunk = Chunk(read.labels, [], indices, read.items, read.is_plain)
@@ -213,12 +308,16 @@ class Reuse:
 
     def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
         indices = inputs.indices
-        keys = inputs.keys = inputs.keys_of(indices)
-        names = [key.name for key in keys]
-        addresses = dict(zip(indices, addresses_of(inputs.streams, indices, names), strict=True))
+        keys = inputs.keys_of(indices)
+        if not inputs.is_numeric:
+            inputs.keys = keys
+        addresses = dict(
+            zip(indices, addresses_of(inputs.streams, indices, [key.name for key in keys]), strict=True)
+        )
         cached: dict[int, Record] = {}
-        with noting(self._state.notes, "The cache is not used"):
-            cached = self._from_cache(self._without_ignored_seeds(addresses, names), keys)
+        if self._cache is not None:
+            with noting(self._state.notes, "The cache is not used"):
+                cached = self._from_cache(self._cache, self._cache_addresses(inputs, keys, addresses), keys)
         known = self._pieces(Origin.CACHE, cached, inputs)
         earlier: dict[int, Record] = {}
         if self._runs.has_earlier:
@@ -227,6 +326,8 @@ class Reuse:
             for origin, records in self._from_runs(missing, dict(zip(indices, keys, strict=True))).items():
                 known += self._pieces(origin, records, inputs)
                 earlier |= records
+            if (started := self._runs.orphan_start) is not None:
+                self._state.notes[FROM_DEAD_SCRIPT.format(clock(started))] = None
         self._describer.add(inputs, cached | earlier)
         if self._given:
             if read.unkept:  # different inputs may have the same description
@@ -238,13 +339,10 @@ class Reuse:
             self._state.notes[f"Saved values are used without comparing {quoted}."] = None
         rest = [index for index in indices if index not in cached and index not in earlier]
         items = [read.items[index - indices.start] for index in rest]
-        chunk = Chunk(read.labels, known, rest, items, read.is_plain)
-        if (cache_keys := self._saver.cache_keys) is not None:
+        if self._cache is not None:
             # Each look-up reads most blocks of the table. While all inputs are found, no worker waits for a larger one.
             self.chunk_size = CACHED_CHUNK if rest else min(4 * self.chunk_size, MAX_CHUNK)
-            chunk.keys = inputs.keys_of(rest)
-            chunk.addresses = {index: cache_keys[index] for index in rest if index in cache_keys}
-        return chunk
+        return Chunk(read.labels, known, rest, items, read.is_plain)
 
     def _add_inputs(self, indices: range, read: InputChunk) -> ChunkInputs:
         seeds = list(self._splitter.seeds.values())
@@ -256,32 +354,35 @@ class Reuse:
             inputs.keys = inputs.keys_of(indices)
         if self._outer and not inputs.is_numeric:
             self._name_for_outer(self._paths_in(inputs.keys_of(indices)))
-        if self._watches_files:
-            self._saver.chunks.append(inputs)
         return inputs
 
-    def _without_ignored_seeds(self, addresses: dict[int, bytes], names: list[Any]) -> dict[int, bytes]:
-        """A package may have an unseeded generator for its own use, as SymPy has."""
-        if not (ignored := self._fingerprint().ignored_generators):
-            return addresses
-        seeds = [seed for generator, seed in self._splitter.seeds.items() if generator not in ignored]
-        return dict(zip(addresses, addresses_of(ascii(seeds).encode(), addresses, names), strict=True))
+    def _cache_addresses(
+        self, inputs: ChunkInputs, keys: list[Key], of_runs: dict[int, bytes]
+    ) -> dict[int, bytes]:
+        """Return the addresses of the inputs in the cache. Most often, they are the same as in a run."""
+        streams = inputs.streams
+        # A package may have an unseeded generator for its own use, as SymPy has.
+        if ignored := self._fingerprint().ignored_generators:
+            seeds = [seed for generator, seed in self._splitter.seeds.items() if generator not in ignored]
+            streams = ascii(seeds).encode()
+        elif not any(key.cache_name for key in keys):
+            return of_runs
+        names = [key.cache_name or key.name for key in keys]
+        return dict(zip(inputs.indices, addresses_of(streams, inputs.indices, names), strict=True))
 
-    def _from_cache(self, addresses: dict[int, bytes], keys: list[Key]) -> dict[int, Record]:
-        if self.cache is None or self._saver.cache_keys is None:
-            return {}
+    def _from_cache(self, cache: MapCache, addresses: dict[int, bytes], keys: list[Key]) -> dict[int, Record]:
         wanted = {}
         for (index, address), key in zip(addresses.items(), keys, strict=True):
             if key.doubt:
-                self._state.notes[f"Not saved in the cache: {key.doubt}."] = None
+                self._state.notes[f"{NOT_SAVED}: {key.doubt}."] = None
                 continue
             # Equal inputs have their own results, in their order, as the repeated runs of a simulation do.
             address += key.code
             repeats = self._repeats[address] = self._repeats.get(address, 0) + 1
-            wanted[index] = sha256(b"%s %d %s" % (self.cache.digest, repeats, address)).digest()[:KEY_BYTES]
-        records = self.cache.load(wanted)
+            wanted[index] = sha256(b"%s %d %s" % (cache.digest, repeats, address)).digest()[:KEY_BYTES]
+        records = _in_store(self._store, cache.load, wanted)
         verdicts = self._verdicts(
-            self._saver.stamper.manifests, keys, [record.files for record in records.values()], with_code=True
+            self._cache_manifests, keys, [record.files for record in records.values()], with_code=True
         )
         for index, verdict in zip(list(records), verdicts, strict=True):
             if verdict is SAME:
@@ -289,7 +390,7 @@ class Reuse:
             else:
                 del records[index]
                 self._note("the cache", verdict)
-        self._saver.cache_keys |= wanted
+        self._cache_keys |= wanted
         return records
 
     def _from_runs(
@@ -301,7 +402,7 @@ class Reuse:
             verdict = candidate.verdict
             if verdict.state is State.SAME or (verdict.state is State.IN_DOUBT and self._is_forced):
                 records[candidate.origin][index] = candidate.record
-            elif verdict.state is State.CHANGED or candidate.is_cached:
+            elif verdict.state is State.CHANGED or candidate.needs_same_code:
                 self._note("the earlier run", verdict)
             else:
                 force = "--resume force" if self._is_cell else 'resume="force"'
@@ -334,7 +435,7 @@ class Reuse:
         return manifests.verdicts(evidence, look, lambda: self._paths_in(keys), with_code=with_code)
 
     def _paths_in(self, keys: Iterable[Key]) -> set[str]:
-        short = Paths(self._saver.recorder.folder).short
+        short = Paths(self._folder).short
         return {short(string) for key in keys for string in key.strings}
 
     def _note(self, source: str, verdict: Verdict) -> None:
@@ -355,7 +456,6 @@ class Reuse:
         if not records:
             return []
         outcome = Outcome(seconds=array("d", [record.seconds for record in records.values()]))
-        files = self._saver.stamper.files
         for index, record in records.items():
             value = record.value
             if type(value) is Item:
@@ -365,8 +465,7 @@ class Reuse:
                     value, key.identities or self._fingerprint().identities, is_saved=False
                 )
             outcome.values.append(value)
-            if record.files.stamps or record.files.folders:
-                files.add_saved(index, record.files)
+            if record.files.stamps:
                 self._pass_to_outer(record.files.stamps)
             if record.drawn:
                 outcome.drawn[index] = record.drawn
@@ -384,19 +483,13 @@ class Reuse:
                 element.add(use, path)
 
     def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
-        """Take computed pieces before the user sees them. Call it for each report, also without pieces."""
+        """Take computed pieces. An element of an outer map depends on their files too."""
         for _piece, outcome in pieces:
             if self._outer and (report := outcome.reads) is not None:
                 for stamps in report.loaded, *report.own.values():
                     self._pass_to_outer(stamps)
                 if report.kept is not None:
                     self._pass_to_outer(report.kept.newest)
-        if self._watches_files:
-            self._saver.add(pieces)
-
-    @property
-    def _watches_files(self) -> bool:
-        return self._uses_runs or self.cache is not None
 
     # -- the saved run ---------------------------------------------------------------------------------
 
@@ -407,11 +500,9 @@ class Reuse:
     def save(self, send: Send) -> None:
         """Save all finished elements, while others may still be running."""
         self._describer.send(self._completing(send), count=self._ended_count(), saves_now=True)
-        if self.cache is not None:
-            self._saver.save_all(is_last=False)
 
     def end(self, send: Send) -> None:
-        """Complete the cache, and give the owner the hashes that it still needs."""
+        """Give the owner the hashes that it still needs."""
         state = self._state
         send = self._completing(send)
         is_left = state.report.status is Status.LEFT
@@ -425,9 +516,6 @@ class Reuse:
                         self._describer.send(send)
                 elif state.done:
                     self._describer.send(send, count=self._ended_count())
-        if self._watches_files:
-            self._saver.save_all(is_last=not is_left)
-            self._show_files()
 
     def _ended_count(self) -> int:
         """Return how many of the first inputs include all ended elements."""
@@ -438,21 +526,34 @@ class Reuse:
 
         def complete(description: Description) -> bool:
             if not self._is_identified:
-                description.identity = Identity(
-                    signature=self._signature(),
-                    recorder=self._saver.recorder,
-                    resumed=list(self._runs.accepted),
-                    is_requested=self._is_requested,
-                    is_urgent=self._is_urgent,
-                    is_copy=self._is_copy,
-                )
+                description.identity = self._identity()
+            description.cache_keys = self._cache_keys
+            description.exhausted = self._runs.exhausted()
             if any(inputs.evidence for inputs in description.inputs):
                 description.continued = self._continued()
             answer = send(description)
             self._is_identified = True
+            self._cache_keys = {}
             return answer
 
         return complete
+
+    def _identity(self) -> Identity:
+        fingerprint = self._fingerprint()
+        return Identity(
+            signature=self._signature(),
+            cache=self._cache,
+            folder=self._folder,
+            strings=fingerprint.strings,
+            is_declared=self.subject.depends_on is not None,
+            identities=fingerprint.identities,
+            resumed=list(self._runs.accepted),
+            resumes=self._uses_runs,
+            is_script=is_script(),
+            is_requested=self._is_requested,
+            is_urgent=self._is_urgent,
+            is_copy=self._is_copy,
+        )
 
     def _signature(self) -> Signature:
         fingerprint = self._fingerprint()
@@ -465,21 +566,29 @@ class Reuse:
                 if part not in variables and group_of(part) not in variables
             }
         cache_key = b""
-        if self._uses_runs and self.cache is not None:
+        if self._uses_runs and self._cache is not None:
             cache_key = fingerprint.digest
         return Signature(
-            variables, fingerprint.parts, cache_key, this_program().kernel, self.subject.is_named
+            variables,
+            fingerprint.parts,
+            cache_key,
+            kernel=this_program().kernel,
+            is_named=self.subject.is_named,
+            seeds=self._splitter.saved_seeds(),
         )
 
     def _continued(self) -> dict[bytes, Continued]:
-        return self._saver.stamper.manifests.continued | self._runs.manifests.continued
+        """Return the manifests of all reused values. A cached map has the same manifest in the cache and in its run."""
+        continued = self._cache_manifests.continued.copy()
+        for key, of_run in self._runs.manifests.continued.items():
+            of_cache = continued.get(key, of_run)
+            newest = max(of_run.manifest, of_cache.manifest, key=lambda manifest: manifest.version)
+            continued[key] = Continued(newest, of_run.folders | of_cache.folders)
+        return continued
 
-    def _show_files(self) -> None:
-        files = self._saver.stamper.files
-        watched = files.ownership.watched
-        for manifest in files.manifest, *(earlier.manifest for earlier in self._continued().values()):
-            watched = watched | manifest.watched()
-            self._pass_to_outer(manifest.certain | manifest.kept)
-            if manifest.may_miss_files:
-                self._state.notes[UNSEEN.format(self._depends_on_option)] = None
-        self._state.watched = watched
+    def show_files(self, files: WatchedFiles) -> None:
+        """Take the files that the owner has recorded for the values."""
+        self._state.watched = files.paths
+        self._pass_to_outer(files.shared)
+        if files.may_miss_files:
+            self._state.notes[UNSEEN.format(self._depends_on_option)] = None

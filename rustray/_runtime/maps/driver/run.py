@@ -14,7 +14,7 @@ import uuid
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from types import CodeType
-from typing import Protocol
+from typing import NamedTuple, Protocol
 from weakref import WeakSet, finalize
 
 from rustray._base.errors import OptionError, RustRayError
@@ -35,10 +35,15 @@ from rustray._runtime.client.class_cache import LARGE_CODE_BYTES
 from rustray._runtime.client.functions import LimitedCalls
 from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.objects import ObjectRef, definitions_of, fetch
+from rustray._runtime.client.process_context import Changes
 from rustray._runtime.client.program_identity import PROCESS_ID, this_program
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.repeated_parts import Keep
-from rustray._runtime.client.scheduling_classes import changed_process_context, class_environment
+from rustray._runtime.client.scheduling_classes import (
+    ClassEnvironment,
+    changed_process_context,
+    class_environment,
+)
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.console.cells import program_name
@@ -49,9 +54,8 @@ from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.reuse import UNKNOWN_NOTEBOOK, Reuse
 from rustray._runtime.maps.file_access import file_access, works_in_copy
 from rustray._runtime.maps.history.messages import Description, Destination, Saved
-from rustray._runtime.maps.history.resume import EarlierRuns, StoreAccess, in_local_store
+from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.job.shell import MapJob
-from rustray._runtime.maps.job.tracker import Conclusion
 from rustray._runtime.maps.limits import ASYNC_CONCURRENCY, CallRules
 from rustray._runtime.maps.random_numbers import SeededSnapshot, Splitter
 from rustray._runtime.maps.records import (
@@ -67,6 +71,7 @@ from rustray._runtime.maps.records import (
 )
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
+from rustray._runtime.maps.tracker import Conclusion
 from rustray._runtime.maps.worker.batch import BatchRunner
 from rustray._runtime.maps.worker.shared import Build
 from rustray._storage.durable.runs import RunStore, series_of
@@ -184,6 +189,23 @@ def _destination(work: Work, *, is_on_server: bool) -> Destination:
     if not is_on_server:
         store = RunStore.here()
     return Destination(store, series_of(this_program().id, name), notebook_id(), PROCESS_ID)
+
+
+class _Setting(NamedTuple):
+    """What the look-up of saved values and the request for the owner both need to know about a map.
+
+    `environment` and `process_context` describe the processes of its tasks. With `is_copy`, these may work in copies of
+    the driver's folder.
+    """
+
+    work: Work
+    options: TaskOptions
+    map_options: MapOptions
+    rules: CallRules
+    environment: ClassEnvironment
+    process_context: Changes
+    is_copy: bool
+    destination: Destination
 
 
 class MapReader:
@@ -308,16 +330,41 @@ class MapRun(MapReader):
     ) -> None:
         if is_async:
             options = _async_options(layout.name, options, map_options.seed)
-        block = map_options.block
-        rules = CallRules(is_async, map_options.max_rate, map_options.retry_delay)
         self._is_async = is_async
         self._quiet_s: float | None = quiet_s
         self._session = session
-        self._block = block
+        self._block = map_options.block
+        self._keep = keep
         self._is_terminated = False
-        self._inputs: Inputs | None = inputs
         state = self.state = card.state if card else MapState(layout, time.time())
-        state.keeps_stored = not block
+        state.keeps_stored = not self._block
+        self._take_inputs(inputs)
+        environment = class_environment(session, options.runtime_env, start_owner is not own_job)
+        taken = self._take_snapshot(work)
+        setting = _Setting(
+            work=work,
+            options=options,
+            map_options=map_options,
+            rules=CallRules(is_async, map_options.max_rate, map_options.retry_delay),
+            environment=environment,
+            process_context=changed_process_context(session),
+            is_copy=works_in_copy(session, options),
+            # Only a cell server behind a gateway needs `keep`.
+            destination=_destination(work, is_on_server=keep is not None),
+        )
+        self._reuse: Reuse | None = None
+        if layout.kind.is_saved:
+            self._reuse = self._open_reuse(setting, inputs, saved_runs)
+        request = self._request(setting, taken, id=card.id if card else uuid.uuid4().hex)
+        if card is None and kernel_shell() is not None and not session.is_worker:
+            card = MapCard(state, request.id)
+        _running.add(self)
+        owner = start_owner(session, request, state)
+        super().__init__(state, owner, card or MapBar(state, session, self._block))
+
+    def _take_inputs(self, inputs: Inputs) -> None:
+        state = self.state
+        self._inputs: Inputs | None = inputs
         state.index = inputs.index
         if inputs.hides_column:
             state.notes[Advice(HIDDEN_COLUMN)] = None
@@ -325,40 +372,61 @@ class MapRun(MapReader):
         # The unfinished inputs for which the results have only a description.
         self._large: dict[int, object] = {}
         self._input_bytes = 0.0
-        environment = class_environment(session, options.runtime_env, start_owner is not own_job)
-        what = "variables of the cell" if work.cell else f"function {layout.name}"
-        taken = session.code.take(work.shared, what, cell=work.cell, keep=keep)
-        self._splitter = Splitter(block, work.continues_generators)
-        self._keep = keep
+
+    def _title_of_code(self, work: Work) -> str:
+        return "variables of the cell" if work.cell else f"function {self.state.layout.name}"
+
+    def _take_snapshot(self, work: Work) -> PackedSnapshot:
+        """Pickle the function or the variables of the cell, and draw a seed from each of their random generators."""
+        taken = self._session.code.take(
+            work.shared, self._title_of_code(work), cell=work.cell, keep=self._keep
+        )
+        self._splitter = Splitter(self._block, work.continues_generators)
         self._definitions: set[object] = set(taken.classes)
         self._added: SeededSnapshot | None = None
-        id = card.id if card else uuid.uuid4().hex
+        self._split(taken)
+        return taken
+
+    def _open_reuse(self, setting: _Setting, inputs: Inputs, saved_runs: StoreAccess) -> Reuse:
+        """Prepare the look-up of saved values. Raises OptionError and ResumeError."""
+        access = file_access(
+            self._session,
+            setting.options,
+            setting.environment,
+            setting.process_context,
+            is_copy=setting.is_copy,
+        )
+        # Resume needs the variables as they were at the start. We can hash them later only if none of the user's code
+        # runs in the meantime: neither an iterator, nor the main thread.
+        can_defer_hashing = self._block and inputs.total is not None and _is_main_thread()
+        reuse = Reuse(
+            setting.work.subject,
+            setting.options,
+            self.state,
+            self._splitter,
+            resume=setting.map_options.resume,
+            access=access,
+            store=saved_runs,
+            series=setting.destination.series,
+            is_copy=setting.is_copy,
+            is_blocking=self._block,
+            can_defer_hashing=can_defer_hashing,
+            calls_service=setting.rules.calls_service,
+        )
+        inputs.describe = reuse.describe
+        return reuse
+
+    def _request(self, setting: _Setting, taken: PackedSnapshot, id: str) -> MapRequest:
+        """Pickle the function of the tasks, and return it with all else that their owner needs."""
+        session = self._session
+        layout = self.state.layout
+        work = setting.work
+        options = setting.options
+        # Resume may have replaced the seeds since the snapshot.
         shared = self._split(taken)
-        is_copy = works_in_copy(session, options)
-        process_context = changed_process_context(session)
-        # Only a cell server behind a gateway needs `keep`.
-        destination = _destination(work, is_on_server=keep is not None)
-        self._reuse: Reuse | None = None
-        if layout.kind.is_saved:
-            # Otherwise the code of an iterator, or the main thread, runs during the map.
-            is_lazy = block and inputs.total is not None and _is_main_thread()
-            self._reuse = Reuse(
-                work.subject,
-                options,
-                state,
-                self._splitter,
-                resume=map_options.resume,
-                access=file_access(session, options, environment, process_context, is_copy=is_copy),
-                runs=EarlierRuns(saved_runs, destination.series),
-                is_copy=is_copy,
-                is_blocking=block,
-                is_lazy=is_lazy,
-                calls_service=rules.calls_service,
-            )
-            inputs.describe = self._reuse.describe
         in_code: SeededSnapshot | None = shared
         in_batches = None
-        if _is_small(taken) and layout.kind.has_several_tasks and not is_async:
+        if _is_small(taken) and layout.kind.has_several_tasks and not self._is_async:
             in_code, in_batches = None, shared
         runner = BatchRunner(
             id=id if _running else (work.content or b"").hex(),
@@ -367,41 +435,32 @@ class MapRun(MapReader):
             build=work.build,
             cell=work.cell,
             settings=dict(work.subject.settings),
-            seed=map_options.seed,
+            seed=setting.map_options.seed,
             with_torch="torch" in sys.modules,
             kind=layout.kind,
             is_cached=options.cache,
-            has_rate=rules.max_rate is not None,
-            is_copy=is_copy,
+            has_rate=setting.rules.max_rate is not None,
+            is_copy=setting.is_copy,
         )
-        code = serialize_code(LimitedCalls(runner, options.max_calls) if options.max_calls else runner, what)
-        code = with_setup(session, code, keep)
-        # A cell server saves values only if it sees the same files as the tasks.
-        has_same_files = session.backend.is_native and not is_copy
-        cache = self._reuse.cache if self._reuse and has_same_files else None
-        request = MapRequest(
+        function = LimitedCalls(runner, options.max_calls) if options.max_calls else runner
+        code = with_setup(session, serialize_code(function, self._title_of_code(work)), self._keep)
+        return MapRequest(
             id,
             layout,
             code,
             options,
             work.content,
-            environment,
-            process_context=process_context,
-            cache=cache,
-            host=os.uname().nodename,
+            setting.environment,
+            process_context=setting.process_context,
             cell_names=dict(cell_names),
-            destination=destination,
+            destination=setting.destination,
             observer=session.tasks.observer,
             recipes=taken.recipes,
-            rules=rules,
-            keeps_stored=state.keeps_stored,
+            rules=setting.rules,
+            keeps_stored=self.state.keeps_stored,
             program=_listed_program(session),
             shared=in_batches,
         )
-        if card is None and kernel_shell() is not None and not session.is_worker:
-            card = MapCard(state, id)
-        _running.add(self)
-        super().__init__(state, start_owner(session, request, state), card or MapBar(state, session, block))
 
     def run(self) -> None:
         """Run the map, or only start it. Errors of the driver, such as an interrupt, get the attribute `results`."""
@@ -575,6 +634,8 @@ class MapRun(MapReader):
             if self._reuse is not None:
                 self._reuse.end(self._owner.describe)
             saved = self._settle()
+            if self._reuse is not None and saved.files is not None:
+                self._reuse.show_files(saved.files)
             if self._reuse and state.done and not state.is_success and state.report.status is not Status.LEFT:
                 self._add_resume_hint(self._reuse.subject, saved.can_resume)
             if self._block and state.report.status is not Status.LEFT:

@@ -1,4 +1,4 @@
-"""Turns the ended elements of a job into the segments of its run."""
+"""The one writer of finished values: it passes the ended elements of a job to the cache and to their run."""
 
 from __future__ import annotations
 
@@ -12,19 +12,20 @@ from typing import Any
 
 from rustray._base.errors import RustRayError
 from rustray._runtime.cache.fingerprints import Key
-from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.observer import FileReport
+from rustray._runtime.cache.run_files import RunFiles
+from rustray._runtime.cache.stamps import Stamps
 from rustray._runtime.cache.verdicts import Evidence, Manifest
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session
-from rustray._runtime.maps.driver.inputs import KEPT_BYTES
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.history import segments
-from rustray._runtime.maps.history.messages import Description, Identity
+from rustray._runtime.maps.history.cache import CacheSink
+from rustray._runtime.maps.history.messages import Description, Identity, WatchedFiles
 from rustray._runtime.maps.history.segments import Attachment, Segment
 from rustray._runtime.maps.history.writer import RunWriter
-from rustray._runtime.maps.records import Item, Origin, Outcome, Piece, Rows, decode
-from rustray._runtime.maps.saved import Finished, live_part, needs_cluster
+from rustray._runtime.maps.records import KEPT_BYTES, Item, Origin, Outcome, Piece, Rows, decode
+from rustray._runtime.maps.saved import Finished, Stamped, live_part, needs_cluster
 from rustray._runtime.maps.stamping import Stamper
 
 SEGMENT_BYTES = 1 << 20
@@ -56,12 +57,17 @@ def _pick(column: Sequence[Any], first: int, indices: Sequence[int]) -> Sequence
 
 
 class ElementSaver:
-    """The methods raise OSError and RustRayError.
+    """Takes each ended element through two steps. The methods raise OSError and RustRayError.
+
+    First, the element is *stamped*: it gets the evidence of its files. The cache gets it at once. Later, it is written
+    to the run. This step may wait, because most runs succeed and then need none of their values.
 
     Attributes
     ----------
     waiting
-        The pieces that wait for their hashes, or for time to save them.
+        The pieces that wait for their hashes, or for time to stamp them.
+    cache
+        None if the map does not use the cache.
     most_bytes
         No further segment is written once the values have this size.
     can_resume
@@ -73,7 +79,10 @@ class ElementSaver:
     def __init__(self, session: Session, writer: RunWriter) -> None:
         self.waiting: deque[tuple[Piece, FileReport | None]] = deque()
         self.stamper: Stamper | None = None
+        self.cache: CacheSink | None = None
+        self._unwritten: deque[Stamped] = deque()
         self.most_bytes = float("inf")
+        self.has_all_inputs = False
         self.can_resume = False
         self.has_omitted = False
         self.reasons: dict[str, None] = {}
@@ -89,13 +98,17 @@ class ElementSaver:
         self._count += len(labels)
 
     def identify(self, identity: Identity, access: FileAccess) -> None:
-        self._identities = identity.recorder.identities
-        files = identity.recorder.new_files()
-        self.stamper = Stamper(files, Manifests(None), access, may_pause=not identity.is_urgent)
+        self._identities = identity.identities
+        files = RunFiles(identity.strings, is_declared=identity.is_declared, folder=identity.folder)
+        self.stamper = Stamper(files, access, may_pause=not identity.is_urgent)
+        if identity.cache is not None:
+            self.cache = CacheSink(identity.cache, identity.identities)
 
     def add_keys(self, description: Description) -> None:
         assert self.stamper is not None
         self.stamper.manifests.continue_runs(description.continued)
+        if self.cache is not None:
+            self.cache.keys.update(description.cache_keys)
         for first, streams, names, keys, evidence in description.inputs:
             if first >= self._count:  # an interrupt has kept the driver from sending this chunk
                 continue
@@ -122,23 +135,57 @@ class ElementSaver:
 
     # -- elements with hashes --------------------------------------------------------------------------
 
-    def save_some(self, most: int) -> int:
-        """Begin to save at most this many of the oldest elements, without waiting. Return their number."""
+    def watched_files(self) -> WatchedFiles:
+        """Return the files of the stamped elements, including the reused ones."""
+        assert self.stamper is not None
+        files = self.stamper.files
+        manifests = [
+            files.manifest,
+            *(earlier.manifest for earlier in self.stamper.manifests.continued.values()),
+        ]
+        paths = files.ownership.watched.copy()
+        shared: Stamps = {}
+        for manifest in manifests:
+            paths |= manifest.watched()
+            shared = manifest.certain | manifest.kept | shared
+        return WatchedFiles(paths, shared, any(manifest.may_miss_files for manifest in manifests))
+
+    @property
+    def has_unsaved(self) -> bool:
+        """Whether ended elements still wait for one of the two steps."""
+        return bool(self.waiting or self._unwritten)
+
+    def stamp_some(self, most: int) -> int:
+        """Begin to stamp at most this many of the oldest elements, without waiting. Return their number."""
         assert self.stamper is not None
         count = self._begin(self.stamper, most)
         self.stamper.poll()
-        self._write_stamped(self.stamper)
+        self._pass_on(self.stamper)
         return count
 
-    def save_all(self, *, is_last: bool) -> None:
-        """Save all elements that have hashes. `is_last` is False if other elements may still be running."""
+    def stamp_all(self, *, is_last: bool) -> None:
+        """Stamp all elements that have hashes. `is_last` is False if other elements may still be running."""
         if self.stamper is None:
             return
-        if not self._writer.problem:
-            self.waiting = deque(sorted(self.waiting, key=lambda entry: not self._described(entry[0])))
-            self._begin(self.stamper, self._count)
+        self.waiting = deque(sorted(self.waiting, key=lambda entry: not self._described(entry[0])))
+        self._begin(self.stamper, self._count)
         self.stamper.drain(is_last=is_last)
-        self._write_stamped(self.stamper)
+        self._pass_on(self.stamper)
+        if self.cache is not None:
+            self.cache.flush()
+
+    def save_some(self, most: int) -> int:
+        """Bring about this many of the oldest elements towards the run, without waiting. Return their number."""
+        written = self._write_stamped(most)
+        begun = self.stamp_some(max(0, most - written))
+        return written + max(begun, self._write_stamped(most - written))
+
+    def save_all(self, *, is_last: bool) -> None:
+        """Do `stamp_all`, and write these elements to the run."""
+        self.stamp_all(is_last=is_last)
+        if self.stamper is not None and self._writer.exists:
+            self._write_manifests(self.stamper)  # the last look changes them, also without new elements
+        self._write_stamped(self._count)
 
     def _described(self, piece: Piece) -> int:
         """Return how many of the first elements of a piece have hashes."""
@@ -161,10 +208,9 @@ class ElementSaver:
             if report is not None:
                 stamper.add(finished)
             elif all(index in inputs.evidence for index in part.indices):
-                self._write_manifests(stamper)
-                self._write(finished, [inputs.evidence[index] for index in part.indices])
+                self._unwritten.append(Stamped(finished, [inputs.evidence[index] for index in part.indices]))
             else:  # a worker has crashed, or the user has passed these values
-                self._write(finished, ())
+                self._unwritten.append(Stamped(finished, []))
             if count < len(piece.indices):
                 self.waiting[0] = _part(piece, count, None), report
             else:
@@ -175,12 +221,28 @@ class ElementSaver:
             begun += count
         return begun
 
-    def _write_stamped(self, stamper: Stamper) -> None:
-        if stamper.ready or self._writer.exists:
-            self._write_manifests(stamper)
-        while stamper.ready:
-            self._write(*stamper.ready[0])
-            del stamper.ready[0]
+    def _pass_on(self, stamper: Stamper) -> None:
+        """Give the newly stamped elements to the cache, and queue them for the run."""
+        ready = stamper.ready.copy()
+        self._unwritten += ready
+        stamper.ready.clear()
+        if self._writer.problem:  # the run takes no more values, so they need not stay in memory
+            self._unwritten.clear()
+        changed = stamper.manifests.take_changed()
+        if self.cache is not None:
+            self.cache.save(changed, ready)
+
+    def _write_stamped(self, most: int) -> int:
+        """Write whole pieces to the run, until they have `most` elements. Return the number of elements."""
+        written = 0
+        if self.stamper is not None and self._unwritten and most > 0:
+            self._write_manifests(self.stamper)
+        while self._unwritten and written < most:
+            finished, evidence = self._unwritten[0]
+            self._write(finished, evidence)
+            self._unwritten.popleft()
+            written += len(finished.piece.indices)
+        return written
 
     def _write_manifests(self, stamper: Stamper) -> None:
         # Only a finished run compares the sources of modules, and the code that has finished it counts.

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Collection, Mapping
+from functools import cached_property, partial
 from typing import NamedTuple, Protocol, TypeVar
 
-from rustray._runtime.cache.comparison import SHARING
+from rustray._runtime.cache.comparison import SHARING, differences, listed
 from rustray._runtime.cache.fingerprints import IGNORE_PART, Key
 from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.verdicts import SAME, Manifest, State, Verdict, worst
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.maps.history import segments
+from rustray._runtime.maps.history.scripts import Call, this_script
 from rustray._runtime.maps.history.segments import Segment
 from rustray._runtime.maps.records import Origin
 from rustray._runtime.maps.saved import Record, with_identities
 from rustray._storage.durable.runs import (
+    RECEIVED,
     VALUES,
     RunFolder,
     RunStore,
@@ -52,13 +54,20 @@ def is_same_program(before: Signature, now: Signature) -> bool:
 
 
 class Candidate(NamedTuple):
-    """A saved value. `code` is the `Key.code` of its input. `is_cached`: whether it comes from a finished run."""
+    """A saved value. `code` is the `Key.code` of its input.
+
+    `succeeded` is the run of the value if that run has succeeded. Such a value also needs unchanged code.
+    """
 
     record: Record
     verdict: Verdict
     origin: Origin
     code: bytes
-    is_cached: bool
+    succeeded: StoredRun | None
+
+    @property
+    def needs_same_code(self) -> bool:
+        return self.succeeded is not None
 
 
 class EarlierRuns:
@@ -74,56 +83,96 @@ class EarlierRuns:
         Whether no finished run has followed the attempts.
     has_strangers
         Whether a notebook without a known file has a run of this name, with other code.
+    orphan_start
+        The start of the first run whose values the map has taken from a script that has died, or None.
     """
 
     def __init__(self, access: StoreAccess, series: str) -> None:
         self._access = access
         self._series = series
         self.accepted: dict[str, Mapping[str, bytes]] = {}
-        self.manifests = Manifests(None)
+        self.manifests = Manifests()
         self.is_latest_unfinished = False
         self.has_strangers = False
+        self.orphan_start: float | None = None
         # By address. The last candidate is used first.
         self._earlier: dict[bytes, list[Candidate]] = defaultdict(list)
+        # The successful runs of dead scripts by their ids, and those that are not read yet, the oldest first.
+        self._orphans: set[str] = set()
+        self._unread: list[tuple[StoredRun, Verdict]] = []
+        # Only with orphans: the calls that each run has, and the calls that this map has taken.
+        self._calls: dict[str, set[Call]] = {}
+        self._taken: set[Call] = set()
 
     @property
     def has_earlier(self) -> bool:
-        return bool(self._earlier)
+        return bool(self._earlier or self._orphans)
+
+    @cached_property
+    def _attempts(self) -> list[StoredRun]:
+        """The attempts that have values, or may get some. The newest is first."""
+        return self._access(partial(_attempts, self._series))
+
+    def running(self, notebook: str) -> list[StoredRun]:
+        """Return the attempts of a notebook that are still computing."""
+        running = []
+        for stored in self._attempts:
+            # A map over an iterator cannot continue without its kernel.
+            lacks_inputs = stored.run.total is None and not stored.run.running
+            if stored.run.is_active and stored.state.notebook == notebook and not lacks_inputs:
+                running.append(stored)
+        return running
+
+    def unfinished(self, own: Signature) -> list[Signature]:
+        """Return the signatures of this program's attempts that have values but no success, the newest first."""
+        signatures = [
+            stored.state.signature for stored in self._attempts if stored.size and not stored.has_succeeded
+        ]
+        return [signature for signature in signatures if signature and is_same_program(signature, own)]
 
     def open(
         self, own: Signature, compare: Callable[[Mapping[str, bytes]], Verdict], *, is_forced: bool
     ) -> Verdict:
         """Read the values of the earlier runs. Return why the newest unusable run was left out, or `SAME`."""
         refusal = SAME
-        for stored in reversed(self._access(partial(_with_values, self._series))):
+        usable = []
+        for stored in reversed(self._attempts):
             signature = stored.state.signature
-            assert signature is not None
-            if stored.is_finished and not (own.cache_key and signature.cache_key == own.cache_key):
+            if signature is None or not stored.size:
+                continue
+            is_cached = stored.has_succeeded and own.cache_key and signature.cache_key == own.cache_key
+            is_orphan = not is_cached and bool(stored.hold) and this_script.may_adopt(stored)
+            if stored.has_succeeded and not (is_cached or is_orphan):
                 continue
             if not is_same_program(signature, own):
                 self.has_strangers = True
                 continue
             verdict = compare(signature.variables)
+            is_same_code = has_same_code(signature, own)
             if verdict.state is State.CHANGED:
                 refusal = verdict
-                continue
-            if verdict.state is State.SAME or is_forced:
-                self.accepted[stored.run.id] = signature.variables
-            saved = self._access(partial(_segments, stored.folder))
-            self._add(
-                saved, verdict, is_same_code=has_same_code(signature, own), is_cached=stored.is_finished
-            )
-        if self._earlier:
+            elif is_orphan and not is_same_code:
+                refusal = Verdict(State.CHANGED, listed(differences(signature.parts, own.parts)))
+            elif is_orphan:
+                self._orphans.add(stored.run.id)
+                self._unread.append((stored, verdict))
+            else:
+                if verdict.state is State.SAME or is_forced:
+                    self.accepted[stored.run.id] = signature.variables
+                usable.append((stored, verdict, is_same_code))
+        for stored, verdict, is_same_code in usable:
+            self._read(stored, verdict, is_same_code=is_same_code)
+        if self.has_earlier:
             self.manifests.add(self._access(partial(_manifests, self._series)))
         elif refusal is not SAME:
             self.is_latest_unfinished = self._access(partial(_is_latest_unfinished, self._series))
         return refusal
 
-    def _add(
-        self, saved: Sequence[Segment], verdict: Verdict, *, is_same_code: bool, is_cached: bool
-    ) -> None:
+    def _read(self, stored: StoredRun, verdict: Verdict, *, is_same_code: bool) -> None:
+        """Add the values of a run. They are used before the values that were read earlier."""
+        succeeded = stored if stored.has_succeeded else None
         candidates: dict[int, tuple[bytes, Candidate]] = {}
-        for segment in saved:
+        for segment in self._access(partial(_segments, stored.folder)):
             origin = Origin.EARLIER
             if is_same_code and segment.origin is not Origin.EARLIER:
                 origin = Origin.RESUMED
@@ -137,16 +186,55 @@ class EarlierRuns:
                         value, segment.seconds[at], segment.files[at], segment.drawn.get(index, ())
                     )
                     code = segment.codes.get(index, b"")
-                    candidates[index] = addresses[at], Candidate(record, verdict, origin, code, is_cached)
+                    candidates[index] = addresses[at], Candidate(record, verdict, origin, code, succeeded)
+        if self._orphans:
+            self._calls[stored.run.id] = {_call_of(*pair) for pair in candidates.values()}
         # A run has copies of the values that it has resumed. Equal inputs must not get a value and also its copy.
         own: dict[bytes, list[Candidate]] = defaultdict(list)
         for index in sorted(candidates, reverse=True):
             address, candidate = candidates[index]
             own[address].append(candidate)
         for address, group in own.items():
-            calls = set(map(_call_of, group))
-            older = [candidate for candidate in self._earlier[address] if _call_of(candidate) not in calls]
+            calls = {_call_of(address, candidate) for candidate in group}
+            older = [other for other in self._earlier[address] if _call_of(address, other) not in calls]
             self._earlier[address] = older + group
+
+    def _is_from_orphan(self, candidate: Candidate) -> bool:
+        return candidate.succeeded is not None and candidate.succeeded.run.id in self._orphans
+
+    def _read_orphans(self, wanted: set[bytes]) -> None:
+        """Read the oldest orphans, until each wanted address has a value that this process has not taken before.
+
+        So the replicates of a script get their values in the same order again, and a loop reads each run only once.
+        """
+        missing = self._without_orphan(wanted)
+        for stored, verdict in self._unread.copy():
+            if not missing:
+                break
+            if missing.isdisjoint(segments.saved_addresses(stored.folder)):
+                continue
+            self._unread.remove((stored, verdict))
+            if this_script.adopt(stored):
+                self._read(stored, verdict, is_same_code=True)
+                missing = self._without_orphan(wanted)
+
+    def _without_orphan(self, wanted: set[bytes]) -> set[bytes]:
+        """Drop the values that this process has taken before. Return the addresses without a value from an orphan."""
+        missing = wanted.copy()
+        for address in wanted & self._earlier.keys():
+            group = self._earlier[address]
+            group[:] = [
+                candidate for candidate in group if _call_of(address, candidate) not in this_script.taken
+            ]
+            if any(map(self._is_from_orphan, group)):
+                missing.remove(address)
+        return missing
+
+    def exhausted(self) -> Collection[str] | None:
+        """Return `Description.exhausted`."""
+        if self.orphan_start is None:
+            return None
+        return [id for id, calls in self._calls.items() if calls <= self._taken]
 
     def take(
         self,
@@ -155,18 +243,23 @@ class EarlierRuns:
         judge: Callable[..., list[Verdict]],
     ) -> dict[int, Candidate]:
         """Return the best record for each index that has one. Each record is used once. See `Manifests.verdicts`."""
-        groups = [self._earlier[address] for address in set(addresses.values()) & self._earlier.keys()]
-        # A finished run is a part of the cache, so its code counts too.
+        wanted = set(addresses.values())
+        if self._orphans:
+            self._read_orphans(wanted)
+        groups = [self._earlier[address] for address in wanted & self._earlier.keys()]
         verdicts = {}
-        for is_cached in False, True:
+        for with_code in False, True:
             files = [
-                saved.record.files for group in groups for saved in group if saved.is_cached == is_cached
+                saved.record.files
+                for group in groups
+                for saved in group
+                if saved.needs_same_code == with_code
             ]
-            verdicts[is_cached] = iter(judge(files, with_code=is_cached))
+            verdicts[with_code] = iter(judge(files, with_code=with_code))
         order = [State.CHANGED, State.IN_DOUBT, State.SAME]
         for group in groups:
             group[:] = [
-                saved._replace(verdict=worst([saved.verdict, next(verdicts[saved.is_cached])]))
+                saved._replace(verdict=worst([saved.verdict, next(verdicts[saved.needs_same_code])]))
                 for saved in group
             ]
             group.sort(key=lambda candidate: order.index(candidate.verdict.state))
@@ -174,11 +267,23 @@ class EarlierRuns:
         for index, address in addresses.items():
             if self._earlier.get(address):
                 candidate = self._earlier[address].pop()
+                if candidate.needs_same_code and keys[index].doubt:  # the cache would refuse this input too
+                    continue
                 if candidate.code == keys[index].code:
                     taken[index] = candidate
-                elif not candidate.is_cached:
+                elif not candidate.needs_same_code:
                     taken[index] = candidate._replace(origin=Origin.EARLIER)
+                if self._orphans and index in taken:
+                    self._note_taken(address, candidate)
         return taken
+
+    def _note_taken(self, address: bytes, candidate: Candidate) -> None:
+        call = _call_of(address, candidate)
+        self._taken.add(call)
+        this_script.taken.add(call)
+        if self.orphan_start is None and self._is_from_orphan(candidate) and candidate.verdict is SAME:
+            assert candidate.succeeded is not None
+            self.orphan_start = candidate.succeeded.run.started
 
     def discard(self, cached: Mapping[int, Record], addresses: Mapping[int, bytes]) -> None:
         """The cache has given these values. A further equal input must not get one of them again."""
@@ -190,20 +295,27 @@ class EarlierRuns:
         """Return the `adoption_hint` for the runs of a function or cell."""
 
         def has_run(notebook: str) -> bool:
-            runs = self._access(partial(_with_values, series_of(notebook, name)))
-            return any(not run.is_finished for run in runs)
+            runs = self._access(partial(_attempts, series_of(notebook, name)))
+            return any(run.size and run.state.signature and not run.is_finished for run in runs)
 
         return adoption_hint("such a run", has_run)
 
 
-def _call_of(candidate: Candidate) -> tuple[bytes, float]:
+def _call_of(address: bytes, candidate: Candidate) -> Call:
     """A copy has the run and the duration of its original. If two calls have the same, one merely runs again."""
-    return candidate.record.files.manifest, candidate.record.seconds
+    return address, candidate.record.files.manifest, candidate.record.seconds
 
 
-def _with_values(series: str, store: RunStore) -> list[StoredRun]:
-    runs = read_all(folder for folder in store.attempts(series) if folder.has(VALUES))
-    return [stored for stored in runs if stored.state.signature and segments.has_hashes(stored.folder)]
+def _attempts(series: str, store: RunStore) -> list[StoredRun]:
+    """Return the attempts that are running or have values. The size of a run counts as 0 if no value can be resumed."""
+    folders = [folder for folder in store.attempts(series) if folder.has(VALUES) or not folder.has(RECEIVED)]
+    attempts = []
+    for stored in read_all(folders):
+        if stored.has_succeeded or segments.has_hashes(stored.folder):
+            attempts.append(stored)
+        elif stored.run.is_active:
+            attempts.append(stored._replace(size=0))
+    return attempts
 
 
 def _is_latest_unfinished(series: str, store: RunStore) -> bool:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
+import sys
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from enum import Enum, auto
 
 from rustray._base.metrics.runs import QUICK_S
 from rustray._runtime.cache.comparison import compare_variables
@@ -20,11 +23,12 @@ from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.elements import ElementSaver, stored_item
 from rustray._runtime.maps.history.messages import Description, Identity, Saved
 from rustray._runtime.maps.history.resume import is_same_program
+from rustray._runtime.maps.history.scripts import this_script
 from rustray._runtime.maps.history.segments import Attachment
 from rustray._runtime.maps.history.writer import SMALL_BYTES, RunWriter
-from rustray._runtime.maps.job.tracker import RunTracker
 from rustray._runtime.maps.records import Chunk, Item, MapRequest, Origin, Outcome, Piece, Rows
 from rustray._runtime.maps.saved import needs_cluster
+from rustray._runtime.maps.tracker import RunTracker
 from rustray._storage.durable.runs import MANIFESTS, RECEIVED, RELEASED, VALUES, StoredRun, read_all
 
 SAVE_S = 0.5
@@ -33,16 +37,47 @@ TURN_S = 0.05
 """The job's thread saves for about this long, and then starts batches again."""
 LONG_S = 60.0
 FINISHED_BYTES = 100_000_000
-"""A finished run that took longer than `LONG_S` keeps this many bytes of values."""
+"""A successful run without `resume` keeps this many bytes of values, if it took longer than `LONG_S`."""
 MAX_COMPARED = 20
 """An attempt can replace this many earlier ones, besides those that it resumes. A loop may have left thousands."""
 MAX_ATTEMPTS = 100
 CHEAP_S = 1.0
-"""A series keeps more attempts only if they have values, which took this long or were never received."""
+"""Less work than this is not worth keeping: neither after a success with `resume`, nor beyond `MAX_ATTEMPTS`."""
+
+
+class Stage(Enum):
+    """Who has the results of a run."""
+
+    OPEN = auto()  # no driver has received the end, and the disk may lack values
+    KEPT = auto()  # no driver has received the end, but the disk has all values
+    RECEIVED = auto()  # a driver has all values, and the disk may lack some
+    RECEIVED_AND_KEPT = auto()
+
+
+class Step(Enum):
+    RECEIVE = auto()
+    SAVE_ALL = auto()
+    LOSE_VALUES = auto()
+
+
+TRANSITIONS = {
+    Step.RECEIVE: {Stage.OPEN: Stage.RECEIVED, Stage.KEPT: Stage.RECEIVED_AND_KEPT},
+    Step.SAVE_ALL: {Stage.OPEN: Stage.KEPT, Stage.RECEIVED: Stage.RECEIVED_AND_KEPT},
+    Step.LOSE_VALUES: {Stage.KEPT: Stage.OPEN, Stage.RECEIVED_AND_KEPT: Stage.RECEIVED},
+}
+"""The next stage for each step. In the other stages, the step has already happened."""
+
+
+class Copies(Enum):
+    """Whether a run has taken values from earlier attempts. It may replace these once its copies are on the disk."""
+
+    NONE = auto()
+    UNSAVED = auto()
+    SAVED = auto()
 
 
 class RunSaver:
-    """Saves one cell or map. Any thread may call the methods, and they may wait for the disk."""
+    """Saves one cell or map, and fills its cache. Any thread may call the methods, and they may wait for the disk."""
 
     def __init__(self, session: Session, request: MapRequest, tracker: RunTracker) -> None:
         self._session = session
@@ -60,23 +95,48 @@ class RunSaver:
         self._work_s = 0.0
         self._spent_s = 0.0
         self._element_s = 0.002  # the cost of saving one element, until it is measured
-        self._has_all_inputs = False
-        self._has_resumed = False
-        self._has_new_copies = False
-        self._follows_failure = False
-        self._is_received = False
-        self._is_complete = False
+        self._stage = Stage.OPEN
+        self._copies = Copies.NONE
+        self._exhausted: Collection[str] | None = None  # see `Description`
+        self._previous: StoredRun | None = None  # the attempt before this one, once the job has ended
 
     @property
     def problem(self) -> str:
         return self._writer.problem
+
+    @property
+    def notes(self) -> list[str]:
+        """The sentences that say why values are not saved."""
+        notes = list(filter(None, [self.problem]))
+        if (cache := self._elements.cache) is not None:
+            notes += cache.notes.copy()
+        return notes
+
+    def _advance(self, step: Step) -> None:
+        self._stage = TRANSITIONS[step].get(self._stage, self._stage)
+
+    @property
+    def _is_received(self) -> bool:
+        return self._stage in (Stage.RECEIVED, Stage.RECEIVED_AND_KEPT)
+
+    @property
+    def _is_kept(self) -> bool:
+        return self._stage in (Stage.KEPT, Stage.RECEIVED_AND_KEPT)
+
+    @property
+    def _has_resumed(self) -> bool:
+        return self._copies is not Copies.NONE
+
+    @property
+    def _watches_files(self) -> bool:
+        return self._identity is not None and self._identity.watches_files
 
     # -- while the job runs ----------------------------------------------------------------------------
 
     def add_inputs(self, chunk: Chunk) -> None:
         with self._lock:
             self._elements.add_labels(chunk.labels)
-            self._has_all_inputs = chunk.is_last
+            self._elements.has_all_inputs = chunk.is_last
             if chunk.description is not None:
                 self._take(chunk.description)
                 chunk.description = None
@@ -96,14 +156,13 @@ class RunSaver:
             return
         if self._identity is None and (identity := description.identity) is not None:
             self._identity = identity
-            self._elements.identify(
-                identity, self._access(identity.recorder.folder, is_copy=identity.is_copy)
-            )
+            self._elements.identify(identity, self._access(identity.folder, is_copy=identity.is_copy))
             self._writer.signature = identity.signature
             if self._writer.exists:
                 self._writer.write_state()
         if self._identity is not None:  # an interrupt may have lost the first description
             self._elements.add_keys(description)
+            self._exhausted = description.exhausted
 
     def add(self, piece: Piece, outcome: Outcome) -> None:
         """Take ended elements."""
@@ -114,14 +173,14 @@ class RunSaver:
         if seconds > 0:  # the time of a crashed element is NaN
             self._writer.work_s += seconds
         if piece.origin in (Origin.RESUMED, Origin.EARLIER):
-            self._has_resumed = True
-            self._has_new_copies = True
-        if piece.indices and not self.problem:
+            self._copies = Copies.UNSAVED
+        if piece.indices and (self._watches_files or not self.problem):
             with self._lock:
                 self._elements.waiting.append((piece, report))
 
     def tick(self) -> None:
         """Save what is due. The job calls this before each report."""
+        self._fill_cache()
         is_urgent = self._identity is not None and self._identity.is_urgent
         if not is_urgent and time.monotonic() < self._due:
             return
@@ -131,16 +190,31 @@ class RunSaver:
         if self._writer.exists or self._is_worth_listing:
             self._writer.renew_state()
 
+    def _fill_cache(self) -> None:
+        """The user has asked for the cache, so it gets all values at once, whatever that costs."""
+        identity = self._identity
+        if identity is None or identity.cache is None:
+            return
+        with self._lock, self._writer.guarded():
+            elements = self._elements
+            assert elements.cache is not None
+            elements.stamp_some(sys.maxsize)
+            if identity.is_urgent:
+                elements.cache.flush()
+
     @property
     def _is_worth_listing(self) -> bool:
-        is_notable = self._tracker.seconds >= QUICK_S or self._follows_failure or self._tracker.has_failed
+        """Whether the list of runs needs this run on the disk. Otherwise a fixed run would still look failed."""
+        previous = self._previous
+        follows_failure = previous is not None and previous.run.state != "done" and not previous.run.is_active
+        is_notable = self._tracker.seconds >= QUICK_S or follows_failure or self._tracker.has_failed
         return self._is_listed and is_notable
 
     def _save_affordable(self) -> None:
         """Unless the user has asked for it, saving takes one part in `SLOW_SHARE` of the elements' own time."""
         identity = self._identity
         elements = self._elements
-        if self.problem:
+        if self.problem and not self._watches_files:
             elements.waiting.clear()
         # As long as all values are reused, they are on the disk already.
         if identity is None or not self._work_s or self.problem:
@@ -162,16 +236,17 @@ class RunSaver:
             if time.monotonic() > deadline and not identity.is_urgent:
                 self._due = 0.0
                 break
-        if self._has_new_copies and not elements.waiting and self._has_all_inputs:
-            self._has_new_copies = False
+        if self._copies is Copies.UNSAVED and elements.has_all_inputs and not elements.has_unsaved:
+            self._copies = Copies.SAVED
             self._replace_older(is_success=False)
 
     def end(self) -> bool:
-        """The job has ended. Return whether the disk has this run or an attempt that it may replace."""
+        """The job has ended. Return whether `settle` has work to do, so that the driver must wait for it."""
         writer = self._writer
         older = writer.older_attempts()[:MAX_COMPARED]
-        if older and (latest := older[0].read()):
-            self._follows_failure = latest.run.state != "done" and not latest.run.is_active
+        if older:
+            self._previous = older[0].read()
+        self._fill_cache()
         if writer.exists or (self._identity is not None and self._identity.is_urgent):
             with self._lock, writer.guarded():
                 self._save_affordable()
@@ -179,7 +254,7 @@ class RunSaver:
         writer.store.expire()
         with_values = read_all(folder for folder in older if folder.has(VALUES))
         may_replace = any(run.state.signature and not run.is_finished for run in with_values)
-        return writer.exists or self._has_resumed or may_replace
+        return writer.exists or self._has_resumed or self._watches_files or may_replace
 
     def update_state(self) -> None:
         if self._writer.exists or self._is_worth_listing:
@@ -195,12 +270,16 @@ class RunSaver:
                 return Saved()
             elements = self._elements
             notes = []
+            files = None
             with writer.guarded():
+                if self._watches_files:
+                    elements.stamp_all(is_last=True)
+                    files = elements.watched_files()
                 if is_success:
                     self._finish(refs)
                 elif not refs:
                     self._save_rest()
-                    self._is_complete = not (self.problem or elements.has_omitted)
+                    self._advance(Step.LOSE_VALUES if self.problem or elements.has_omitted else Step.SAVE_ALL)
                     notes = [f"Not saved for resume: {reason}." for reason in elements.reasons]
             with contextlib.suppress(OSError):
                 self._replace_older(is_success)
@@ -208,47 +287,52 @@ class RunSaver:
                     self._remove_oldest()
             self.update_state()
             writer.mark(RECEIVED)
-            if not self._is_complete:
+            if not self._is_kept:
                 writer.mark(RELEASED)
-            self._is_received = True
+            self._advance(Step.RECEIVE)
+            notes += self.notes
             self._identity = None
             self._elements = ElementSaver(self._session, writer)  # the old one has inputs and values
-            return Saved(elements.can_resume or self._has_resumed, [*notes, *filter(None, [self.problem])])
+            return Saved(elements.can_resume or self._has_resumed, notes, files)
 
     def _save_rest(self) -> None:
         elements = self._elements
         elements.save_all(is_last=True)
         elements.save_without_hashes([piece for piece, _report in elements.waiting])
 
+    def _bytes_after_success(self, refs: Sequence[ObjectRef]) -> float:
+        """Return how many bytes of values a successful run keeps."""
+        resumes = self._identity is not None and self._identity.resumes
+        # A quick repair replaces an attempt that may have taken all night.
+        if self._has_resumed or (resumes and self._work_s >= CHEAP_S):
+            return math.inf
+        is_long = self._is_listed and self._tracker.seconds > LONG_S
+        if is_long and sum(map(size_of, refs)) < FINISHED_BYTES:
+            return FINISHED_BYTES
+        return 0
+
     def _finish(self, refs: Sequence[ObjectRef]) -> None:
+        """Save or remove the values of a successful run."""
         writer = self._writer
-        elements = self._elements
-        # Resumed values never enter the cache, so this run has the only copy.
-        is_cache = self._has_resumed and writer.signature is not None and writer.signature.cache_key
-        seconds = self._tracker.seconds
-        if self._has_resumed:  # a quick repair replaces an attempt that may have taken all night
-            seconds = max(seconds, writer.work_s)
-        is_long = self._is_listed and seconds > LONG_S
-        if not is_cache:
-            elements.most_bytes = 0
-            if is_long and sum(map(size_of, refs)) < FINISHED_BYTES:
-                elements.most_bytes = FINISHED_BYTES
-        if self._has_resumed:
-            writer.create()
-        # The manifests of a resumed run record its writes, which are no changes for the remaining older values.
-        if not self._is_complete and (elements.most_bytes or self._has_resumed):
+        identity = self._identity
+        most_bytes = self._elements.most_bytes = self._bytes_after_success(refs)
+        if most_bytes and not self._is_kept:
             self._save_rest()
-            self._is_complete = bool(elements.most_bytes) and self._save_results(refs)
-        if writer.size >= elements.most_bytes:
-            self._is_complete = False
+            if self._save_results(refs):
+                self._advance(Step.SAVE_ALL)
+        if writer.size >= most_bytes:
+            self._advance(Step.LOSE_VALUES)
             if writer.size:
-                writer.truncate(int(elements.most_bytes))
-        if not writer.exists:
+                writer.truncate(int(most_bytes))
+        if writer.size and identity is not None and identity.resumes and identity.is_script:
+            this_script.hold(writer.folder)
+        # The manifests of a resumed run record its writes, which are no changes for the remaining older values.
+        if writer.size or self._has_resumed or not writer.exists:
             return
-        if not (self._is_worth_listing or self._has_resumed or writer.size):
-            writer.remove()
-        elif not (self._has_resumed or writer.size):
+        if self._is_worth_listing:
             writer.folder.remove_file(MANIFESTS)
+        else:
+            writer.remove()
 
     def _save_results(self, refs: Sequence[ObjectRef]) -> bool:
         """Save the results of a cell without `--map`, if it is one. Return whether nothing of the run is missing."""
@@ -274,9 +358,11 @@ class RunSaver:
         """Save all results for a later kernel. Return whether the disk has them."""
         writer = self._writer
         with self._lock, writer.guarded():
-            if self._is_complete and writer.folder.has(VALUES):
+            if self._is_kept and writer.folder.has(VALUES):
                 return True
-            self._is_complete = False
+            self._advance(Step.LOSE_VALUES)
+            if self._watches_files:  # the cache must be complete even if the run cannot be written
+                self._elements.stamp_all(is_last=True)
             writer.problem = ""  # the user may have made space
             writer.exists = False  # or may have cleared this run
             writer.create()
@@ -298,12 +384,12 @@ class RunSaver:
                     writer.append(segments.pack(Attachment(segments.OUTPUT, output)))
                     writer.folder.remove_file(RELEASED)
                     writer.folder.sync()
-                    self._is_complete = True
+                    self._advance(Step.SAVE_ALL)
             finally:
                 if self._is_received:
                     writer.mark(RECEIVED)
             self._replace_older(is_success=False)
-        return self._is_complete
+        return self._is_kept
 
     def withdraw_receipt(self) -> None:
         """The kernel has ended, and has had only the refs of this cell. So its values must not be evicted."""
@@ -321,7 +407,7 @@ class RunSaver:
         if self._identity is None:
             return
         own = self._identity.signature
-        resumed = tuple(self._identity.resumed)
+        resumed = (*self._identity.resumed, *(self._exhausted or ()))
         for position, folder in enumerate(self._writer.older_attempts()):
             is_resumed = folder.name.endswith(resumed)
             if not ((is_resumed or position < MAX_COMPARED) and folder.has(VALUES)):
@@ -356,10 +442,16 @@ class RunSaver:
         for older in self._comparable():
             if older.is_finished and not writer.size:
                 continue
+            # A script may run replicates, which have equal inputs and variables. One must not replace the others.
+            may_be_replicate = older.hold or (self._exhausted is not None and not older.has_succeeded)
+            if may_be_replicate and older.run.id not in (self._exhausted or ()):
+                if is_success and older.is_orphan and segments.saved_addresses(older.folder) <= in_driver():
+                    this_script.adopt(older)  # so the normal end of this script finishes it
+                continue
             addresses = segments.saved_addresses(older.folder)
             if not (addresses or older.is_received):  # its values have no hashes, and wait for a kernel
                 continue
-            if is_success and not older.is_finished:
+            if is_success and not older.has_succeeded:
                 if addresses <= in_driver():
                     writer.replace(older.folder)
             elif addresses <= on_disk():

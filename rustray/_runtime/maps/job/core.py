@@ -404,7 +404,7 @@ class MapCore:
         piece = Piece(
             chunk.indices[part], ref or outcome, offset=positions.start - batch.first, errors=errors
         )
-        self._actions.append(events.Deliver(piece, outcome, chunk, part))
+        self._actions.append(events.Deliver(piece, outcome, chunk))
 
 
 def changed_note(name: str) -> str:

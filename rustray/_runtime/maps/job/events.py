@@ -157,12 +157,11 @@ class Submit:
 
 @dataclass(slots=True)
 class Deliver:
-    """Elements have ended. The piece is computed from these `positions` of the chunk."""
+    """Elements have ended. `chunk` has their inputs."""
 
     piece: Piece
     outcome: Outcome
     chunk: Chunk
-    positions: slice
 
 
 @dataclass(slots=True)

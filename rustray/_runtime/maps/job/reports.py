@@ -1,4 +1,4 @@
-"""Where the results of a `shell.MapJob` go: to the driver, to the dashboard, and to the cache."""
+"""Where the results of a `shell.MapJob` go: to the driver, and to the dashboard."""
 
 from __future__ import annotations
 
@@ -8,19 +8,10 @@ import time
 from collections import Counter
 from typing import Any
 
-from rustray._base.errors import RustRayError
 from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.model.rows import MapRow
 from rustray._runtime.api.progress import Count, seconds_left
-from rustray._runtime.cache.manifests import Manifests
-from rustray._runtime.maps.file_access import LocalAccess
-from rustray._runtime.maps.job.events import Deliver
 from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
-from rustray._runtime.maps.saved import Finished, Recorder
-from rustray._runtime.maps.stamping import Stamper
-
-DISCONNECTED_S = 2.0
-"""The driver saves results in the cache. If a kernel asks for none for this long, the cell server does it."""
 
 
 class Outbox:
@@ -32,8 +23,6 @@ class Outbox:
         The last report, without pieces.
     notes
         The sentences for the next report.
-    received, read_at
-        The number of pieces that the driver has received and saved, and the monotonic time of its last request.
     """
 
     def __init__(self, keeps: bool) -> None:
@@ -44,14 +33,11 @@ class Outbox:
         self._dropped = 0
         self.state = Report()
         self.notes: dict[str, None] = {}
-        self.received = 0
-        self.read_at = time.monotonic()
 
-    def add(self, piece: Piece) -> int:
-        """Add a piece to the next report, and return its number."""
+    def add(self, piece: Piece) -> None:
+        """Add a piece to the next report."""
         with self._changed:
             self._unpublished.append(piece)
-            return self._dropped + len(self._pieces) + len(self._unpublished) - 1
 
     @property
     def has_unpublished(self) -> bool:
@@ -69,9 +55,7 @@ class Outbox:
 
     def read(self, received: int, timeout: float) -> Report:
         """See `MapJob.report`."""
-        self.read_at = time.monotonic()
         with self._changed:
-            self.received = received
             if not self._keeps:
                 del self._pieces[: received - self._dropped]
                 self._dropped = received
@@ -161,50 +145,3 @@ class ElementCounter:
             retried=new_retries,
             map=progress,
         )
-
-
-class CacheWriter:
-    """Fills the cache in a cell server, with the results that no kernel takes from the outbox."""
-
-    def __init__(self, cache: Recorder, outbox: Outbox) -> None:
-        self._cache = cache
-        self._outbox = outbox
-        self._unsaved: dict[int, Deliver] = {}
-        self._stamper = Stamper(cache.new_files(), Manifests(cache.store), LocalAccess(cache.folder))
-        self._addresses: dict[int, bytes] = {}
-
-    def add(self, number: int, delivery: Deliver) -> None:
-        """`number` is the number of the piece in the outbox."""
-        if delivery.outcome.reads is not None:
-            # A report has only the newest of the files that a worker keeps, so each report counts.
-            self._stamper.files.add_report(delivery.outcome.reads)
-            self._unsaved[number] = delivery
-
-    def save(self, has_ended: bool) -> None:
-        outbox = self._outbox
-        self._unsaved = {
-            number: delivery for number, delivery in self._unsaved.items() if number >= outbox.received
-        }
-        # At the end, the job cannot wait to see whether a kernel takes the results.
-        if not has_ended and time.monotonic() <= outbox.read_at + DISCONNECTED_S:
-            return
-        stamper = self._stamper
-        for delivery in self._unsaved.values():
-            piece, chunk = delivery.piece, delivery.chunk
-            stamper.add(Finished(piece, delivery.outcome.reads, chunk.keys[delivery.positions]))
-            self._addresses |= {
-                index: chunk.addresses[index] for index in piece.indices if index in chunk.addresses
-            }
-        try:
-            if has_ended:
-                stamper.drain(is_last=True)
-            else:
-                stamper.poll()
-            while stamper.ready:
-                records, _reasons = self._cache.records(stamper.ready.pop())
-                self._cache.save(records, self._addresses)
-            if has_ended:
-                self._cache.flush()
-        except RustRayError as error:
-            outbox.notes[f"Not saved in the cache: {str(error).rstrip('.')}."] = None
-        self._unsaved = {}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import os
 import queue
 import threading
 import time
@@ -22,11 +21,11 @@ from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.job import events
 from rustray._runtime.maps.job.async_tasks import AsyncTasks
 from rustray._runtime.maps.job.core import MapCore, Phase, Supply
-from rustray._runtime.maps.job.reports import CacheWriter, ElementCounter, Outbox
+from rustray._runtime.maps.job.reports import ElementCounter, Outbox
 from rustray._runtime.maps.job.tasks import Activity, BatchTasks, PendingEvent
-from rustray._runtime.maps.job.tracker import Conclusion, RunTracker
 from rustray._runtime.maps.plan import Plan
 from rustray._runtime.maps.records import Chunk, MapRequest, Piece, Report, Rows, Status, decode
+from rustray._runtime.maps.tracker import Conclusion, RunTracker
 from rustray._runtime.maps.worker.batch import STALL_S
 
 TICK_S = 0.1
@@ -103,9 +102,7 @@ class MapJob:
         self._tasks = task_class(session, request, self._tracker.recording(output), self._events.put, keeps)
         self._outbox = Outbox(keeps)
         self._counter = ElementCounter(request.layout)
-        self._cache: CacheWriter | None = None
-        if keeps and request.cache is not None and request.host == os.uname().nodename:
-            self._cache = CacheWriter(request.cache, self._outbox)
+        self._has_kept_files = False
         self._at_stop = Report(stopped=Stopped())
         self.layout = request.layout
         self.labels: list[Sequence[object] | Rows] = []
@@ -183,7 +180,12 @@ class MapJob:
                 self._turn()
             except Exception as error:  # the driver shows it, and still gets the finished elements
                 self._step(events.Aborted(error))
-        paces.remember(pace_key, self._core.plan.element_s)
+        element_s = self._core.plan.element_s
+        if self._has_kept_files:
+            # All files of a worker's first element may be in a variable that it has loaded, so they count for the whole
+            # run. Without a pace, these elements are the first inputs in each run, and not inputs from the middle.
+            element_s = None
+        paces.remember(pace_key, element_s)
         try:
             self._tasks.close()
         finally:
@@ -257,11 +259,11 @@ class MapJob:
             case events.Deliver():
                 self._counter.add_piece(action.piece)
                 piece = self._tasks.stored(action)
-                number = self._outbox.add(piece)
+                self._outbox.add(piece)
                 self.saver.add(piece, action.outcome)
                 self.result_bytes += action.outcome.size
-                if self._cache is not None:
-                    self._cache.add(number, action)
+                if (reads := action.outcome.reads) and reads.kept and reads.kept.total:
+                    self._has_kept_files = True
                 for index, error in action.piece.errors.items():
                     self._tracker.add_error(error, source=partial(self._input_text, action.chunk, index))
             case events.DeliverKnown():
@@ -323,13 +325,10 @@ class MapJob:
         assert row.map is not None
         self._tracker.progress = row.map
         self._tracker.needs_inputs = self._core.plan.is_empty and not self._counter.has_all_inputs
-        if self._cache is not None:
-            self._cache.save(has_ended)
         if has_ended:
             self._tracker.end(report.status, list(self._outbox.notes))
             report = dataclasses.replace(report, uses_disk=self.saver.end())
         else:
             self.saver.tick()
-        if self.saver.problem:
-            self._outbox.notes[self.saver.problem] = None
+        self._outbox.notes |= dict.fromkeys(self.saver.notes)
         self._outbox.publish(report)

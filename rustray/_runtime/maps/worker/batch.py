@@ -162,7 +162,9 @@ class BatchRunner:
             run_alone()  # all threads share the global random generators
         send_s = SEND_S
         loaded = self._copies.pop(threading.get_ident(), None)
+        is_first = False
         if loaded is None or loaded.map != elements.map or not loaded.copy.copy.enter():
+            is_first = True
             del loaded  # free the old variables before the new ones need memory
             loaded = self.load(elements.map, elements.shared)
             send_s = WARM_UP_S
@@ -172,6 +174,7 @@ class BatchRunner:
         observed = BatchFiles(observer) if observer else None
         run = ElementLoop(self.name, task, observed, elements)
         run.is_seeded = self.seed is not None
+        run.is_first = is_first
         if len(items) > 1:
             task.find_element = run.element
         elif self.kind.shows_elements:
@@ -260,6 +263,7 @@ class ElementLoop:
         self._elements = elements
         self._is_trial = elements.is_trial
         self.is_seeded = False
+        self.is_first = False  # the first batch of its map in this worker
         self._name = name
         self._task = task
         self._thread = threading.get_ident()
@@ -307,7 +311,7 @@ class ElementLoop:
                     untimed -= 1
                     continue
                 last = self._record_time(last)
-                if last > self._deadline:
+                if last > self._deadline or (self.is_first and self._has_used_files()):
                     break
                 if len(values) >= GROUP and last - began < TINY_S * len(values):
                     untimed = GROUP - 1
@@ -370,6 +374,16 @@ class ElementLoop:
             outcome.values += values
             if error is not None or perf_counter() > self._deadline:
                 break
+            if self.is_first and self._has_used_files():
+                break
+
+    def _has_used_files(self) -> bool:
+        """Return whether an element of this batch has used a file. A worker's first batch ends then.
+
+        Its element may have loaded a variable lazily. That is only noticed after the batch, and then all files of the
+        batch count for all elements. The repair of one of them would put the whole run in doubt.
+        """
+        return self._files is not None and bool(self._files.elements)
 
     def _add_size(self, size: int) -> None:
         self.outcome.size += size

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sqlite3
 from array import array
 from collections.abc import Iterable
 from hashlib import sha256
@@ -14,8 +15,9 @@ from rustray._base import config
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.observer import FileReport
 from rustray._runtime.cache.verdicts import Evidence
+from rustray._runtime.maps.history.cache import NOT_SAVED, CacheSink, MapCache
 from rustray._runtime.maps.records import Outcome, Piece, decode, encode
-from rustray._runtime.maps.saved import Finished, Recorder, Stamped
+from rustray._runtime.maps.saved import Finished, Stamped
 from rustray._storage.durable import store_folder
 from rustray._storage.durable.results import FILE_NAME, ResultTable
 from rustray._storage.durable.store import DurableStore
@@ -23,10 +25,8 @@ from rustray._ui.cli import main
 from rustray.errors import DurableStoreError
 
 
-def recorder(name: str) -> Recorder:
-    return Recorder(
-        store_folder(), "", name, name.encode(), parts={}, identities={}, strings=(), is_declared=False
-    )
+def cache(name: str) -> MapCache:
+    return MapCache.here(name, name.encode(), parts={})
 
 
 def addresses(name: str, inputs: Iterable[int]) -> dict[int, bytes]:
@@ -38,13 +38,14 @@ def save(values: dict[int, object], name: str = "f", seconds: float = 1.0) -> li
     outcome = Outcome(encoded, array("d", [seconds] * len(values)))
     report = FileReport(batch=b"", since=0.0, own={}, loaded={}, refused={})
     finished = Finished(Piece(list(values), outcome, 0, {}), report, [*map(Key, values)])
-    records, reasons = recorder(name).records(Stamped(finished, [Evidence({})] * len(values)))
-    recorder(name).save(records, addresses(name, values))
-    return list(reasons)
+    sink = CacheSink(cache(name), identities={})
+    sink.keys = addresses(name, values)
+    sink.save({}, [Stamped(finished, [Evidence({})] * len(values))])
+    return list(sink.notes)
 
 
 def load(*inputs: int, name: str = "f") -> list[object]:
-    records = recorder(name).load(addresses(name, inputs))
+    records = cache(name).load(addresses(name, inputs))
     return [decode(records[x].value) if x in records else None for x in inputs]
 
 
@@ -66,6 +67,17 @@ def test_a_folder_that_cannot_be_used(monkeypatch: pytest.MonkeyPatch) -> None:
         load(1)
 
 
+def test_a_disk_that_is_full_before_the_first_value(monkeypatch: pytest.MonkeyPatch) -> None:
+    def connect(_path: str) -> sqlite3.Connection:
+        database = sqlite3.connect(":memory:")
+        database.execute("PRAGMA max_page_count = 1")
+        return database
+
+    monkeypatch.setattr("rustray._storage.durable.store._connect", connect)
+    (note,) = save({1: "one"})
+    assert note.startswith(NOT_SAVED) and "disk is full" in note and "Free space" in note
+
+
 def test_the_least_recently_used_results_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(config.CACHE_GIB.variable, str(1 / 1024))
     for x in range(6):
@@ -73,7 +85,7 @@ def test_the_least_recently_used_results_are_evicted(monkeypatch: pytest.MonkeyP
         assert load(0) != [None]
         assert sum(file.stat().st_size for file in table_files()) <= 1 << 20
     assert [value is not None for value in load(0, 1, 2, 5)] == [True, False, False, True]
-    assert save({9: bytes(600_000)}) == ["the result is larger than 512 KiB"]
+    assert save({9: bytes(600_000)}) == [f"{NOT_SAVED}: the result is larger than 512 KiB."]
 
 
 def test_the_command_lists_and_clears(capsys: pytest.CaptureFixture[str]) -> None:

@@ -38,10 +38,9 @@ class SlowAccess(LocalAccess):
 
 
 class Run:
-    def __init__(self, store: Path) -> None:
-        self._store = str(store)
+    def __init__(self) -> None:
         self.access = SlowAccess()
-        self.stamper = Stamper(RunFiles((), is_declared=False), Manifests(self._store), self.access)
+        self.stamper = Stamper(RunFiles((), is_declared=False), self.access)
 
     def finish(self, index: int, use: Use | None, since: float | None = None) -> None:
         """An element with the input "file" has ended, after this use of it."""
@@ -52,7 +51,9 @@ class Run:
 
     def states(self) -> list[State]:
         evidence = [stamped.evidence[0] for stamped in self.stamper.ready]
-        verdicts = Manifests(self._store).verdicts(evidence, lambda look: look(Paths()), set)
+        manifests = Manifests()
+        manifests.add(self.stamper.manifests.not_empty())
+        verdicts = manifests.verdicts(evidence, lambda look: look(Paths()), set)
         return [verdict.state for verdict in verdicts]
 
 
@@ -60,7 +61,7 @@ class Run:
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     monkeypatch.chdir(tmp_path)
     Path("file").write_text("1")
-    return Run(tmp_path / "store")
+    return Run()
 
 
 def test_an_observed_file_needs_no_look(run: Run) -> None:

@@ -6,15 +6,16 @@ needed.
 
 from __future__ import annotations
 
-import dataclasses
+import functools
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 
-from rustray._runtime.cache.fingerprints import Key
+from rustray._base.model.atoms import NUMBERS
+from rustray._runtime.cache.fingerprints import Fingerprint, Key
 from rustray._runtime.client.clock import SLOW_SHARE
-from rustray._runtime.maps.driver.saving import ChunkInputs
 from rustray._runtime.maps.history import saver
 from rustray._runtime.maps.history.messages import Description, InputKeys
 from rustray._runtime.maps.saved import Record
@@ -25,8 +26,34 @@ Send = Callable[[Description], bool]
 """See `RunSaver.describe`."""
 
 
+@dataclass
+class ChunkInputs:
+    """The inputs of a chunk: their `keys`, or else their `values`. `streams` is b"" if positions do not matter."""
+
+    indices: range
+    streams: bytes
+    values: Sequence[object]
+    keys: list[Key] | None
+    fingerprint: Callable[[], Fingerprint]
+
+    @functools.cached_property
+    def is_numeric(self) -> bool:
+        """Whether each value is its own `Key.name`, and has no string."""
+        return self.keys is None and (type(self.values) is range or set(map(type, self.values)) <= NUMBERS)
+
+    def keys_of(self, indices: Iterable[int]) -> list[Key]:
+        first = self.indices.start
+        if self.keys is not None:
+            return [self.keys[index - first] for index in indices]
+        key = self.fingerprint().key
+        return [key(self.values[index - first]) for index in indices]
+
+
 class Describer:
-    """`snapshot_s` is the time that the snapshot of the variables has taken."""
+    """The queue of the inputs whose hashes the owner does not have yet.
+
+    `snapshot_s` is the time that the snapshot of the variables has taken.
+    """
 
     def __init__(self, snapshot_s: float) -> None:
         self._chunks: deque[tuple[ChunkInputs, Mapping[int, Record]]] = deque()
@@ -35,8 +62,6 @@ class Describer:
         self._due = time.monotonic() + max(saver.SAVE_S, SLOW_SHARE * snapshot_s)
 
     def add(self, inputs: ChunkInputs, reused: Mapping[int, Record]) -> None:
-        if inputs.keys is not None:  # the cache drops the strings of the keys that it has saved
-            inputs = dataclasses.replace(inputs, keys=inputs.keys.copy())
         if inputs.indices:
             self._chunks.append((inputs, reused))
 

@@ -1,0 +1,151 @@
+"""The cached values of one map. The driver reads them, and the owner of the tasks writes them."""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from rustray._base.errors import RustRayError
+from rustray._base.text import byte_size
+from rustray._runtime.cache import manifests
+from rustray._runtime.cache.verdicts import Manifest
+from rustray._runtime.maps.records import Item, decode
+from rustray._runtime.maps.saved import (
+    Record,
+    Stamped,
+    evidence_from,
+    live_part,
+    plain_evidence,
+    with_identities,
+)
+from rustray._storage.durable import store_folder
+from rustray._storage.durable.results import CacheEntry, Limit, ResultTable, size_limit
+
+NOT_SAVED = "Not saved in the cache"
+
+
+@contextlib.contextmanager
+def noting(notes: dict[str, None], what: str) -> Iterator[None]:
+    """Turn an error of a store into a note that begins with `what`. The map itself can continue."""
+    try:
+        yield
+    except (RustRayError, OSError) as error:
+        notes[f"{what}: {str(error).rstrip('.')}."] = None
+
+
+@dataclass(frozen=True)
+class MapCache:
+    """The part of the cache that belongs to one fingerprint. The methods raise DurableStoreError.
+
+    The cache is on the same machine as the saved runs. With `ssh://`, that is the server of a notebook.
+
+    Attributes
+    ----------
+    folder, limit
+        The durable store of that machine, and its size limits.
+    name
+        The name of the function or cell in `rustray cache`.
+    digest, parts
+        The hash of the whole fingerprint, and the hash of each part. The parts explain a later miss.
+    """
+
+    folder: str
+    limit: Limit
+    name: str
+    digest: bytes
+    parts: Mapping[str, bytes]
+
+    @classmethod
+    def here(cls, name: str, digest: bytes, parts: Mapping[str, bytes]) -> MapCache:
+        """Return the cache that the settings of this process name."""
+        return cls(store_folder(), size_limit(), name, digest, parts)
+
+    def earlier_parts(self) -> dict[str, bytes]:
+        """Return `parts` if they have values, or else the parts of the last map with this name."""
+        return ResultTable(self.folder).other_parts(self.name, self.digest)
+
+    def load(self, keys: Mapping[int, bytes]) -> dict[int, Record]:
+        """Return the records that exist for these keys, by index. Their files are not checked yet."""
+        entries = ResultTable(self.folder).load(self.digest, list(keys.values()))
+        records = {}
+        previous = None
+        for index, key in keys.items():
+            if (entry := entries.get(key)) is not None:
+                value, plain, drawn = pickle.loads(entry.data)
+                # Elements without files can share one object.
+                if plain != previous:
+                    previous = plain
+                    files = evidence_from(*plain)
+                records[index] = Record(value, entry.seconds, files, drawn)
+        return records
+
+    def load_manifests(self, keys: Collection[bytes]) -> dict[bytes, Manifest]:
+        return manifests.load(ResultTable(self.folder), keys)
+
+
+class CacheSink:
+    """Writes stamped elements to the cache. An error of the disk becomes one of the `notes` for the user.
+
+    `identities` has the substitutes for the random identities of the driver's classes: see `with_identities`.
+
+    Attributes
+    ----------
+    keys
+        The key in the cache for each unfinished element that may be saved, by its index. The driver computes them.
+    """
+
+    def __init__(self, cache: MapCache, identities: Mapping[bytes, bytes]) -> None:
+        self.keys: dict[int, bytes] = {}
+        self.notes: dict[str, None] = {}
+        self._cache = cache
+        self._table = ResultTable(cache.folder)
+        self._identities = identities
+
+    def save(self, changed: Mapping[bytes, Manifest], ready: Sequence[Stamped]) -> None:
+        """Save the `changed` manifests, and then the values that depend on them."""
+        cache = self._cache
+        with noting(self.notes, NOT_SAVED):
+            manifests.save(self._table, changed, cache.limit.total)
+        for stamped in ready:
+            with noting(self.notes, NOT_SAVED):
+                if entries := self._entries(stamped):
+                    self._table.save(cache.name, cache.digest, cache.parts, entries, cache.limit.total)
+
+    def flush(self) -> None:
+        """Return when the values are on the disk, where other processes see them."""
+        with noting(self.notes, NOT_SAVED):
+            self._table.flush()
+
+    def _entries(self, stamped: Stamped) -> list[CacheEntry]:
+        piece, report, inputs = stamped.finished
+        assert report is not None
+        # A large outcome is read again here. The user may have changed the values from the first read.
+        outcome = decode(piece.outcome)
+        entries = []
+        for at, index in enumerate(piece.indices):
+            key = self.keys.pop(index, None)
+            if key is None or index in piece.errors:
+                continue
+            position = piece.offset + at
+            value = outcome.values[position]
+            if reason := self._refusal(value) or report.refused.get(position):
+                self.notes[f"{NOT_SAVED}: {reason}."] = None
+                continue
+            if type(value) is Item:
+                of_input = inputs[at].identities if inputs else None
+                value = with_identities(value, of_input or self._identities, is_saved=True)
+            record = value, plain_evidence(stamped.evidence[at]), outcome.drawn.get(index, ())
+            entries.append(CacheEntry(key, pickle.dumps(record, 5), outcome.seconds[position]))
+        return entries
+
+    def _refusal(self, value: object) -> str:
+        """Return why an encoded value cannot be cached, or ""."""
+        if type(value) is not Item:
+            return ""
+        if value.size > self._cache.limit.entry:
+            return f"the result is larger than {byte_size(self._cache.limit.entry)}"
+        if live := live_part(value):
+            return f"the result contains {live}"
+        return ""
