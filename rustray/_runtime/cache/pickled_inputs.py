@@ -8,8 +8,8 @@ computes the element again. Equal pickles must mean equal inputs, so this works 
 from __future__ import annotations
 
 import functools
-import os
 import pickle
+from collections import Counter
 from collections.abc import Callable
 from hashlib import sha256
 from io import BytesIO
@@ -21,10 +21,9 @@ from rustray._runtime.cache import modules
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.values import DATA_CLASSES, FEW_STRINGS, MAX_PATH
 
-_SIMPLE = frozenset({type(None), bool, int, float, bytes, tuple, list})
-"""Objects of these classes need no look. The pickler visits their items too."""
-_UNSTABLE = set, frozenset, object, pickle.PickleBuffer
+_UNSTABLE = frozenset({set, frozenset, object, pickle.PickleBuffer})
 """The order of a set and the identity of a marker differ between processes. A buffer is not in the pickle."""
+_CODE = type, FunctionType, BuiltinFunctionType
 
 
 @functools.cache
@@ -39,75 +38,88 @@ def _is_library(module: str) -> bool:
     return not (is_special or modules.is_own(top))
 
 
-def _is_library_object(value: object) -> bool:
+def _is_self_contained(value: Any) -> bool:
+    """Return whether the pickle of this object says all about it, if the pickles of its parts do."""
     kind = type(value)
+    if issubclass(kind, _CODE):
+        return _is_library(str(value.__module__))
     # A path is pickled in parts, and a callable object may wrap a function of the user.
-    if kind in _UNSTABLE or issubclass(kind, os.PathLike | ModuleType) or callable(value):
+    if hasattr(kind, "__fspath__") or issubclass(kind, ModuleType) or callable(value):
         return False
     return _is_library(str(kind.__module__))
 
 
 class _Pickler(ByValuePickler):
-    """`by_name` has the classes of libraries that earlier inputs have used, by id. Finding that out is slow."""
+    """Pickles one input, and judges each object that is not built in.
 
-    by_name: dict[int, type]
+    Attributes
+    ----------
+    by_name
+        The classes and functions of libraries that earlier inputs have used, by id. Finding out that they are pickled
+        by name takes longer than the rest of a small input.
+    names
+        The strings that the pickle has for classes and functions.
+    """
+
+    by_name: dict[int, object]
+    names: list[str]
+    is_self_contained = True
 
     def reducer_override(self, value: Any) -> object:
         if id(value) in self.by_name:
+            self.names += value.__module__, value.__qualname__
             return NotImplemented
         reduced = super().reducer_override(value)
-        if reduced is NotImplemented and issubclass(type(value), type) and _is_library(str(value.__module__)):
+        if not _is_self_contained(value):
+            self.is_self_contained = False
+        elif reduced is NotImplemented and issubclass(type(value), _CODE):
             self.by_name[id(value)] = value
+            self.names += value.__module__, value.__qualname__
         return reduced
 
 
 class InputPickler:
-    """Pickles inputs as usual, and gives the key of each pickle that is self-contained."""
+    """Pickles the inputs of one map as usual, and gives the key of each pickle that is self-contained."""
 
     def __init__(self) -> None:
-        self._by_name: dict[int, type] = {}
-        self._last: tuple[bytes, list[Any]] | None = None
+        self._by_name: dict[int, object] = {}
+        self._key: Key | None = None
 
     def dumps(self, value: object, buffer_callback: Callable[[pickle.PickleBuffer], object] | None) -> bytes:
         """Do the same as `pickler.dumps`."""
         out = BytesIO()
         pickler = _Pickler(out, 5, buffer_callback=buffer_callback)
         pickler.by_name = self._by_name
+        pickler.names = []
         # The pickler calls this hook for each object. `append` returns None, so all are pickled as usual.
         objects: list[Any] = []
         pickler.persistent_id = objects.append
         pickler.dump(value)
-        self._last = out.getvalue(), objects
-        return self._last[0]
+        data = out.getvalue()
+        self._key = None
+        if pickler.is_self_contained:
+            # Most objects are numbers, and a loop in Python must not look at them twice.
+            objects = [part for part in objects if type(part) is not int and type(part) is not float]
+            if _UNSTABLE.isdisjoint(map(type, objects)):
+                self._key = Key(sha256(data).digest(), strings=_possible_paths(objects, pickler.names))
+        return data
 
     def take_key(self) -> Key | None:
         """Return the key of the last pickle. None if it is not self-contained, or if there is no new pickle."""
-        if self._last is None:
-            return None
-        data, objects = self._last
-        self._last = None
-        strings = []
-        names: list[object] = []  # the strings that the pickle has for attributes and classes
-        for part in [part for part in objects if type(part) not in _SIMPLE]:
-            kind = type(part)
-            if kind is str:
-                strings.append(part)
-            elif kind is dict:
-                names += [key for key in part if type(key) is str and key.isidentifier()]
-            elif issubclass(kind, type | FunctionType | BuiltinFunctionType):
-                if not _is_library(str(part.__module__)):
-                    return None
-                names += part.__module__, part.__qualname__
-            elif not _is_library_object(part):
-                return None
-        # A value may be equal to such a name. It is then in the list once more, and still counts as a possible path.
-        counts = dict.fromkeys(strings, 0)
-        for string in strings:
-            counts[string] += 1
-        for name in names:
-            if name in counts:
-                counts[name] -= 1
-        paths = [string for string, count in counts.items() if count > 0 and len(string) <= MAX_PATH]
-        if len(paths) > FEW_STRINGS:  # among many strings, "." is a token
-            paths = [path for path in paths if path.strip("./~")]
-        return Key(sha256(data).digest(), strings=paths)
+        key = self._key
+        self._key = None
+        return key
+
+
+def _possible_paths(objects: list[Any], names: list[str]) -> list[str]:
+    """Return the strings among the objects of a pickle, as `ValueHasher.strings` would have them."""
+    counts = Counter([part for part in objects if type(part) is str])
+    # A plain word as a key names an attribute. A value may be the same word, and then its count is higher.
+    dicts = {id(part): part for part in objects if type(part) is dict}  # the pickle has each of them once
+    names += [key for part in dicts.values() for key in part if type(key) is str and key.isidentifier()]
+    for name in names:
+        counts[name] -= 1
+    paths = [string for string, count in counts.items() if count > 0 and len(string) <= MAX_PATH]
+    if len(paths) > FEW_STRINGS:  # among many strings, "." is a token
+        paths = [path for path in paths if path.strip("./~")]
+    return paths

@@ -17,7 +17,7 @@ import pytest
 import rustray
 from rustray._runtime.maps.driver import inputs
 from rustray.errors import OptionError
-from tests.support import tick, ticks
+from tests.support import Gate, eventually, tick, ticks
 
 
 def same(value: object) -> object:
@@ -206,3 +206,24 @@ def test_small_results_stay_in_the_store_when_there_are_many(monkeypatch: pytest
 def test_max_rate_also_limits_plain_functions() -> None:
     began = time.monotonic()
     assert max(rustray.map(lambda _n: time.monotonic(), range(12), max_rate=20)) > began + 0.5
+
+
+def test_a_running_map_has_a_table_of_its_ended_elements(tmp_path: Path) -> None:
+    gate = Gate(tmp_path / "gate")
+
+    def simulate(size: int) -> dict[str, int]:
+        if size == 3:
+            gate.wait()
+        return {"total": 12 // size}
+
+    sizes = pd.Series([2, 0, 3], index=["a", "b", "c"])
+    running = rustray.map(simulate, sizes, block=False, errors="keep", max_retries=0)
+    try:
+        eventually(lambda: len(running.to_pandas(wait=False)) == 2)
+        table = running.to_pandas(wait=False, error=True)
+    finally:
+        gate.open()
+    assert (
+        list(table.index) == ["a", "b"] and table.total["a"] == 6 and "ZeroDivisionError" in table.error["b"]
+    )
+    assert running.wait().to_pandas(wait=False).equals(running.to_pandas())

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import time
+import types
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,11 @@ from typing import Any
 import pytest
 
 import rustray
+from rustray._runtime.client.session import current
+from rustray._runtime.maps.history.segments import read_manifests
+from rustray._storage.durable.runs import RunStore, read_all
 from rustray.errors import OptionError
+from tests.integration.tasks.functions import CPUS
 from tests.support import WAIT_S, eventually, ticks
 from tests.unit.runtime.cache.programs import run
 
@@ -199,3 +204,114 @@ def test_the_reason_for_a_miss_comes_before_the_elements(
 
     sweep("A // x + B", setup="A = B = 1", cache=True)
     assert sweep("A // x + B", inputs(), setup="A = B = 2", **{option: True}) == [4]
+
+
+def test_after_an_edit_a_generator_may_be_as_the_failed_map_has_left_it() -> None:
+    def draw(body: str, **options: Any) -> Any:
+        exec(f"def f(x): return {body}", names)
+        return rustray.map(names["f"], [1, 0, 2], errors="keep", **options)
+
+    names = run("import random\nrng = random.Random(0)")
+    expected = draw("rng.random() / (x or 1)")
+    after_one_map = names["rng"].getstate()
+    names["rng"].seed(0)
+    draw("rng.random() / x")
+    assert "2 from earlier code" in draw("rng.random() / (x or 0)", resume=True)._state.summary()
+    fixed = draw("rng.random() / (x or 1)", resume=True)
+    assert fixed == expected and "1 computed" in fixed._state.summary()
+    assert names["rng"].getstate() == after_one_map
+
+
+def test_without_an_edit_each_replicate_gets_new_numbers() -> None:
+    f = run("import random\nrng = random.Random(0)\ndef f(x): return rng.random() / x")["f"]
+    first, second = (rustray.map(f, [1, 0], errors="keep", resume=True) for _ in range(2))
+    assert first[0] != second[0]
+    (note,) = second._state.sentences()
+    assert "rng has changed" in note and "create the generator again" in note
+
+
+def test_a_repair_is_no_doubt_after_a_quick_run_with_a_lazy_variable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With the pace of the first run, one batch would have most inputs, and load the variable too."""
+    monkeypatch.setattr("rustray._runtime.maps.paces.RECENT_S", 1000.0)
+    monkeypatch.chdir(tmp_path)
+    f = run(
+        "offset = None\ndef f(path):\n global offset\n offset = offset or int(open('offset').read())\n"
+        " return int(open(path).read()) + offset"
+    )["f"]
+    paths = [f"{number}.txt" for number in range(400)]
+    for name in "offset", *paths:
+        Path(name).write_text("1")
+    rustray.map(f, paths, cache=True)
+    Path(paths[-1]).write_text("bad")
+    rustray.map(f, paths, errors="keep")
+    kept = {
+        path
+        for manifest in read_manifests(RunStore.here().folders()[0]).values()
+        for _use, path in manifest.kept
+    }
+    assert "offset" in kept and len(kept) <= 1 + CPUS
+    # Which elements are the first ones of their workers depends on timing.
+    repaired = next(path for path in paths[200:] if path not in kept)
+    Path(repaired).write_text("5")
+    assert rustray.map(f, paths, resume=True, errors="keep")[paths.index(repaired)] == 6
+
+
+@pytest.mark.parametrize("cache", [False, True])
+def test_records_from_an_iterator_are_resumed_and_depend_on_their_files(tmp_path: Path, cache: bool) -> None:
+    def records() -> Iterator[Any]:
+        return (types.SimpleNamespace(n=n, path=str(tmp_path / f"{n}.txt")) for n in (1, 2, 0))
+
+    for record in records():
+        Path(record.path).write_text("1")
+    # Like compiled code, `posix.stat` raises no event.
+    sweep("6 // x.n * posix.stat(x.path).st_size", records(), setup="import posix")
+    (tmp_path / "2.txt").write_text("22")
+    assert sweep("-1", records(), resume="force", cache=cache) == [6, -1, -1]
+
+
+PIPELINE = """
+import os, signal, sys, rustray
+from rustray._runtime.maps.history import saver
+saver.CHEAP_S = 0.0
+def simulate(x):
+    return os.urandom(4).hex(){edit}
+for replicate in range(2):
+    print(*rustray.map(simulate, range(2), resume=True), flush=True)
+{end}
+"""
+
+
+@pytest.fixture
+def pipeline(tmp_path: Path) -> Any:
+    def start(end: str, edit: str = "") -> tuple[list[str], str]:
+        (tmp_path / "pipeline.py").write_text(PIPELINE.format(end=end, edit=edit))
+        environment = {**os.environ, "RUSTRAY_ADDRESS": current().info["socket"]}
+        command = [sys.executable, "pipeline.py"]
+        done = subprocess.run(
+            command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+        )
+        values = done.stdout.split()
+        assert len(set(values)) == 4, done.stderr
+        return values, done.stderr
+
+    return start
+
+
+def test_a_script_that_has_died_gets_its_successful_maps_again(pipeline: Any) -> None:
+    first, _notes = pipeline("typo")
+    again, notes = pipeline("sys.exit(1)")
+    assert again == first and "that run of the script did not end normally" in notes
+    assert set(pipeline("")[0]).isdisjoint(first)
+
+
+@pytest.mark.slow
+def test_a_script_may_die_twice_and_its_edited_maps_run_again(pipeline: Any) -> None:
+    first, _notes = pipeline("os.kill(os.getpid(), signal.SIGKILL)")
+    assert pipeline("raise KeyboardInterrupt")[0] == first
+    assert [stored.is_orphan for stored in read_all(RunStore.here().folders()) if stored.size] == [True, True]
+    assert not any(run.evictable for run in RunStore.here().usage())
+    edited, notes = pipeline("", edit=" + '!'")
+    assert all(value.endswith("!") for value in edited) and "`simulate` has changed" in notes
+    assert set(pipeline("")[0]).isdisjoint(first)

@@ -102,11 +102,22 @@ def test_a_long_success_keeps_some_values_but_is_not_resumed(
     assert sweep("-1", range(5), resume=True) == [-1] * 5
 
 
-def test_a_quick_repair_of_a_long_run_keeps_its_values(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(saver, "LONG_S", 0.9)
-    sweep("__import__('time').sleep(0.5) or 6 // x")
+def test_a_quick_repair_keeps_all_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(saver, "FINISHED_BYTES", 1)
+    sweep("6 // x")
     sweep("-1", resume=True)
     assert rustray.runs("f")[0].results == [6, 3, -1]
+
+
+@pytest.mark.parametrize(("cheap_s", "kept"), [(0.0, [3, 3]), (1000.0, [])])
+def test_a_success_with_resume_keeps_its_values_unless_it_was_cheap(
+    monkeypatch: pytest.MonkeyPatch, cheap_s: float, kept: list[int]
+) -> None:
+    monkeypatch.setattr(saver, "CHEAP_S", cheap_s)
+    monkeypatch.setattr(saver, "QUICK_S", 1000.0)
+    first, second = (sweep(f"os.urandom({MB})", resume=True) for _replicate in range(2))
+    assert set(first).isdisjoint(second)
+    assert megabytes() == kept
 
 
 @pytest.mark.slow

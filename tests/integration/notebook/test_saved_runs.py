@@ -167,3 +167,36 @@ def test_without_a_file_another_kernel_needs_a_name_or_the_same_code(notebook: N
         assert other.run("results").value == "[-1, -1, -1]"
         assert "2 from the earlier run" in other.run(f"{line} --resume\n2 // n").card
         assert "2 from earlier code" in other.run(f"{line} --name named --resume\n-1").card
+
+
+def test_resume_does_not_run_beside_its_earlier_attempt(notebook: Notebook, tmp_path: Path) -> None:
+    cell = (
+        "%%remote --map 'n in range(3)' --name sweep -o fits --resume\nn < 2 or gate.wait()\nfit(dict(n=n))"
+    )
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.start(cell)
+    gate.wait_for_waiters(1)
+    eventually(lambda: any(run.size for run in rustray.runs("sweep")))
+    notebook.restart(crash=True)
+    prepare(notebook)
+    notebook.make_gate(tmp_path / "gate")
+    refused = notebook.run(cell).error
+    assert "%rustray attach" in refused and "%rustray cancel sweep" in refused
+    notebook.run("%rustray attach")
+    gate.open()
+    assert notebook.run("%rustray get fits\nlist(fits)").value == "[[0], [1], [2]]"
+    assert sorted((tmp_path / "calls").read_text().split()) == ["0", "1", "2"]
+
+
+def test_get_finds_saved_maps_and_says_what_is_missing(notebook: Notebook) -> None:
+    notebook.run("%%remote --map 'n in range(3)' -o shares\n6 // n")
+    notebook.run("%%remote --map 'n in range(3)' --name repaired -o ratios\n6 // n")
+    notebook.run("%%remote --map 'n in range(3)' --name repaired -o ratios --resume\n-1")
+    notebook.run("rustray.map(lambda n: 6 // n, [1, 0], name='plain', errors='keep')")
+    notebook.restart()
+    prepare(notebook)
+    shown = notebook.run("%rustray get ratios\nratios")
+    assert shown.value == "[-1, 6, 3]" and "lacks" not in shown.text["stdout"]
+    shown = notebook.run("%rustray get shares plain\nshares[1:], rustray_cells['plain'][0]")
+    assert shown.value == "([6, 3], 6)"
+    assert "It has 2 values, and lacks the others: 1 failed." in shown.text["stdout"]

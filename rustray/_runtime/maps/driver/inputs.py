@@ -201,6 +201,7 @@ class Inputs:
         self.count = 0
         self.group = 1
         self.repeats = Repeats()
+        self._pickler = InputPickler()
         self.describe: Callable[..., Key] | None = None
         self.is_exhausted = self.total == 0
 
@@ -268,30 +269,32 @@ class Inputs:
         size = 0
         is_plain = True
         deadline = time.monotonic() + READ_S
-        # The items of a list are hashed later, if at all. The items of an iterator cannot wait, so they need cheap keys.
-        pickler = InputPickler()
-        encode_input = encode if self._iterator is None else functools.partial(encode, dumps=pickler.dumps)
+        encode_input: Callable[[Any, str], object] = encode
+        # The items of a list are hashed later, if at all. Those of an iterator cannot wait, so they need cheap keys.
+        if self._iterator is not None:
+            encode_input = functools.partial(encode, dumps=self._pickler.dumps)
         for index, (shown, value) in enumerate(pairs, self.count):
             what = f"element {index} of {name}"
             item = value if type(value) is ObjectRef else self.repeats.check(encode_input, value, what)
             if self.describe is not None:
-                keys.append(self.describe(value, pickler.take_key()))
+                keys.append(self.describe(value, self._pickler.take_key()))
             if item is not value or type(value) is ObjectRef:
                 is_plain = False
             if type(item) is dict and self._iterator is not None and not self.has_keys:
                 shown = decode(item)
             elif type(item) is Item:
-                size += item.size
+                item_size = item.size
+                size += item_size
                 if self._iterator is not None and not self.has_keys:
-                    shown = label(value) if item.size > KEPT_BYTES else _kept(value, item)
+                    shown = label(value) if item_size > KEPT_BYTES else _kept(value, item)
                     is_copied_string = type(value) is str and shown == value
                     if type(shown) is str and not is_copied_string:
                         unkept.append(index)
-                if item.size >= INLINE_LIMIT and session.info.get("on_gateway"):
+                if item_size >= INLINE_LIMIT and session.info.get("on_gateway"):
                     item.buffers = [
                         bytes(buffer) for buffer in item.buffers
                     ]  # the gateway may be disconnected later
-                elif item.size >= INLINE_LIMIT:
+                elif item_size >= INLINE_LIMIT:
                     item = session.writer.put_pickled(
                         Packed(item.pickle, [memoryview(buffer) for buffer in item.buffers], item.refs)
                     )
