@@ -22,6 +22,7 @@ SIDES = {
 }
 PROGRAMS = {
     "cached": "cached_map",
+    "iterator": "record_map",
     "waiting": "waiting_map",
     "cell": "remote_cell",
     "on_dask": "engines dask",
@@ -163,6 +164,8 @@ SECTIONS = {
              reason="Each worker loads the map, and all share the same cores."),
         Row("program_cpu", "the program's CPU for each of 20,000 sleeps", "µs", "many_workers", "pool", once=True,
             reason="The program follows each batch, and saves its values for resume."),
+        Row("iterator_cpu", "the program's CPU for each of 30,000 streamed FASTQ reads", "µs", "iterator", "loky",
+            reason="The program hashes each record for resume, and saves its value."),
         Row("cached_first", "a cached map of 5,000 small results: first run", "s", "cached", "loky"),
         Row("cached_second", "a cached map of 5,000 small results: second run", "s", "cached", "loky"),
     ],

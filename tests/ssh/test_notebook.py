@@ -84,6 +84,8 @@ def test_a_model_stays_until_its_file_changes(hosts: Hosts, notebook: LaptopNote
     assert first.startswith("(2, 'srv1', ")
     assert notebook.ok("%%remote --num-cpus 1\nmodel()") == first == notebook.ok("run(cache=True)")
     assert "4 from the cache" in notebook.run("run(cache=True)").card
+    assert "<lambda>" in notebook.ok("%rustray cache")
+    assert "<lambda>" not in hosts("run", "laptop", f"{RUSTRAY} cache")
     hosts.write(notebook.folder / "weights.txt", "3")
     assert notebook.ok("run(cache=True)").startswith("(3, 'srv1', ")
 

@@ -102,6 +102,7 @@ class ResumeError(RustRayError):
     """`resume=True` cannot tell whether the saved values of a map are still valid. The message names the cause.
 
     No saved value is lost. `resume="force"` keeps them, and a map without `resume` computes them again.
+    The error is also raised if the notebook's earlier attempt of the map is still running.
     """
 
 

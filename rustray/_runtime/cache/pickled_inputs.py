@@ -16,7 +16,9 @@ from io import BytesIO
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
-from rustray._pickling.serialization.pickler import ByValuePickler
+from rustray._pickling.serialization.local import origins
+from rustray._pickling.serialization.pickler import ByValuePickler, dispatch_table
+from rustray._pickling.serialization.random_generators import GENERATORS
 from rustray._runtime.cache import modules
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.values import DATA_CLASSES, FEW_STRINGS, MAX_PATH
@@ -49,6 +51,14 @@ def _is_self_contained(value: Any) -> bool:
     return _is_library(str(kind.__module__))
 
 
+def _has_reducer(kind: type) -> bool:
+    try:
+        dispatch_table[kind]
+    except KeyError:
+        return kind.__name__ in GENERATORS
+    return True
+
+
 class _Pickler(ByValuePickler):
     """Pickles one input, and judges each object that is not built in.
 
@@ -57,11 +67,14 @@ class _Pickler(ByValuePickler):
     by_name
         The classes and functions of libraries that earlier inputs have used, by id. Finding out that they are pickled
         by name takes longer than the rest of a small input.
+    ordinary
+        The classes of libraries whose instances have needed no reducer of ours in earlier inputs.
     names
         The strings that the pickle has for classes and functions.
     """
 
     by_name: dict[int, object]
+    ordinary: set[type]
     names: list[str]
     is_self_contained = True
 
@@ -69,12 +82,17 @@ class _Pickler(ByValuePickler):
         if id(value) in self.by_name:
             self.names += value.__module__, value.__qualname__
             return NotImplemented
+        kind = type(value)
+        if kind in self.ordinary and id(value) not in origins.nodes:
+            return value.__reduce_ex__(5)
         reduced = super().reducer_override(value)
         if not _is_self_contained(value):
             self.is_self_contained = False
-        elif reduced is NotImplemented and issubclass(type(value), _CODE):
+        elif reduced is NotImplemented and issubclass(kind, _CODE):
             self.by_name[id(value)] = value
             self.names += value.__module__, value.__qualname__
+        elif reduced is NotImplemented and not _has_reducer(kind):
+            self.ordinary.add(kind)
         return reduced
 
 
@@ -83,6 +101,7 @@ class InputPickler:
 
     def __init__(self) -> None:
         self._by_name: dict[int, object] = {}
+        self._ordinary: set[type] = set()
         self._key: Key | None = None
 
     def dumps(self, value: object, buffer_callback: Callable[[pickle.PickleBuffer], object] | None) -> bytes:
@@ -90,6 +109,7 @@ class InputPickler:
         out = BytesIO()
         pickler = _Pickler(out, 5, buffer_callback=buffer_callback)
         pickler.by_name = self._by_name
+        pickler.ordinary = self._ordinary
         pickler.names = []
         # The pickler calls this hook for each object. `append` returns None, so all are pickled as usual.
         objects: list[Any] = []

@@ -292,7 +292,7 @@ class MapResults(Sequence[T]):
         # The run times are left out, so that equal results have equal keys in the cache.
         return _restored, (
             layout,
-            state.inputs,
+            state.inputs if type(state.inputs) is range else list(state.inputs),
             values,
             state.errors,
             self._column,

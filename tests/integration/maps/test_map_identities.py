@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import argparse
 import itertools
+import pickle
 import types
 from collections.abc import Iterator
 from typing import Any
@@ -12,6 +14,7 @@ import pytest
 
 import rustray
 from rustray._base.text.code import line_of
+from rustray._runtime.maps.records import Origin
 from tests.support import Gate
 from tests.unit.runtime.cache.programs import run
 
@@ -65,7 +68,7 @@ def test_instances_as_inputs_are_not_changes() -> None:
     assert results == [*range(9)] and not results._state.sentences()
 
 
-@pytest.mark.parametrize("kind", [dict, types.SimpleNamespace])
+@pytest.mark.parametrize("kind", [dict, types.SimpleNamespace, argparse.Namespace])
 def test_an_iterator_may_yield_the_same_object_again(kind: Any) -> None:
     def settings(rates: list[int]) -> Iterator[Any]:
         one = kind()
@@ -76,6 +79,8 @@ def test_an_iterator_may_yield_the_same_object_again(kind: Any) -> None:
     read = run("def reused(one): return getattr(one, '__dict__', one)['rate']")["reused"]
     first = rustray.map(read, settings([1, 2]), cache=True)
     assert first.items() == [(kind(rate=1), 1), (kind(rate=2), 2)]
+    assert pickle.loads(pickle.dumps(first)).items() == first.items()
+    assert rustray.map(read, settings([2]), resume=first)._state.counts[Origin.RESUMED] == 1
     assert rustray.map(read, settings([3, 2]), cache=True) == [3, 2]
 
 

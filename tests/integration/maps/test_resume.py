@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import argparse
 import multiprocessing
 import os
 import signal
 import subprocess
 import sys
 import time
-import types
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -261,7 +261,7 @@ def test_a_repair_is_no_doubt_after_a_quick_run_with_a_lazy_variable(
 @pytest.mark.parametrize("cache", [False, True])
 def test_records_from_an_iterator_are_resumed_and_depend_on_their_files(tmp_path: Path, cache: bool) -> None:
     def records() -> Iterator[Any]:
-        return (types.SimpleNamespace(n=n, path=str(tmp_path / f"{n}.txt")) for n in (1, 2, 0))
+        return (argparse.Namespace(n=n, path=str(tmp_path / f"{n}.txt")) for n in (1, 2, 0))
 
     for record in records():
         Path(record.path).write_text("1")

@@ -131,7 +131,7 @@ class InputChunk(NamedTuple):
     Attributes
     ----------
     values
-        The inputs. shown: what the results have for them, which may be their keys or descriptions.
+        The inputs. shown: what the results have for them, which may be their keys, descriptions or pickles.
     items, labels
         `values` and `shown`, encoded. `labels` are only for a new kernel.
     keys
@@ -276,8 +276,9 @@ class Inputs:
         for index, (shown, value) in enumerate(pairs, self.count):
             what = f"element {index} of {name}"
             item = value if type(value) is ObjectRef else self.repeats.check(encode_input, value, what)
+            of_pickle = self._pickler.take_key()
             if self.describe is not None:
-                keys.append(self.describe(value, self._pickler.take_key()))
+                keys.append(self.describe(value, of_pickle))
             if item is not value or type(value) is ObjectRef:
                 is_plain = False
             if type(item) is dict and self._iterator is not None and not self.has_keys:
@@ -286,7 +287,12 @@ class Inputs:
                 item_size = item.size
                 size += item_size
                 if self._iterator is not None and not self.has_keys:
-                    shown = label(value) if item_size > KEPT_BYTES else _kept(value, item)
+                    if item_size > KEPT_BYTES:
+                        shown = label(value)
+                    elif of_pickle is not None:  # a later edit of the user's code cannot change what it gives
+                        shown = item
+                    else:
+                        shown = _kept(value, item)
                     is_copied_string = type(value) is str and shown == value
                     if type(shown) is str and not is_copied_string:
                         unkept.append(index)

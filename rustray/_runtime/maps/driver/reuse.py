@@ -41,7 +41,7 @@ from rustray._runtime.maps.history.resume import EarlierRuns, StoreAccess, has_s
 from rustray._runtime.maps.history.scripts import is_script
 from rustray._runtime.maps.history.segments import addresses_of
 from rustray._runtime.maps.random_numbers import Splitter
-from rustray._runtime.maps.records import Chunk, Item, Origin, Outcome, Piece, Status, encode
+from rustray._runtime.maps.records import Chunk, Item, KeptInputs, Origin, Outcome, Piece, Status, encode
 from rustray._runtime.maps.saved import Record, with_identities
 from rustray._runtime.maps.state import MISSING, MapState
 from rustray._storage.durable.runs import RunStore, Signature
@@ -332,7 +332,7 @@ class Reuse:
         if self._given:
             if read.unkept:  # different inputs may have the same description
                 self._state.notes[UNKEPT_INPUTS] = None
-            earlier = self._from_given(indices, read.shown, skipped={*cached, *read.unkept})
+            earlier = self._from_given(indices, KeptInputs(read.shown), skipped={*cached, *read.unkept})
             known += self._pieces(Origin.RESUMED, earlier, inputs)
         if known and (ignored := self.subject.ignore.names):
             quoted = ", ".join(f"`{name}`" for name in ignored)

@@ -61,6 +61,7 @@ from rustray._runtime.maps.random_numbers import SeededSnapshot, Splitter
 from rustray._runtime.maps.records import (
     Advice,
     Chunk,
+    KeptInputs,
     Layout,
     MapRequest,
     Origin,
@@ -624,7 +625,7 @@ class MapRun(MapReader):
         state = self.state
         for index in indices:
             item = self._large.pop(index, None)
-            if item is not None and index in state.errors and isinstance(state.inputs, list):
+            if item is not None and index in state.errors and isinstance(state.inputs, KeptInputs):
                 with contextlib.suppress(RustRayError):  # the element has failed with this error
                     state.inputs[index] = decode(item)
 

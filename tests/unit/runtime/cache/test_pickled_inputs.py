@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import datetime
 import functools
+from argparse import Namespace
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -24,7 +24,7 @@ def key_of(value: object, pickler: InputPickler) -> Key | None:
 
 def test_a_record_has_the_same_key_each_time_and_only_its_values_are_paths() -> None:
     def record(day: int) -> object:
-        return SimpleNamespace(file="a.csv", data="data", days=[datetime.date(2020, 1, day)])
+        return Namespace(file="a.csv", data="data", days=[datetime.date(2020, 1, day)])
 
     pickler = InputPickler()
     first, again, other = (key_of(record(day), pickler) for day in (1, 1, 2))
@@ -49,4 +49,4 @@ def test_a_record_has_the_same_key_each_time_and_only_its_values_are_paths() -> 
 def test_other_inputs_need_the_hash_of_their_content(part: object) -> None:
     pickler = InputPickler()
     for _first_and_later in range(2):
-        assert key_of(SimpleNamespace(part=part), pickler) is None
+        assert key_of(Namespace(part=part), pickler) is None
