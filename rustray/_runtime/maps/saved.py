@@ -1,23 +1,19 @@
-"""The forms of an element on its way to the disk and back. Nothing here unpickles a value."""
+"""The forms of an element on its way to the disk. Nothing here unpickles a value."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
-
-from msgspec import Struct
+from typing import NamedTuple
 
 from rustray._runtime.cache import LIVE_VALUES
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.observer import FileReport
 from rustray._runtime.cache.run_files import Element
-from rustray._runtime.cache.stamps import Folder, Use
 from rustray._runtime.cache.verdicts import Evidence
 from rustray._runtime.maps.records import Item, Piece
 
 _LIVE = re.compile("|".join(map(re.escape, LIVE_VALUES)).encode())
-_USES = {str(use): use for use in Use}
 
 
 class Finished(NamedTuple):
@@ -51,15 +47,6 @@ class Stamped(NamedTuple):
     evidence: list[Evidence]
 
 
-class Record(Struct, frozen=True, gc=False):
-    """A finished element. `value` is encoded. `drawn` has the numbers of the generators from which it has drawn."""
-
-    value: object
-    seconds: float
-    files: Evidence
-    drawn: Sequence[int]
-
-
 def live_part(item: Item) -> str:
     """Return one of `LIVE_VALUES` that a value contains, or "". The owner of a large result does not know its refs."""
     if live := _LIVE.search(item.pickle):
@@ -80,17 +67,3 @@ def with_identities(value: object, identities: Mapping[bytes, bytes], is_saved: 
     for identity, substitute in identities.items():
         data = data.replace(identity, substitute) if is_saved else data.replace(substitute, identity)
     return Item(data, value.buffers, ())
-
-
-def plain_evidence(evidence: Evidence) -> tuple[object, ...]:
-    """Each record has its own pickle, in which the name of a class would take most of the time and space."""
-    stamps = [(str(use), str(path), stamp) for (use, path), stamp in evidence.stamps.items()]
-    folders = [
-        (str(path), *others) for path, *others in evidence.folders
-    ]  # an input may be a subclass of str
-    return stamps, folders, evidence.manifest, evidence.version
-
-
-def evidence_from(stamps: list[tuple[str, str, bytes]], folders: Sequence[Any], *others: Any) -> Evidence:
-    entries = {(_USES[use], path): stamp for use, path, stamp in stamps}
-    return Evidence(entries, tuple(Folder(*folder) for folder in folders), *others)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -29,15 +30,22 @@ from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.left_behind import LeftBehind, left_behind
 
 
-def get(names: Sequence[str] = (), workspace: str = "") -> None:
+def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> None:
     """Copy variables to the notebook. Each comes from the cell that has assigned it last, or from `workspace`.
 
     The name of a background cell stands for its variables. No name stands for all background cells and maps.
     A name that this kernel does not know may also belong to a saved map.
+    With `old`, the variables get the values back that the notebook had before they went to the cluster.
     """
     space = running_shell().user_ns
     table = left_behind(space)
     names = [name for word in names for name in word.split(",") if name]
+    if old:
+        if not names:
+            raise OptionError("%rustray get --old needs the names of the variables.")
+        for name in names:
+            table.restore_older(name)
+        return
     session = notebook_session(resumes=True)
     if workspace:
         if not names:
@@ -46,20 +54,17 @@ def get(names: Sequence[str] = (), workspace: str = "") -> None:
         return
     if _may_mean_earlier_kernel(names, table) and (attached := attach()):
         display(attached)
-    if names:
-        names = [name for name in names if not _get_map(name, table, session)]
-        if not names:
-            return
     cells = table.background()
     maps = sorted(background_maps, key=lambda state: state.started)
     if names:
+        names, followed = _get_maps(names, table, session)
         runs = {*named_cells(space), *(cell.name for cell in cells), *(state.layout.name for state in maps)}
         variables = [
             name for name in names if name not in runs or name in table.groups() or name in table.workspaces
         ]
         _finish(
             [cell for cell in cells if cell.name in names],
-            [state for state in maps if state.layout.name in names],
+            [state for state in maps if state.layout.name in names or state in followed],
         )
         _fetch_variables(variables, "")
     elif cells or maps:
@@ -68,27 +73,37 @@ def get(names: Sequence[str] = (), workspace: str = "") -> None:
         print("No background cell or map is left to wait for.")
 
 
-def _get_map(name: str, table: LeftBehind, session: Session) -> bool:
-    """Bring the values of a map that this kernel follows, or that is only on the disk. Return False for other names."""
+def _get_maps(names: Sequence[str], table: LeftBehind, session: Session) -> tuple[list[str], list[MapState]]:
+    """Assign the values of maps that this kernel follows, or that are only on the disk.
+
+    Return the other names, and the followed maps, which may still be running.
+    """
     space = running_shell().user_ns
-    is_of_cell = name in table.groups() or any(
-        cell.name == name or cell.may_return(name) for cell in table.background()
+    others = []
+    followed = []
+    for name in names:
+        is_in_background = any(cell.name == name or cell.may_return(name) for cell in table.background())
+        if is_in_background or name in table.groups() or name in table.workspaces:
+            others.append(name)
+        elif (state := saved_maps.assign_followed(name, space)) is not None:
+            followed.append(state)
+            if state not in background_maps and not state.is_success:
+                print(f"{state.layout.name}: {state.summary()}", *state.details(), sep="\n")
+        elif _is_known_here(name, table) or not saved_maps.assign_saved(name, space, session):
+            others.append(name)
+    return others, followed
+
+
+def _is_known_here(name: str, table: LeftBehind) -> bool:
+    """Return whether a name belongs to work of this kernel, which is newer than any saved run."""
+    space = running_shell().user_ns
+    return (
+        name in named_cells(space)
+        or isinstance(space.get(name), ObjectRef | MapResults)
+        or bool(table.advice(name))
+        or any(state.layout.name == name for state in background_maps)
+        or any(name in variables for variables in variables_by_workspace().values())
     )
-    if is_of_cell or name in table.workspaces:
-        return False
-    if (state := saved_maps.assign_followed(name, space)) is not None:
-        if state in background_maps:
-            _finish([], [state])
-        elif not state.is_success:
-            print(f"{state.layout.name}: {state.summary()}", *state.details(), sep="\n")
-        return True
-    # What this kernel has is newer than any saved run.
-    is_here = name in named_cells(space) or isinstance(space.get(name), ObjectRef | MapResults)
-    if is_here or any(state.layout.name == name for state in background_maps):
-        return False
-    if any(name in variables for variables in variables_by_workspace().values()):
-        return False
-    return saved_maps.assign_saved(name, space, session)
 
 
 def _may_mean_earlier_kernel(names: Sequence[str], table: LeftBehind) -> bool:
@@ -137,19 +152,20 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
     _wait(cell.state)
     for thread in cell.arrivals:
         thread.join()
+    names = []
+    if cell.returns_variables:
+        if (returned := arrival.returned_by(cell.state, cell.refs[1])) is not None:
+            names = arrival.receive_background(shell, cell, returned, forced)
+        elif arrival.may_have_run(cell.state):
+            print(f"rustray: {arrival.LOST.format(cell.name)}", file=sys.stderr)
+    table.remove_background(cell.name)
+    cell.release()  # otherwise the next kernel would raise the error of a failed cell again
+    if names:
+        print(f"Fetched from {cell.name}: {', '.join(names)}.")
     if not cell.state.done:
-        table.remove_background(cell.name)
-        cell.release()  # otherwise the next kernel would raise this error again
         if cell.state.report.status is Status.TIMED_OUT:
             raise GetTimeoutError(f"%%remote --timeout: {cell.name} was stopped at its time limit.")
         core.get(cell.refs[0])  # raises the error of the cell
-    names = []
-    if cell.returns_variables:
-        names = arrival.receive_background(shell, cell, forced)
-    table.remove_background(cell.name)
-    cell.release()
-    if names:
-        print(f"Fetched from {cell.name}: {', '.join(names)}.")
     return names
 
 

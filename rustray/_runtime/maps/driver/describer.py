@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from rustray._base.model.atoms import NUMBERS
+from rustray._runtime.cache.entries import Record
 from rustray._runtime.cache.fingerprints import Fingerprint, Key
 from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.maps.history import saver
 from rustray._runtime.maps.history.messages import Description, InputKeys
-from rustray._runtime.maps.saved import Record
 
 HASHING_S = 0.05
 """The CPU time for hashing inputs between two saves."""

@@ -22,6 +22,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._base.text import clock
 from rustray._integrations.ipykernel import is_interactive
 from rustray._runtime.cache.comparison import GENERATOR, differences, fewest_names, group_of, listed
+from rustray._runtime.cache.entries import MapCache, Record
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject
 from rustray._runtime.cache.ignoring import changes_to_itself, check_names, option_text
@@ -35,14 +36,14 @@ from rustray._runtime.maps.driver.describer import ChunkInputs, Describer, Send
 from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.driver.options import Resume
 from rustray._runtime.maps.file_access import FileAccess
-from rustray._runtime.maps.history.cache import NOT_SAVED, MapCache, noting
+from rustray._runtime.maps.history.cache import NOT_SAVED, noting
 from rustray._runtime.maps.history.messages import Description, Identity, WatchedFiles
 from rustray._runtime.maps.history.resume import EarlierRuns, StoreAccess, has_same_code
 from rustray._runtime.maps.history.scripts import is_script
 from rustray._runtime.maps.history.segments import addresses_of
 from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.maps.records import Chunk, Item, KeptInputs, Origin, Outcome, Piece, Status, encode
-from rustray._runtime.maps.saved import Record, with_identities
+from rustray._runtime.maps.saved import with_identities
 from rustray._runtime.maps.state import MISSING, MapState
 from rustray._storage.durable.runs import RunStore, Signature
 

@@ -6,7 +6,7 @@
  driver                       owner of the tasks                                          on disk
  Describer ── hashes ───────▶ saver.RunSaver ─▶ elements.ElementSaver ┬▶ writer.RunWriter ─▶ the run
                                                                       └▶ cache.CacheSink ──▶ the cache
- resume.EarlierRuns, cache.MapCache ◀────────────────────────────────────────────────────── both
+ resume.EarlierRuns, MapCache ◀──────────────────────────────────────────────────────────── both
 ```
 
 1. Only the owner of the tasks writes values, so saving continues without a kernel. It unpickles nothing. It records the

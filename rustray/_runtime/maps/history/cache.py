@@ -1,27 +1,23 @@
-"""The cached values of one map. The driver reads them, and the owner of the tasks writes them."""
+"""Writes the values of a map to the cache, in the owner of its tasks. The driver reads them with `MapCache`."""
 
 from __future__ import annotations
 
 import contextlib
 import pickle
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
 
 from rustray._base.errors import RustRayError
 from rustray._base.text import byte_size
 from rustray._runtime.cache import manifests
+from rustray._runtime.cache.entries import MapCache, plain_evidence
 from rustray._runtime.cache.verdicts import Manifest
 from rustray._runtime.maps.records import Item, decode
 from rustray._runtime.maps.saved import (
-    Record,
     Stamped,
-    evidence_from,
     live_part,
-    plain_evidence,
     with_identities,
 )
-from rustray._storage.durable import store_folder
-from rustray._storage.durable.results import CacheEntry, Limit, ResultTable, size_limit
+from rustray._storage.durable.results import CacheEntry, ResultTable
 
 NOT_SAVED = "Not saved in the cache"
 
@@ -33,56 +29,6 @@ def noting(notes: dict[str, None], what: str) -> Iterator[None]:
         yield
     except (RustRayError, OSError) as error:
         notes[f"{what}: {str(error).rstrip('.')}."] = None
-
-
-@dataclass(frozen=True)
-class MapCache:
-    """The part of the cache that belongs to one fingerprint. The methods raise DurableStoreError.
-
-    The cache is on the same machine as the saved runs. With `ssh://`, that is the server of a notebook.
-
-    Attributes
-    ----------
-    folder, limit
-        The durable store of that machine, and its size limits.
-    name
-        The name of the function or cell in `rustray cache`.
-    digest, parts
-        The hash of the whole fingerprint, and the hash of each part. The parts explain a later miss.
-    """
-
-    folder: str
-    limit: Limit
-    name: str
-    digest: bytes
-    parts: Mapping[str, bytes]
-
-    @classmethod
-    def here(cls, name: str, digest: bytes, parts: Mapping[str, bytes]) -> MapCache:
-        """Return the cache that the settings of this process name."""
-        return cls(store_folder(), size_limit(), name, digest, parts)
-
-    def earlier_parts(self) -> dict[str, bytes]:
-        """Return `parts` if they have values, or else the parts of the last map with this name."""
-        return ResultTable(self.folder).other_parts(self.name, self.digest)
-
-    def load(self, keys: Mapping[int, bytes]) -> dict[int, Record]:
-        """Return the records that exist for these keys, by index. Their files are not checked yet."""
-        entries = ResultTable(self.folder).load(self.digest, list(keys.values()))
-        records = {}
-        previous = None
-        for index, key in keys.items():
-            if (entry := entries.get(key)) is not None:
-                value, plain, drawn = pickle.loads(entry.data)
-                # Elements without files can share one object.
-                if plain != previous:
-                    previous = plain
-                    files = evidence_from(*plain)
-                records[index] = Record(value, entry.seconds, files, drawn)
-        return records
-
-    def load_manifests(self, keys: Collection[bytes]) -> dict[bytes, Manifest]:
-        return manifests.load(ResultTable(self.folder), keys)
 
 
 class CacheSink:

@@ -6,11 +6,11 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from rustray._runtime.cache.entries import MapCache
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.manifests import Continued
 from rustray._runtime.cache.stamps import Stamps
 from rustray._runtime.cache.verdicts import Evidence
-from rustray._runtime.maps.history.cache import MapCache
 from rustray._storage.durable.runs import RunStore, Signature
 
 

@@ -8,6 +8,7 @@ from functools import cached_property, partial
 from typing import NamedTuple, Protocol, TypeVar
 
 from rustray._runtime.cache.comparison import SHARING, differences, listed
+from rustray._runtime.cache.entries import Record
 from rustray._runtime.cache.fingerprints import IGNORE_PART, Key
 from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.verdicts import SAME, Manifest, State, Verdict, worst
@@ -16,7 +17,7 @@ from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.scripts import Call, this_script
 from rustray._runtime.maps.history.segments import Segment
 from rustray._runtime.maps.records import Origin
-from rustray._runtime.maps.saved import Record, with_identities
+from rustray._runtime.maps.saved import with_identities
 from rustray._storage.durable.runs import (
     RECEIVED,
     VALUES,

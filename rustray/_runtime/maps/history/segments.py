@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from rustray._runtime.cache.entries import evidence_from, plain_evidence
 from rustray._runtime.cache.verdicts import Evidence, Manifest
 from rustray._runtime.maps.records import Item, Origin
-from rustray._runtime.maps.saved import evidence_from, plain_evidence
 from rustray._storage.durable.record_file import MARSHAL_VERSION, FileRecord
 from rustray._storage.durable.runs import MANIFESTS, VALUES, RunFolder
 

@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 
 from rustray._base import config
+from rustray._runtime.cache.entries import MapCache
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.observer import FileReport
 from rustray._runtime.cache.verdicts import Evidence
-from rustray._runtime.maps.history.cache import NOT_SAVED, CacheSink, MapCache
+from rustray._runtime.maps.history.cache import NOT_SAVED, CacheSink
 from rustray._runtime.maps.records import Outcome, Piece, decode, encode
 from rustray._runtime.maps.saved import Finished, Stamped
 from rustray._storage.durable import store_folder
