@@ -113,7 +113,7 @@ def test_results_that_no_kernel_has_received_survive_the_cluster(notebook: Noteb
 
     def are_saved() -> bool:
         with contextlib.suppress(rustray.errors.RustRayError):
-            return [run.results for run in rustray.runs()] == [None, [1, 2]]
+            return [run.results for run in rustray.runs()] == [None, None]
         return False
 
     eventually(are_saved)
@@ -122,7 +122,7 @@ def test_results_that_no_kernel_has_received_survive_the_cluster(notebook: Noteb
     notebook.restart(crash=True)
     assert "train" in notebook.run("%load_ext rustray\n%rustray runs").value
     prepare(notebook)
-    shown = notebook.run("%rustray attach\n%rustray get train\nmodel, weights")
+    shown = notebook.run("%rustray attach\n%rustray get train model\nmodel, weights")
     assert shown.value == "([1, 2], [3])", shown.error
 
 
@@ -139,7 +139,9 @@ def test_the_cell_server_keeps_one_result_for_a_name_and_moves_large_ones_to_the
     assert [stored.run.name for stored in read_all(RunStore.here().folders()) if stored.size] == ["large"]
     notebook.restart()
     prepare(notebook)
-    assert notebook.run("%rustray attach\nlen(large), list(rustray_cells['abs'])").value == "(70000000, [2])"
+    assert (
+        notebook.run("%rustray get large\nlen(large), list(rustray_cells['abs'])").value == "(70000000, [2])"
+    )
 
 
 def test_a_batch_notebook_resumes_only_its_own_run(tmp_path: Path) -> None:
