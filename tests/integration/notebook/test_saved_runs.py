@@ -113,7 +113,7 @@ def test_results_that_no_kernel_has_received_survive_the_cluster(notebook: Noteb
 
     def are_saved() -> bool:
         with contextlib.suppress(rustray.errors.RustRayError):
-            return [run.results for run in rustray.runs()] == [None, None]
+            return [run.variables for run in rustray.runs()] == [{"weights": [3]}, {"model": [1, 2]}]
         return False
 
     eventually(are_saved)
