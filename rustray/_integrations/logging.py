@@ -8,6 +8,7 @@ The settings are serialized with the code of each function, and with each map an
 
 from __future__ import annotations
 
+import functools
 import json
 import logging
 import sys
@@ -15,6 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from rustray._base import patches
 from rustray._base.errors import OptionError
 from rustray._base.logs import StderrHandler
 from rustray._base.system.modules import imported
@@ -136,11 +138,45 @@ class _Sender(logging.Handler):
             handled = [
                 _identity(handler)
                 for handler in logging.getLogger(self.logger).handlers
-                if not _prints(handler)
+                if not (_prints(handler) or _is_muted(handler))
             ]
             SentRecord(self.logger, record.message, fields, handled).send()
         except Exception:
             self.handleError(record)
+
+
+def keep_log_files() -> None:
+    """Let this worker not empty the program's log file when it repeats an import of the program.
+
+    A module may call `logging.basicConfig(filename="run.log", filemode="w")`. The program has imported it too, so the
+    program has the same handler, and gets the records of tasks. The worker's handler is muted, and never opens the file.
+    """
+    create = logging.FileHandler.__init__
+
+    @functools.wraps(create)
+    def create_in_worker(
+        handler: Any,
+        filename: Any,
+        mode: str = "a",
+        encoding: str | None = None,
+        delay: bool = False,
+        errors: str | None = None,
+    ) -> None:
+        # "w" empties an existing file, and "x" fails for it.
+        is_muted = mode.startswith(("w", "x")) and host.is_repeating_import()
+        create(handler, filename, mode, encoding, delay or is_muted, errors)
+        if is_muted:
+            handler.emit = _drop_record
+
+    patches.replace(logging.FileHandler, "__init__", create_in_worker)
+
+
+def _drop_record(_record: logging.LogRecord) -> None:
+    """The method `emit` of a muted handler."""
+
+
+def _is_muted(handler: logging.Handler) -> bool:
+    return isinstance(handler, logging.NullHandler) or handler.emit is _drop_record
 
 
 def _identity(handler: logging.Handler) -> str:
@@ -209,7 +245,7 @@ def _settings(logger: logging.Logger) -> _Settings:
     for handler in sorted(logger.handlers, key=lambda candidate: -candidate.level):
         if _prints(handler):
             printing = handler.level, handler.formatter or _PLAIN
-        elif not isinstance(handler, logging.NullHandler):
+        elif not _is_muted(handler):
             sending = handler.level
     has_own_class = type(logger) not in (logging.Logger, logging.RootLogger)
     return _Settings(logger.level, logger.propagate, printing, sending, has_own_class)

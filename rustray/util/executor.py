@@ -10,11 +10,11 @@ from functools import partial
 from typing import Any, TypeVar
 
 from rustray._base.model.options import ActorOptions, TaskOptions
-from rustray._integrations.settings import call_settings
 from rustray._runtime.client.session import is_connected
 from rustray._runtime.pools.batches import BatchedMap
 from rustray._runtime.pools.call_queue import CallQueue
-from rustray._runtime.pools.running import Call
+from rustray._runtime.pools.chunks import Call
+from rustray._runtime.pools.sending import Submission
 from rustray._runtime.pools.sizes import capacity, wait_for_first_node
 from rustray._runtime.pools.workers import ActorWorkers, TaskWorkers, Workers
 
@@ -89,9 +89,13 @@ class Executor(concurrent.futures.Executor):
         self, fn: Callable[..., T], /, *args: object, **kwargs: object
     ) -> concurrent.futures.Future[T]:
         """Run ``fn(*args, **kwargs)`` on the cluster and return its future. Raises SerializationError."""
-        context = call_settings.snapshot()
-        packed = context.run(self._workers.sender.pack_call, fn, args, kwargs)
-        return self._queue.submit(partial(context.run, self._workers.value_of(packed)))
+        if isinstance(fn, Submission):  # `map` with `buffersize` submits each of its chunks in this way
+            submission = fn
+            run = self._workers.values_of(submission.pack(args[0]))
+        else:
+            submission = Submission(self._workers.sender, fn)
+            run = self._workers.value_of(submission.pack([(fn, args, kwargs)]))
+        return self._queue.submit(partial(submission.context.copy().run, run))
 
     def map(
         self,
@@ -109,21 +113,22 @@ class Executor(concurrent.futures.Executor):
             raise ValueError(f"chunksize={chunksize!r} is not allowed. Use a number >= 1.")
         calls: Iterator[Call] = ((fn, args, {}) for args in zip(*iterables, strict=False))
         chunks = iter(lambda: list(itertools.islice(calls, chunksize)), [])
+        submission = Submission(self._workers.sender, fn)
         if any(value is not None for value in options.values()):
             # With `buffersize`, the standard library decides when the next input is read.
-            if chunksize == 1:
-                return super().map(fn, *iterables, timeout=timeout, **options)
-            return itertools.chain.from_iterable(super().map(_call_many, chunks, timeout=timeout, **options))
+            lists: Iterator[list[T]] = super().map(submission, chunks, timeout=timeout, **options)  # type: ignore[arg-type]
+            return itertools.chain.from_iterable(lists)
         deadline = None
         if timeout is not None:
             deadline = time.monotonic() + timeout
-        run = BatchedMap(self._workers, self._queue, fn, chunksize, slots=min(self._slots, self._queue.limit))
-        # The code of an iterator may change the variables of the function, and may take long.
-        run.add_all(chunks, is_lazy=not all(isinstance(iterable, Sized) for iterable in iterables))
+        slots = min(self._slots, self._queue.limit)
+        run = BatchedMap(self._workers, self._queue, submission, chunksize, slots=slots)
+        is_lazy = not all(isinstance(iterable, Sized) for iterable in iterables)
+        run.add_all(map(submission.pack, chunks), is_lazy=is_lazy)
         return run.values(deadline)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Stop accepting calls. With `wait`, return when all calls have finished. Ctrl-C then interrupts them.
+        """Stop accepting calls. With `wait`, return when all calls and all actors have ended. Ctrl-C interrupts the calls.
 
         `cancel_futures` cancels the calls that are not running. Without `wait`, actors end with this object.
         """
@@ -133,6 +138,7 @@ class Executor(concurrent.futures.Executor):
                 self._queue.wait_until_idle()
             finally:
                 self.terminate_workers()
+            self._workers.wait_for_exit()
 
     def terminate_workers(self, *, force: bool = False) -> None:
         """Shut down, and let the running and the waiting calls fail. `force` kills the processes of tasks."""
@@ -145,6 +151,7 @@ class Executor(concurrent.futures.Executor):
     def __exit__(self, kind: type[BaseException] | None, *_error: object) -> None:
         if kind is KeyboardInterrupt:
             self.terminate_workers()  # Ctrl-C also reaches the processes of a standard pool
+            self._workers.wait_for_exit()
         else:
             self.shutdown()
 
@@ -153,7 +160,3 @@ def _limit(options: TaskOptions) -> int:
     if not is_connected():
         return 0  # a query would start a new cluster
     return TASKS_PER_SLOT * capacity(options)
-
-
-def _call_many(calls: list[Call]) -> list[Any]:
-    return [function(*args, **kwargs) for function, args, kwargs in calls]

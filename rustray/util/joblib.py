@@ -33,15 +33,14 @@ from joblib.parallel import (
 )
 
 from rustray._base.system.modules import imported
-from rustray._integrations.settings import call_settings
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.api.core import get, put
 from rustray._runtime.client.capacity import max_cpus
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.plan import longest_s
 from rustray._runtime.pools.call_queue import CallQueue
-from rustray._runtime.pools.running import Answer, Call
-from rustray._runtime.pools.sending import PackedChunk, SentFunction, identity_of
+from rustray._runtime.pools.chunks import Answer, Call
+from rustray._runtime.pools.sending import PackedChunk, Submission, identity_of
 from rustray._runtime.pools.sizes import wait_for_first_node
 from rustray._runtime.pools.workers import ActorWorkers, TaskWorkers, Workers
 
@@ -63,8 +62,11 @@ _SIZES: tuple[tuple[str, str, Callable[[Any], int]], ...] = (
 )
 
 
-class _Submission(NamedTuple):
+class _Batch(NamedTuple):
+    """A batch of joblib. `positions` has the position of each call among all inputs."""
+
     calls: list[Call]
+    positions: range
     future: Future[object]
 
 
@@ -81,12 +83,13 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
     def __init__(self, nesting_level: int | None = None, **arguments: object) -> None:
         super().__init__(nesting_level=nesting_level, **arguments)
         self._users = 0  # generators of several `Parallel`s may use the backend at the same time
-        self._sent: SentFunction | None = None  # the function of the last batch
+        self._submission: Submission | None = None
+        self._count = 0  # the inputs of the present call so far
         self._has_read_inputs = False
         self._batch_size = 1
         self._asked_size = 0  # the last result of `compute_batch_size`
         self._read_size = 0  # the size with which joblib has last read inputs
-        self._collected: dict[int, list[_Submission]] = {}  # by thread: see `submit`
+        self._collected: dict[int, list[_Batch]] = {}  # by thread: see `submit`
         self._shared: dict[int, tuple[object, OnArrival]] = {}
         """Stored arguments by `id`. A weak reference removes the entry with its argument."""
 
@@ -136,7 +139,6 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         else:
             self._workers = ActorWorkers(options, n_jobs, initializer, initargs, max_calls, is_like_loky=True)
         self._queue = CallQueue(n_jobs)
-        self._sent = None
 
     def _stop(self) -> None:
         self._queue.close()
@@ -144,11 +146,15 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
 
     def start_call(self) -> None:
         """Read the settings of libraries, because joblib submits the later batches in other threads."""
-        self._context = call_settings.snapshot()
         self._batch_size = 1
         self._asked_size = 0
+        self._count = 0
+        self._start_submission()
+
+    def _start_submission(self) -> None:
         nested, n_jobs = self.get_nested_backend()
-        self._scope = pickle.dumps(partial(parallel_config, nested, n_jobs=n_jobs))
+        around = pickle.dumps(partial(parallel_config, nested, n_jobs=n_jobs))
+        self._submission = Submission(self._workers.sender, function=None, around=around)
 
     def compute_batch_size(self) -> int:
         """Return the size for `batch_size="auto"`. It comes from the run time that the last worker has measured."""
@@ -159,7 +165,8 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         self, func: BatchedCalls, callback: Callable[[object], object] | None = None
     ) -> Future[object]:
         """Run a batch of calls as a task."""
-        batch = _Submission(func.items, Future())
+        batch = _Batch(func.items, range(self._count, self._count + len(func)), Future())
+        self._count += len(func)
         if callback is not None:
             batch.future.add_done_callback(callback)
         thread = threading.get_ident()
@@ -181,7 +188,7 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
             self._submit_together(batches[first::count])
         return batch.future
 
-    def _submit_together(self, batches: list[_Submission]) -> None:
+    def _submit_together(self, batches: list[_Batch]) -> None:
         try:
             calls: list[Call] = [
                 (
@@ -192,9 +199,13 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
                 for batch in batches
                 for function, args, kwargs in batch.calls
             ]
-            context = self._context.copy()
-            packed = context.run(self._pack, calls)
-            future = self._queue.submit(partial(context.run, self._workers.run, self._workers.stops, packed))
+            submission = self._submission
+            assert submission is not None
+            packed = self._pack(
+                submission, calls, [position for batch in batches for position in batch.positions]
+            )
+            run = partial(self._workers.run, self._workers.stops, packed)
+            future = self._queue.submit(partial(submission.context.copy().run, run))
         except Exception as error:
             # joblib also submits in callbacks, where it would wait forever after an error.
             future = Future()
@@ -214,21 +225,16 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         for future, size in sizes.items():
             future.set_result(list(islice(values, size)))
 
-    def _pack(self, calls: list[Call]) -> PackedChunk:
-        sender = self._workers.sender
-        function = calls[0][0]
-        identities = {identity_of(call[0]) for call in calls}
-        sent = self._sent
+    def _pack(self, submission: Submission, calls: list[Call], positions: list[int]) -> PackedChunk:
+        """Pickle the calls. Their function is pickled once for many batches, if it is the same for all calls."""
+        identities = {identity_of(function) for function, _args, _kwargs in calls}
         if len(identities) > 1:
-            sent = sender.with_each_chunk(function)
-        elif sent is None:
-            sent = sender.current(function, expects_more=True)
-        elif self._has_read_inputs or identity_of(sent.function) not in identities:
+            submission.use_function(None)
+        elif self._has_read_inputs or identity_of(submission.function) not in identities:
             # The generator of the inputs may have changed the variables of the function.
-            sent = sender.current(function)
-        self._sent = sent
+            submission.use_function(calls[0][0])
         self._has_read_inputs = False
-        return sender.pack(sent, calls, self._scope)
+        return submission.pack(calls, positions)
 
     def _share(self, value: object) -> object:
         """Store a large value, and return a placeholder for it."""
@@ -247,19 +253,22 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
     def stop_call(self) -> None:
         """Release the stored arguments at the end of a call."""
         self._shared = {}
-        self._sent = None
+        if self._submission is not None:
+            self._submission.use_function(None)  # a generator of another call may still submit batches
 
     def terminate(self) -> None:
         """End the actors, if there are any."""
         self._users -= 1
         if not self._users:
             self._stop()
+            self._workers.wait_for_exit()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Cancel all tasks, because one of them has failed or the caller was interrupted."""
         self._stop()
         if ensure_ready or self._users > 1:
             self._start(self._queue.limit)
+            self._start_submission()  # for the new workers
 
     def get_nested_backend(self) -> Any:
         """Return loky's choice for calls inside the tasks. joblib asks for it each time that it has read inputs."""

@@ -4,26 +4,28 @@ from rustray.util.multiprocessing import Pool
 
 with Pool() as pool:
     results = pool.map(simulate, range(1000))
+
+The other public names of `multiprocessing`, such as `cpu_count` and `Manager`, can be imported from this module too.
 """
 
 from __future__ import annotations
 
+import copy
 import multiprocessing.dummy
 import multiprocessing.pool
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from multiprocessing import TimeoutError  # noqa: A004
 from multiprocessing.pool import _helper_reraises_exception, mapstar, starmapstar  # type: ignore[attr-defined]
 from queue import SimpleQueue
 from typing import Any
-from weakref import WeakValueDictionary
 
-from rustray._base.errors import ActorDiedError
+from rustray._base.errors import ActorDiedError, SerializationError
 from rustray._base.model.options import ActorOptions
 from rustray._runtime.api.connect import init, is_initialized
 from rustray._runtime.api.core import get, wait
-from rustray._runtime.pools.running import Call
-from rustray._runtime.pools.sending import SentFunction
+from rustray._runtime.pools.chunks import Call
+from rustray._runtime.pools.sending import PackedChunk, Submission
 from rustray._runtime.pools.sizes import capacity, wait_for_first_node
 from rustray._runtime.pools.workers import ActorWorkers
 
@@ -31,6 +33,22 @@ __all__ = ["Pool", "TimeoutError"]
 
 START_S = 10.0
 """Seconds for which a new pool waits for its actors. Actors that start later are used, too."""
+
+
+def __getattr__(name: str) -> Any:
+    """Give the other names of `multiprocessing`, so that a script changes only the module in its import."""
+    if name == "get_context":
+        return _get_context
+    if name in multiprocessing.__all__:
+        return getattr(multiprocessing, name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def _get_context(method: str | None = None) -> Any:
+    """Return the standard context, but with our `Pool`. Otherwise `get_context("spawn").Pool()` would stay local."""
+    context = copy.copy(multiprocessing.get_context(method))
+    context.Pool = Pool  # type: ignore[assignment, method-assign]
+    return context
 
 
 class Pool(multiprocessing.pool.ThreadPool):
@@ -71,7 +89,6 @@ class Pool(multiprocessing.pool.ThreadPool):
             processes = capacity(ActorOptions.build(options))
         self._inqueue = calls = _Calls(processes)
         multiprocessing.pool.Pool.__init__(self, processes, maxtasksperchild=maxtasksperchild)
-        calls.results = self._cache  # type: ignore[attr-defined]
         try:
             calls.workers = ActorWorkers(
                 options, processes, initializer, tuple(initargs or ()), maxtasksperchild
@@ -100,19 +117,73 @@ class Pool(multiprocessing.pool.ThreadPool):
         self._quick_get = self._outqueue.get
 
     def terminate(self) -> None:
-        """End the running calls. Results that are not ready raise ActorDiedError."""
+        """End the running calls, and wait for the end of the processes. Unfinished results raise ActorDiedError."""
         super().terminate()
         for result in list(self._cache.values()):  # type: ignore[attr-defined]
             while isinstance(result, multiprocessing.pool.ApplyResult) and not result.ready():
                 result._set(0, (False, ActorDiedError("The pool was terminated.")))  # type: ignore[attr-defined]
+        self._wait_for_exit()
+
+    def join(self) -> None:
+        """Wait until all calls and all processes have ended. Call `close` or `terminate` first."""
+        super().join()
+        self._wait_for_exit()
+
+    def _wait_for_exit(self) -> None:
+        if self._inqueue.workers is not None:
+            self._inqueue.workers.wait_for_exit()
+
+    # The standard library passes the function of these methods to `_Calls.send`, in another thread and later. They
+    # replace it with a `Submission`, which has the variables and the seeds of the present moment.
+
+    def apply_async(
+        self,
+        func: Callable[..., Any],
+        args: Iterable[Any] = (),
+        kwds: Mapping[str, Any] = {},
+        *rest: Any,
+        **more: Any,
+    ) -> Any:
+        args = tuple(args)
+        return super().apply_async(self._submit(func, [(func, args, kwds)]), args, kwds, *rest, **more)
+
+    def _map_async(
+        self, func: Callable[..., Any], iterable: Iterable[Any], mapper: object, *rest: Any, **more: Any
+    ) -> Any:
+        self._check_running()  # type: ignore[attr-defined]
+        if not isinstance(iterable, Sized):
+            iterable = list(iterable)
+        submission = self._submit(func, _first_call(func, iterable))
+        return super()._map_async(submission, iterable, mapper, *rest, **more)  # type: ignore[misc]
 
     def imap(self, func: Callable[..., Any], iterable: Iterable[Any], chunksize: int | None = 1) -> Any:
-        return _Results(super().imap(func, iter(iterable), chunksize))
+        submission = self._submit(func, _first_call(func, iterable))
+        return _Results(super().imap(submission, iter(iterable), chunksize))
 
     def imap_unordered(
         self, func: Callable[..., Any], iterable: Iterable[Any], chunksize: int | None = 1
     ) -> Any:
-        return _Results(super().imap_unordered(func, iter(iterable), chunksize))
+        submission = self._submit(func, _first_call(func, iterable))
+        return _Results(super().imap_unordered(submission, iter(iterable), chunksize))
+
+    def _submit(self, function: Callable[..., Any], first_calls: Sequence[Call]) -> Any:
+        """Return the `Submission`, or its error. The standard pool reports such an error as the result of each call."""
+        self._check_running()  # type: ignore[attr-defined]
+        assert self._inqueue.workers is not None
+        try:
+            submission = Submission(self._inqueue.workers.sender, function)
+            submission.look_at(first_calls)
+        except SerializationError as error:
+            return error
+        return submission
+
+
+def _first_call(function: Callable[..., Any], inputs: Iterable[Any]) -> list[Call]:
+    """Return a call with the first input, whose classes belong in the snapshot. An iterator must not be read yet."""
+    first: Sequence[object] = ()
+    if isinstance(inputs, list | tuple):
+        first = inputs[:1]
+    return [(function, first, {})]
 
 
 class _ParentPool:
@@ -141,15 +212,16 @@ class _Results(Iterator[Any]):
 
 
 class _Calls(SimpleQueue[object]):
-    """Replaces the pipe to the processes. It is limited, too, so `imap` does not read all of its input at once."""
+    """Replaces the standard pool's pipe to its processes. It holds the chunks until a thread has a free actor for them.
+
+    A pipe has a limited size, and so has this queue. Otherwise `imap` would read all of its input at once.
+    """
 
     def __init__(self, processes: int) -> None:
         self.workers: ActorWorkers | None = None
-        self.results: Mapping[int, object] = {}  # the unfinished ones, by job
-        self._functions: WeakValueDictionary[int, SentFunction] = WeakValueDictionary()  # of maps, by job
         self._space = threading.Semaphore(max(processes, 1))
 
-    def send(self, task: tuple[int, int, Callable[..., object], Any, Any] | None) -> None:
+    def send(self, task: tuple[int, int, Any, Any, Any] | None) -> None:
         """Queue a call. The standard library reports an exception as the result of this call."""
         if task is None or self.workers is None:  # all calls have finished, or the pool is terminated
             if self.workers is not None:
@@ -158,32 +230,28 @@ class _Calls(SimpleQueue[object]):
         job, index, function, args, kwargs = task
         if function is _helper_reraises_exception:  # the iterable has raised this error
             function(*args)
-        if function is mapstar or function is starmapstar:
-            call = self._pack_chunk(self.workers, job, *args[0], spreads=function is starmapstar)
+        call: Callable[[], object]
+        if function is mapstar:
+            submission, inputs = args[0]
+            call = self.workers.values_of(_pack(submission, [((item,), {}) for item in inputs]))
+        elif function is starmapstar:
+            submission, inputs = args[0]
+            call = self.workers.values_of(_pack(submission, [(tuple(item), {}) for item in inputs]))
         else:
-            call = self.workers.value_of(self.workers.sender.pack_call(function, args, kwargs))
+            call = self.workers.value_of(_pack(function, [(args, kwargs)]))
         self.put((job, index, self._run, (call,), {}))
         while not self._space.acquire(timeout=0.1) and threading.current_thread()._state == "RUN":  # type: ignore[attr-defined]
             pass
 
-    def _pack_chunk(
-        self,
-        workers: ActorWorkers,
-        job: int,
-        function: Callable[..., object],
-        inputs: Iterable[Any],
-        *,
-        spreads: bool,
-    ) -> Callable[[], Any]:
-        if not spreads:
-            inputs = zip(inputs)
-        calls: list[Call] = [(function, tuple(args), {}) for args in inputs]
-        if isinstance(self.results.get(job), multiprocessing.pool.MapResult):
-            sent = self._functions[job] = self._functions.get(job) or workers.sender.send(function)
-        else:  # `imap` reads its inputs while the program continues
-            sent = workers.sender.current(function, expects_more=True)
-        return workers.values_of(workers.sender.pack(sent, calls))
-
     def _run(self, call: Callable[[], object]) -> object:
         self._space.release()
         return call()
+
+
+def _pack(submission: Submission | SerializationError, arguments: list[tuple[Any, Any]]) -> PackedChunk:
+    """Return the chunk for the positional and keyword `arguments` of some calls."""
+    if isinstance(submission, SerializationError):
+        raise submission
+    function = submission.function
+    assert function is not None
+    return submission.pack([(function, args, kwargs) for args, kwargs in arguments])

@@ -24,7 +24,7 @@ GENERATORS: dict[str, tuple[str, Callable[[ModuleType], object]]] = {
 }
 """By the name of the generator's class: its module, and a function that finds the generator in the module."""
 on_generator: ContextVar[Callable[[object], object] | None] = ContextVar("on_generator", default=None)
-"""Is called with the other values of these classes, while the inputs of a map are pickled."""
+"""Is called with the other values of these classes, while the inputs of a map or a pool are pickled."""
 
 
 def reduce_generator(value: object) -> object:

@@ -47,7 +47,7 @@ from rustray._runtime.client.session import (
 from rustray._runtime.client.setup_steps import HOOK
 from rustray._runtime.console import cells, wait_warnings
 from rustray._runtime.console.cells import program_name
-from rustray._runtime.console.output import Output, terminal
+from rustray._runtime.console.output import Output, is_output_data, terminal
 
 if TYPE_CHECKING:
     import distributed
@@ -417,6 +417,7 @@ def _connect(
         **driver_environment(),
     }
     hello["environment"]["has_cells"] = ipython_shell() is not None
+    hello["environment"]["is_output_data"] = log_to_driver and is_output_data()
     if "max_cpus" in terms:
         hello["environment"]["max_cpus"] = terms["max_cpus"]
     process_context = ProcessContext()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import CodeType
 from typing import Any, NamedTuple
 
@@ -21,11 +21,12 @@ from rustray._base.wire.builds import INSTALLATION
 from rustray._base.wire.messages.specs import Environment, JobSpec
 from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._integrations.settings import call_settings
+from rustray._pickling.serialization import serialize_code
 from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client import process_context
 from rustray._runtime.client import session as this_process
-from rustray._runtime.client.functions import signature_of
+from rustray._runtime.client.functions import LimitedCalls, signature_of
 from rustray._runtime.client.notebook_identity import NOTEBOOK_VARIABLE, notebook_id
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Sink, Target, num_returns_of, returns_of
@@ -88,7 +89,7 @@ class RemoteFunction:
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
         self._pickled: _PickledFunction | None = None  # only the origin has it
         self._wide: Watch | None = None  # covers all of the local modules, if `_change` does not
-        self._fixed: PackedSnapshot | None = None  # see `_fix`
+        self._fixed: PackedSnapshot | None = None  # set by `_send_without_snapshot`
         self._change: Callable[[], str | None] = _no_change
         self._process_context = -1  # their revision in `_target`
         self._signature, self._least, self._most = signature_of(function)
@@ -206,14 +207,19 @@ class RemoteFunction:
             session.code.on_expiry(origin)
         return pickled.code
 
-    def _fix(self) -> Watched:
-        """Let all later calls use the present variables. Each call must bring its own context."""
-        watched = self._snapshot(this_process.auto_init())
-        self._fixed = watched.taken._replace(generators=[], classes=frozenset())
-        return watched
+    def _send_without_snapshot(self, recipes: Sequence[bytes]) -> None:
+        """Send the function as a plain pickle, because its arguments bring their own snapshot, as a pool's chunks do.
+
+        `recipes` are the labels of the `rustray.per_worker` values that the calls use.
+        """
+        function = self._function
+        if self._options.max_calls:
+            function = LimitedCalls(function, self._options.max_calls)
+        packed = serialize_code(function, f"function {self._name}")
+        self._fixed = PackedSnapshot(packed, generators=[], classes=frozenset(), recipes=recipes)
 
     def _submit_batch(self, argument: object, output: Sink) -> Any:
-        """Submit a task of a fixed function, without retries. `output` gets its notices."""
+        """Submit a task without retries, after `_send_without_snapshot`. `output` gets its notices."""
         session = self._session
         _settings, target = self._target
         if session is None or target is None:

@@ -523,6 +523,7 @@ class Running(Struct, eq=False):
     only_element: int | None = None  # the index of the element, in a batch with only one
     find_element: Callable[[], int | None] | None = None  # while a larger batch runs
     is_cancelled: bool = False  # its code has got the interrupt or the CancelledError, and may have caught it
+    has_prefix: bool = True  # whether its printed lines are shown with its name
 
     @property
     def element(self) -> int | None:
@@ -538,7 +539,7 @@ class Running(Struct, eq=False):
         self.channel.notify(self.number, notice)
 
     def show(self, kind: str, text: str, element: int | None = None) -> None:
-        self.notify(Printed(kind, text, os.getpid(), element))
+        self.notify(Printed(kind, text, os.getpid(), element, self.has_prefix))
 
 
 class OwnActor(NamedTuple):

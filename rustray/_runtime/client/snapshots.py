@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from types import CodeType, ModuleType
 from typing import Any, NamedTuple, Protocol
-from weakref import WeakSet, ref
+from weakref import WeakSet
 
 from rustray._base.advice import advise
 from rustray._integrations.logging import LoggerSettings, read_loggers, use_loggers
@@ -259,24 +259,11 @@ class FreshCopy:
 
 class _Running(threading.local):
     generators: Sequence[object] = ()
-    code: ref[ReceivedCode]
 
 
 _running = _Running()
 kept_for_lease: dict[int, Any] = {}
-"""What the calls of a pool have loaded, by thread. It stays until `release`."""
-
-
-def running_generators() -> Sequence[object]:
-    """Return the random generators among the variables of the running task."""
-    return _running.generators
-
-
-def code_for_next_call() -> Any:
-    """Return the function of the running task, with the variables that a new task would get."""
-    code = _running.code()
-    assert code is not None
-    return code.for_call()
+"""The large function that a pool has loaded last, by thread. It stays until `release`."""
 
 
 class ReceivedCode:
@@ -295,7 +282,6 @@ class ReceivedCode:
         """Return the function for the next task."""
         copy = self._copy.enter()
         _running.generators = copy.generators
-        _running.code = ref(self)
         if not self._max_calls:
             return copy.value
         self._limited = self._limited or LimitedCalls(copy.value, self._max_calls)

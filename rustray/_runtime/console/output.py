@@ -23,6 +23,7 @@ from rustray._base.wire.messages.tasks import (
     Samples,
     size_of,
 )
+from rustray._integrations.ipykernel import kernel_shell
 from rustray._integrations.logging import handle_record
 from rustray._runtime.client.records import Sink, Task
 from rustray._runtime.console import bars
@@ -140,7 +141,7 @@ class Terminal:
             return
         with self._lock:
             if self._transcript is None:
-                self._transcript = Transcript("rustray.logs(ref)", _is_terminal())
+                self._transcript = Transcript("rustray.logs(ref)", _is_terminal(), is_data=is_output_data())
             kind = notice.kind if notice.kind in STREAMS else "stdout"
             text = plain_text(notice.kind, notice.text)
             self._show(self._transcript.take(time.monotonic(), kind, text, source_of(notice, name)))
@@ -192,6 +193,13 @@ class Terminal:
                 yield
             finally:
                 write("stderr", self._bars.draw(_columns()))
+
+
+def is_output_data() -> bool:
+    """Return whether this program's standard output is a file or a pipe. Then no line of a task may be left out."""
+    # A script may have replaced the stream with its own object that has only `write` and `flush`.
+    is_on_screen = kernel_shell() is not None or getattr(sys.stdout, "isatty", bool)()
+    return not is_on_screen
 
 
 def _is_terminal() -> bool:

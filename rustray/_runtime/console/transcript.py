@@ -13,10 +13,12 @@ source. If a task ends in the middle of a line, the line ends with "\\r\\n".
 - A display from an element of a map has a line with its input above it.
 - Output beyond the rate limit is hidden and counted. Then a line reports how much was hidden, and the last hidden
   lines follow.
+- Output that goes to a file or a pipe is data, as with `python main.py > table.tsv`. No line is merged or hidden.
 """
 
 from __future__ import annotations
 
+import math
 import re
 from collections import deque
 from collections.abc import Iterable
@@ -56,8 +58,8 @@ class OutputSource(NamedTuple):
 
 
 def source_of(printed: Printed, name: str) -> OutputSource | None:
-    """Return the source of some output, or None without a `name`."""
-    if not name:
+    """Return the source of some output, or None if it has no `name` or wants no prefix."""
+    if not (name and printed.has_prefix):
         return None
     return OutputSource(name, printed.pid if printed.element is None else None)
 
@@ -124,14 +126,17 @@ class Transcript:
         The command that shows hidden output, such as "rustray.logs(ref)"; "" if there is none.
     rewrites
         Whether "\\r" returns to the start of a line, as in a notebook or a terminal. In a file it does not.
+    is_data
+        Whether each line must appear, even if it is repeated or arrives too fast for a reader.
     """
 
-    def __init__(self, logs: str, rewrites: bool = True) -> None:
+    def __init__(self, logs: str, rewrites: bool = True, *, is_data: bool = False) -> None:
+        self._is_data = is_data
         self._logs = logs
         self._rewrites = rewrites
         # The repeated lines by stream, function and text, the oldest first.
         self._repeated: dict[tuple[str, str, str], _Repeated] = {}
-        self._limit = _cell_limit()
+        self._limit = self._new_limit()
         self._hidden: deque[tuple[str, str, OutputSource | None]] = deque(maxlen=LAST_SHOWN)
         self._bars: dict[tuple[str, OutputSource | None], str] = {}
         """The last state of each unfinished progress bar, by stream and source."""
@@ -140,6 +145,12 @@ class Transcript:
         self._is_bar = False
         self._width = 0
         self._latest = 0.0
+
+    def _new_limit(self) -> RateLimit:
+        if self._is_data:
+            return RateLimit(burst=math.inf, per_second=0)
+        # About 3,000 lines at once, then 30 a second. Longer outputs make the browser slow.
+        return RateLimit(burst=400_000, per_second=4_000)
 
     @property
     def waits(self) -> bool:
@@ -155,7 +166,7 @@ class Transcript:
         elif kind == UPDATE:
             shown.append((kind, text))  # it changes an earlier display, so an unfinished line can continue
         elif kind == CLEAR:
-            self._limit = _cell_limit()
+            self._limit = self._new_limit()
             self._open = None
             self._hidden.clear()
             shown.append((kind, text))
@@ -173,7 +184,7 @@ class Transcript:
 
     def _is_repeated(self, now: float, stream: str, line: str, source: OutputSource) -> bool:
         """Return whether another process has just printed the same line, and count it if so."""
-        if source.pid is None or not line.strip() or self._limit.hides:
+        if self._is_data or source.pid is None or not line.strip() or self._limit.hides:
             return False
         key = (stream, source.name, line)
         repeated = self._repeated.get(key)
@@ -296,11 +307,6 @@ class Transcript:
             self._print("stdout", prefix(source).rstrip(), None, shown)
         shown.append((kind, text))
         self._open = None
-
-
-def _cell_limit() -> RateLimit:
-    """Allow about 3,000 lines at once, then 30 a second. Longer outputs make the browser slow."""
-    return RateLimit(burst=400_000, per_second=4_000)
 
 
 def prefix(source: OutputSource | None) -> str:

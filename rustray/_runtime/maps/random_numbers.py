@@ -74,18 +74,23 @@ class Splitter:
         self.seeds: dict[int, Seed] = {}
         """The seed of each generator, by its id."""
 
+    def seed_of(self, generator: object) -> Seed:
+        """Return the seed for the streams of a generator. Only the first call draws it."""
+        if id(generator) not in self._splits:
+            restore = restorer(generator)
+            if self._continues:
+                seed: Seed = dump_state(generator)
+            else:
+                seed = take_seed(generator)
+            self.seeds[id(generator)] = seed
+            self._splits[id(generator)] = _Split(
+                len(self._splits), generator, seed, restore, state_of(generator)
+            )
+        return self.seeds[id(generator)]
+
     def split(self, taken: PackedSnapshot) -> SeededSnapshot:
         for generator in taken.generators:
-            if id(generator) not in self._splits:
-                restore = restorer(generator)
-                if self._continues:
-                    seed: Seed = dump_state(generator)
-                else:
-                    seed = take_seed(generator)
-                self.seeds[id(generator)] = seed
-                self._splits[id(generator)] = _Split(
-                    len(self._splits), generator, seed, restore, state_of(generator)
-                )
+            self.seed_of(generator)
         splits = [self._splits[id(generator)] for generator in taken.generators]
         return SeededSnapshot(taken.packed, [(split.number, split.seed) for split in splits])
 

@@ -1,12 +1,24 @@
-"""What `Pool`, `Executor` and the joblib backend share.
+"""What the three *drop-ins* share: `Pool`, `Executor` and the joblib backend, whose public classes are in `util/`.
 
-A *chunk* is the calls that the original library pickles together: one call, `chunksize` calls, or a batch of joblib.
+A *submission* is one call of `map`, `imap`, `submit`, `apply_async` or `joblib.Parallel`. Its calls travel in *chunks*.
+A chunk is what the original library pickles together: one call, `chunksize` calls, or a batch of joblib.
 
-1. A chunk is pickled before it waits, so later changes of its values have no effect (`sending`).
-2. The function of many chunks is pickled once, and again after a change. If the arguments of a chunk share an object
-   with the function, both are pickled together, as in the original.
-3. Each chunk gets the function as the program has sent it (`running`). Only an actor's own variables stay.
-4. Short chunks of `Executor.map` share a task, by the plan of `rustray.map` (`batches`). Because of the third rule,
-   this changes no value.
-5. A thread of the program waits for each task or call of an actor (`call_queue`, `workers`).
+A script must behave as with the original library, after a change of the import. So the rules are:
+
+1. `Pool` and `Executor` send functions and classes as a snapshot, with their global variables, as `rustray.map` does.
+   The driver looks for changes once in each submission. A worker keeps its copy until there is a change. So a model
+   behind `functools.lru_cache` is loaded once, and a large global table costs nothing for each call.
+2. A variable that the initializer uses, or that a call has assigned, belongs to the worker. No snapshot replaces it.
+3. All other values are fresh for each chunk: the inputs, the arguments of a partial, and the object of a method.
+4. The joblib backend has the rule of loky, which is joblib's default backend, in the place of the first rule. The
+   global variables of a script are fresh for each chunk too.
+5. Each call gets its own stream from each global random generator. The driver draws one seed for a submission, and the
+   position of the call selects the stream. So the numbers depend neither on the worker nor on `chunksize`.
+
+The files, in the order in which a call passes them:
+
+- `sending` and `pickles` turn a submission into `chunks`, in the driver.
+- `call_queue` has the threads that wait for the chunks. `batches` lets short chunks of `Executor.map` share a task.
+- `workers` runs a chunk as a task or in an actor. `sizes` decides how many of them a pool has, and on which nodes.
+- `running` runs the calls in the worker, and `variables` keeps the worker's copies between chunks.
 """

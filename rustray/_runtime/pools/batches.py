@@ -1,4 +1,8 @@
-"""Runs the chunks of one `Executor.map`. Short chunks share a task: see `maps.plan`."""
+"""Runs the chunks of one `Executor.map`.
+
+A task for each short call would take longer than the call, and users rarely set `chunksize`. So chunks share a task,
+which is then called a batch. The `Plan` of `rustray.map` chooses the size of each batch from the measured run times.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,6 @@ from typing import Any, NoReturn
 from rustray._base.errors import SessionError, TaskCancelledError
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.wire.messages.tasks import Notice, Stall
-from rustray._integrations.settings import call_settings
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.console.output import output_of
@@ -21,30 +24,37 @@ from rustray._runtime.maps import paces
 from rustray._runtime.maps.plan import Batch, Plan
 from rustray._runtime.maps.records import Outcome, decode
 from rustray._runtime.pools.call_queue import CallQueue
-from rustray._runtime.pools.running import Call, Function
-from rustray._runtime.pools.sending import PackedChunk, name_of
+from rustray._runtime.pools.sending import PackedChunk, Submission, name_of
 from rustray._runtime.pools.workers import TaskWorkers, Workers
 
 GROUP_S = 0.005
-"""Chunks are pickled for this long before they start. So the plan sees all chunks of a small map."""
+"""Seconds for which chunks are pickled before they start. So the plan can divide all chunks of a small map evenly."""
 
 
 class BatchedMap:
-    """It is in the queue while chunks wait. Each thread that takes it runs one batch. `slots`: see `Plan`."""
+    """One call of `Executor.map`.
+
+    It stays in the executor's queue while it has pending chunks. Each free thread runs one batch of them.
+
+    Parameters
+    ----------
+    slots
+        How many tasks can run at the same time. The plan makes the batches small enough to keep all of them busy.
+    """
 
     def __init__(
-        self, workers: Workers, queue: CallQueue, function: Function, chunksize: int, slots: int
+        self, workers: Workers, queue: CallQueue, submission: Submission, chunksize: int, slots: int
     ) -> None:
         self._workers = workers
         self._stops = workers.stops
         self._queue = queue
         self._session = auto_init()
-        self._context = call_settings.snapshot()
-        self._function = function
-        self._chunks: dict[int, PackedChunk] = {}
+        self._context = submission.context
+        self._chunks: dict[int, PackedChunk] = {}  # the chunks that have not ended, by position
         self._count = 0
-        self._pace_key = f"{chunksize} calls of {name_of(function)}"
-        # An actor must not repeat calls after a crash.
+        # An optimiser maps the same function again and again. Its next map starts with the run time of this one.
+        self._pace_key = f"{chunksize} calls of {name_of(submission.function)}"
+        # After a crash, all calls of a batch run again. Tasks are retried anyway, but an actor must not repeat a call.
         may_batch = isinstance(workers, TaskWorkers) and workers.may_batch
         self._plan = Plan[None](
             may_batch, may_give_up=False, element_s=paces.recent(self._pace_key), slots=slots
@@ -55,18 +65,12 @@ class BatchedMap:
         self._is_queued = False
         self._is_cancelled = False
 
-    def add_all(self, chunks: Iterable[list[Call]], *, is_lazy: bool) -> None:
-        """Pickle the chunks, while the first ones already run. With `is_lazy`, the function may change meanwhile."""
-        sender = self._workers.sender
-        sent = None
+    def add_all(self, chunks: Iterable[PackedChunk], *, is_lazy: bool) -> None:
+        """Add chunks as they are pickled, while the first ones already run. With `is_lazy`, the inputs are an iterator."""
         group: list[PackedChunk] = []
         due = time.monotonic() + GROUP_S
-        for calls in chunks:
-            if is_lazy:
-                sent = self._context.run(sender.current, self._function, expects_more=True)
-            elif sent is None:
-                sent = self._context.run(sender.send, self._function)
-            group.append(sender.pack(sent, calls))
+        for packed in chunks:
+            group.append(packed)
             # An iterator may wait for a long time, and even for the calls of its earlier inputs.
             if is_lazy or time.monotonic() > due:
                 self._add(group)
@@ -78,10 +82,7 @@ class BatchedMap:
         if not group:
             return
         with self._changed:
-            previous = self._chunks.get(self._count - 1)
-            # The chunks of a batch must have the same function.
-            may_join = previous is not None and previous.sent is group[0].sent
-            self._plan.extend(None, range(self._count, self._count + len(group)), may_join=may_join)
+            self._plan.extend(None, range(self._count, self._count + len(group)), may_join=self._count > 0)
             self._chunks.update(enumerate(group, self._count))
             self._count += len(group)
             if not self._is_queued:
@@ -116,11 +117,13 @@ class BatchedMap:
         return self._results.pop(position)
 
     def cancel(self) -> None:
+        """Start no further batch. The running batches still deliver their values."""
         with self._changed:
             self._is_cancelled = True
             self._changed.notify_all()
 
     def run(self) -> None:
+        """Run the next batch. A thread of the queue calls this."""
         plan = self._plan
         with self._changed:
             self._is_queued = False
@@ -136,6 +139,7 @@ class BatchedMap:
             with self._changed:
                 if isinstance(error, TaskCancelledError | SessionError):
                     batch.is_alone = True  # its chunks must not run again
+                # The plan repeats the chunks of a batch singly, so that only the chunk that crashes gets the error.
                 for position in plan.on_lost(batch):
                     self._end(position, partial(_raise, error))
         with self._changed:
@@ -158,7 +162,11 @@ class BatchedMap:
             self._deliver(batch, positions, outcome)
 
     def _on_notice(self, batch: Batch[None], notice: Notice, name: str, task: Task | None) -> None:
-        """Called in the thread that receives messages."""
+        """Show the output of a batch, or handle its report that one chunk takes long (`Stall`).
+
+        The earlier chunks then deliver their values, and other workers take over the later chunks. The thread that
+        receives messages calls this, so it must not wait.
+        """
         if not isinstance(notice, Stall):
             if (sink := output_of(self._session).sink) is not None:
                 sink(notice, name, task)
@@ -175,7 +183,7 @@ class BatchedMap:
     def _deliver(self, batch: Batch[None], positions: range, outcome: Outcome) -> None:
         for position in positions:
             offset = position - batch.first
-            size = self._chunks[position].size
+            size = len(self._chunks[position].chunk.positions)
             self._end(position, partial(_values_of, outcome.values[offset], outcome.errors.get(offset), size))
 
     def _end(self, position: int, result: Callable[[], list[Any]]) -> None:
@@ -183,12 +191,14 @@ class BatchedMap:
         self._results[position] = result
 
     def _offer_rest(self) -> None:
+        """Return to the queue if chunks are pending, so that another thread can run them."""
         if self._plan.waiting and not (self._is_queued or self._is_cancelled):
             self._is_queued = True
             self._queue.resume(self)
 
 
 def _values_of(item: object, error: bytes | None, size: int) -> list[Any]:
+    """Return the values of a chunk with `size` calls, or raise its error. A single value arrives without a list."""
     if error is not None:
         raise unpack_error(error)
     if size == 1:

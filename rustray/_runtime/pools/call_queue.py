@@ -1,6 +1,10 @@
 """The threads that wait for the calls of an executor.
 
-Unlike `ThreadPoolExecutor`, their number follows a growing cluster, and a batch can return its rest after a shutdown.
+Each thread starts one task and waits for its result. So the number of threads is the limit `max_workers`, and a call
+that has no thread yet can still be cancelled.
+
+`ThreadPoolExecutor` would not do: the limit must grow with the cluster, and a running `Executor.map` must be able to
+queue its remaining chunks after `shutdown`.
 """
 
 from __future__ import annotations
@@ -16,18 +20,25 @@ from typing import Any, NamedTuple, Protocol
 from rustray._base.errors import RustRayError
 
 IDLE_S = 0.05
-"""A thread ends after this time without work. The threads are no daemons, so a program waits for its calls."""
+"""Seconds without work after which a thread ends.
+
+A script waits for its calls before it exits, as with `ProcessPoolExecutor`. So the threads are not daemons, and an idle
+thread delays the exit by this time.
+"""
 RESIZE_S = 0.5
+"""Seconds between two checks of whether the cluster has grown. Each check is a query to the head."""
 
 
 class Work(Protocol):
-    """The queue calls one of these methods. They do not raise."""
+    """An entry of the queue. The queue calls either `run` or `cancel`, and neither may raise."""
 
     def run(self) -> None: ...
     def cancel(self) -> None: ...
 
 
 class _Call(NamedTuple):
+    """Work that calls `function`, and reports its value or its error through `future`."""
+
     future: Future[Any]
     function: Callable[[], object]
 
@@ -44,11 +55,14 @@ class _Call(NamedTuple):
 
     def cancel(self) -> None:
         self.future.cancel()
-        self.future.set_running_or_notify_cancel()
+        self.future.set_running_or_notify_cancel()  # only this wakes `concurrent.futures.wait`
 
 
 class CallQueue:
-    """Runs work in at most `limit` threads. While work waits, `find_limit` may raise this number."""
+    """Runs work in at most `limit` threads, first in, first out.
+
+    While work waits, the queue regularly calls `find_limit`, and takes its result as the limit if it is larger.
+    """
 
     def __init__(self, limit: int, find_limit: Callable[[], int] | None = None) -> None:
         self.limit = limit
@@ -58,7 +72,7 @@ class CallQueue:
         self._has_work = threading.Condition(self._lock)
         self._is_idle = threading.Condition(self._lock)
         self._threads = 0
-        self._busy: set[int] = set()
+        self._busy: set[int] = set()  # the ids of the threads that run work
         self._is_resizing = False
         self._is_closed = False
 
@@ -75,7 +89,7 @@ class CallQueue:
             self._wake()
 
     def resume(self, work: Work) -> None:
-        """Queue a further part of running work, before all other work."""
+        """Queue a further part of running work, even after `close`. It comes first, because it was submitted earlier."""
         with self._lock:
             self.waiting.appendleft(work)
             self._wake()
@@ -100,6 +114,7 @@ class CallQueue:
             self._is_idle.wait_for(lambda: not (self.waiting or self._busy), timeout)
 
     def _wake(self) -> None:
+        """Find a thread for the waiting work: an idle one, or a new one. The caller holds the lock."""
         self._has_work.notify()
         needed = len(self._busy) + len(self.waiting)
         try:
@@ -117,9 +132,10 @@ class CallQueue:
     def _serve(self) -> None:
         while (work := self._take()) is not None:
             work.run()
-            del work
+            del work  # an idle thread must not keep the values of its last call alive
 
     def _take(self) -> Work | None:
+        """Wait for the next work of this thread. Return None if the thread should end."""
         with self._lock:
             self._busy.discard(threading.get_ident())
             if not (self.waiting or self._busy):

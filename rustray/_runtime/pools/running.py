@@ -1,239 +1,166 @@
-"""Runs chunks in a worker."""
+"""Runs the chunks of a pool in a worker: as tasks (`ChunkRunner`), or in an actor (`PoolProcess`)."""
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import multiprocessing
 import pickle
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from functools import partial
-from time import perf_counter, thread_time
-from typing import Any, NamedTuple
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from time import perf_counter
 
 from rustray._base.errors import DeserializationError
 from rustray._integrations.multiprocessing import name_process
-from rustray._pickling.serialization import Packed
-from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.namespaces import Receiver
-from rustray._runtime.api.core import get
-from rustray._runtime.client import snapshots
-from rustray._runtime.client.clock import SLOW_SHARE
-from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.records import INLINE_LIMIT
+from rustray._integrations.random_numbers import Seed, start_stream
+from rustray._pickling.serialization.copies import Copy, add_cache
 from rustray._runtime.client.session import current
-from rustray._runtime.maps.records import COPIED_BYTES, Elements, Item, Outcome, decode
+from rustray._runtime.maps.records import Elements, Outcome
 from rustray._runtime.maps.worker.batch import ElementLoop
+from rustray._runtime.pools.chunks import Answer, Call, Chunk
+from rustray._runtime.pools.variables import WorkerVariables
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.executor import arguments_text
 
-Function = Callable[..., Any]
-Call = tuple[Function, Sequence[object], Mapping[str, object]]
-Frozen = Item | ObjectRef[Item]
-"""A pickled value. A large one waits in the object store, which can move it to disk."""
-HASH_SPEEDUP = 50
-"""Hashing the bytes of an array is about this many times as fast as unpickling Python objects."""
 
-
-class Chunk(NamedTuple):
-    """What a worker receives.
+@dataclass(eq=False)
+class ChunkRunner:
+    """The function of a pool's tasks. A worker keeps it between the tasks, and so it keeps the pool's variables.
 
     Attributes
     ----------
-    calls
-        The function, the arguments and the items of the keyword arguments of each call. The function is None if it was
-        sent once: as `function`, or else as the code of the task.
-    context
-        See `client.snapshots`.
-    authkey
-        Proxies of a Manager need the key that a child process would inherit.
-    scope
-        The pickle of a function that returns a context manager for the calls.
-    search_key
-        Identifies the pool and the function. With "", the worker does not search for changed variables.
+    key
+        Makes the pickle different, because tasks with equal pickles share their leases and this object.
+    is_like_loky
+        Whether the pool is the joblib backend, whose chunks bring their own global variables.
     """
 
-    calls: Frozen
-    function: Frozen | None = None
-    context: Packed | None = None
-    authkey: bytes | None = None
-    scope: bytes | None = None
-    search_key: str = ""
+    key: str
+    is_like_loky: bool
+    _variables: dict[int, WorkerVariables] = field(
+        default_factory=dict
+    )  # by thread, because Dask has several
+
+    def __call__(self, work: Chunk | Elements) -> Answer | Outcome:
+        """Run a chunk, or a batch whose items are chunks."""
+        thread = threading.get_ident()
+        variables = self._variables.get(thread)
+        if variables is None:
+            variables = self._variables[thread] = WorkerVariables(
+                is_like_loky=self.is_like_loky, in_actor=False
+            )
+            add_cache(self)
+        try:
+            if isinstance(work, Chunk):
+                return _run_chunk(work, variables)
+            return _run_batch(work, variables)
+        finally:
+            variables.leave_settings()
+
+    # A worker drops the copies that have opened files, so that the driver can write to these files after the task.
+
+    def copies(self) -> list[Copy]:
+        return [copy for variables in list(self._variables.values()) for copy in variables.copies]
+
+    def drop(self, dropped: Collection[Copy]) -> None:
+        for thread, variables in list(self._variables.items()):
+            if any(copy in dropped for copy in variables.copies):
+                self._variables.pop(thread, None)
 
 
-class Answer(NamedTuple):
-    """The result of a chunk.
+class PoolProcess:
+    """The actor that stands for one process of a pool. `multiprocessing.current_process()` has its name and number."""
 
-    Attributes
-    ----------
-    seconds
-        The time that grows with the number of calls. Loading the function does not count.
-    changed
-        The name of a variable that the calls have changed, or "".
-    """
+    def __init__(self, name: str, number: int, is_like_loky: bool) -> None:
+        self._variables = WorkerVariables(is_like_loky=is_like_loky, in_actor=True)
+        self._has_own_process = (
+            current().backend.is_native
+        )  # on Dask, an actor shares a process with other work
+        if self._has_own_process:
+            name_process(name, number)
 
-    values: list[Any]
-    seconds: float
-    changed: str
+    def start(self, initializer: Chunk) -> None:
+        self._run(initializer, is_initializer=True)
+
+    def run(self, chunk: Chunk) -> Answer:
+        return self._run(chunk, is_initializer=False)
+
+    def _run(self, chunk: Chunk, *, is_initializer: bool) -> Answer:
+        try:
+            return _run_chunk(chunk, self._variables, is_initializer=is_initializer)
+        finally:
+            if not self._has_own_process:
+                self._variables.leave_settings()
 
 
-def use_authkey(authkey: bytes) -> None:
-    multiprocessing.current_process().authkey = authkey
-
-
-def run_task(
-    work: Chunk | Elements, *, authkey: None = None, function: Function | None = None
-) -> Answer | Outcome:
-    """Run a chunk, or a batch of chunks. If a partial gives the keywords, unpickling `authkey` has set the key."""
-    if isinstance(work, Chunk):
-        return _run_chunk(work, function)
+def _run_batch(batch: Elements, variables: WorkerVariables) -> Outcome:
+    """Run chunks with the loop of a map. It stops when the time of the batch is over, and reports a long chunk."""
 
     def run_element(position: int) -> object:
-        fresh = function
-        if position:
-            code = snapshots.code_for_next_call()
-            if function is not None:
-                fresh = code.keywords["function"]
-        answer = _run_chunk(work.items[position], fresh)
-        outcome.changed = outcome.changed or answer.changed
-        # A single number needs no pickle.
+        answer = _run_chunk(batch.items[position], variables)
+        loop.outcome.changed = loop.outcome.changed or answer.changed
+        # Most chunks have one call. If its value is a number, it needs no pickle, unlike a list.
         if len(answer.values) == 1:
             return answer.values[0]
         return answer.values
 
     task = running.get()
     assert task is not None
-    loop = ElementLoop(task.name, task, None, work)
-    outcome = loop.outcome
-    if (error := loop.run(run_element, range(len(work.items)))) is not None:
+    loop = ElementLoop(task.name, task, files=None, elements=batch)
+    if (error := loop.run(run_element, range(len(batch.items)))) is not None:
         raise error
-    return outcome
+    return loop.outcome
 
 
-class PoolProcess:
-    """The actor. `name` and `number` are for `multiprocessing.current_process()`."""
-
-    def __init__(self, name: str, number: int) -> None:
-        self._receiver = Receiver()
-        if current().backend.is_native:  # the processes of an engine are not ours
-            name_process(name, number)
-
-    def start(self, initializer: Chunk) -> None:
-        _run_chunk(initializer, None, self._receiver, is_initializer=True)
-
-    def run(self, chunk: Chunk) -> Answer:
-        return _run_chunk(chunk, None, self._receiver)
-
-
-def _run_chunk(
-    chunk: Chunk, common: Function | None, receiver: Receiver | None = None, *, is_initializer: bool = False
-) -> Answer:
+def _run_chunk(chunk: Chunk, variables: WorkerVariables, *, is_initializer: bool = False) -> Answer:
     task = running.get()
     assert task is not None
-    task.arguments = ""
-    if receiver is None:
-        calls, began = _load(chunk, common, owned=())
-        owned: Sequence[object] = snapshots.running_generators()
-    else:
-        owned = list(receiver.owned().values())
-        calls, began = receiver.load(partial(_load, chunk, common, owned), is_initializer)
-    scope = contextlib.nullcontext
-    if chunk.scope is not None:
-        scope = pickle.loads(chunk.scope)
-    search = _search_of(chunk.search_key)
-    watch = None
-    if chunk.search_key and perf_counter() >= search.due:
-        with search.timed():
-            watch = Watch(calls[0][0], owned, is_plain=True, in_worker=True)
+    task.has_prefix = False  # the original libraries print lines as they are, and scripts use them as data
+    task.arguments = ""  # an earlier chunk of this batch may have failed
+    calls, streams, began = _load(chunk, variables)
+    if is_initializer:
+        variables.keep_all()
+    around = contextlib.nullcontext
+    if chunk.around is not None:
+        around = pickle.loads(chunk.around)
     values = []
-    with scope():
-        for function, args, kwargs in calls:
+    with around():
+        for position, (function, args, kwargs) in zip(chunk.positions, calls, strict=True):
+            for generator, seed in streams:
+                start_stream(generator, seed, position)
             try:
                 values.append(function(*args, **kwargs))
             except Exception:
+                # The error shows the user's arguments. With an empty text, the worker would show the whole chunk.
                 task.arguments = arguments_text(function, args, kwargs) or "…"
                 raise
-    changed = None
-    if watch is not None:
-        with search.timed():
-            changed = watch.change()
-    return Answer(values, perf_counter() - began, changed or "")
+    seconds = perf_counter() - began
+    if is_initializer:
+        return Answer(values, seconds, changed="")
+    return Answer(values, seconds, variables.change())
 
 
-def _load(chunk: Chunk, common: Function | None, owned: Sequence[object]) -> tuple[list[Call], float]:
-    """Return the calls, and the `perf_counter` at which their common function was ready."""
-    if chunk.context is not None:
-        snapshots.use_context(chunk.context.pickle)
+def _load(chunk: Chunk, variables: WorkerVariables) -> tuple[list[Call], list[tuple[object, Seed]], float]:
+    """Return the calls, the random generators with their seeds, and the `perf_counter` after loading the function."""
     if chunk.authkey is not None:
-        use_authkey(chunk.authkey)
+        multiprocessing.current_process().authkey = chunk.authkey  # a proxy connects while it is unpickled
+    function = None
+    in_function: list[tuple[int, object]] = []
     try:
-        if isinstance(chunk.function, ObjectRef):
-            common = _load_large_function(chunk.function, owned)
-        elif chunk.function is not None:
-            common = decode(chunk.function)
+        streams = variables.enter(chunk)
+        if chunk.function is not None:
+            function, in_function = variables.unpickle_function(chunk)
         began = perf_counter()
-        item = chunk.calls
-        if isinstance(item, ObjectRef):
-            item = get(item)
-        calls = decode(item)
+        rows, in_calls = variables.unpickle(chunk.calls)
     except DeserializationError as error:
         if chunk.authkey is not None and isinstance(error.__cause__, OSError):
             error.add_note(
                 "A multiprocessing.Manager must be running on this machine. Otherwise, use an actor."
             )
         raise
-    if common is not None:
-        return [(common, args, dict(keywords)) for _none, args, keywords in calls], began
-    return [(function, args, dict(keywords)) for function, args, keywords in calls], began
-
-
-class _Kept(NamedTuple):
-    """The last large function of a thread. `value` is an `Item`, or the function itself if it has a `watch`."""
-
-    id: bytes
-    value: Any
-    watch: Watch | None = None
-
-
-def _load_large_function(ref: ObjectRef[Item], owned: Sequence[object]) -> Any:
-    """Return an unchanged copy, in the fastest way."""
-    thread = threading.get_ident()
-    kept: _Kept | None = snapshots.kept_for_lease.get(thread)
-    if kept is not None and kept.id == ref.binary():
-        if kept.watch is None:
-            return decode(kept.value)
-        if kept.watch.change() is None:
-            return kept.value
-    del kept  # free the old variables before the new ones need memory
-    snapshots.kept_for_lease.pop(thread, None)
-    item = get(ref)
-    # An engine has no leases.
-    may_keep = current().backend.is_native
-    is_slow_to_load = len(item.pickle) >= max(INLINE_LIMIT, item.size / HASH_SPEEDUP)
-    if may_keep and not is_slow_to_load and item.size < COPIED_BYTES:
-        item = Item(bytes(item.pickle), list(map(bytes, item.buffers)), item.refs)
-        snapshots.kept_for_lease[thread] = _Kept(ref.binary(), item)
-    function = decode(item)
-    if may_keep and is_slow_to_load:
-        snapshots.kept_for_lease[thread] = _Kept(ref.binary(), function, Watch(function, owned))
-    return function
-
-
-@dataclass
-class _Search:
-    """The search for changed variables is only for a note. So it takes at most one part in `SLOW_SHARE` of the time."""
-
-    due: float = 0.0
-
-    @contextlib.contextmanager
-    def timed(self) -> Iterator[None]:
-        began = thread_time()
-        yield
-        self.due = max(self.due, perf_counter()) + SLOW_SHARE * (thread_time() - began)
-
-
-@functools.lru_cache(128)
-def _search_of(_key: str) -> _Search:
-    return _Search()
+    for id_in_driver, generator in (*in_function, *in_calls):
+        if id_in_driver in chunk.seeds:
+            streams.append((generator, chunk.seeds[id_in_driver]))
+    if chunk.function is None:
+        return [(own_function, args, dict(keywords)) for own_function, args, keywords in rows], streams, began
+    return [(function, args, dict(keywords)) for _none, args, keywords in rows], streams, began  # type: ignore[misc]

@@ -1,226 +1,256 @@
-"""Pickles functions and chunks in the program."""
+"""Turns the submissions of a pool into chunks, in the driver."""
 
 from __future__ import annotations
 
-import functools
 import multiprocessing
+import threading
 import uuid
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import Enum
 from functools import partial
-from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any, NamedTuple
+from types import FunctionType, MethodType
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
+import cloudpickle
+
 from rustray._base.errors import SerializationError
-from rustray._base.model.options import TaskOptions
 from rustray._base.system.modules import imported
 from rustray._integrations.registry import integration
 from rustray._integrations.settings import call_settings
+from rustray._integrations.settings.cell_settings import read_settings
 from rustray._pickling import serialization
 from rustray._pickling.serialization.changes import Watch
-from rustray._pickling.serialization.hooks import noted_code
-from rustray._pickling.serialization.namespaces import SharingPickler
-from rustray._pickling.serialization.pickler import ByValuePickler, OnArrival, dumps
-from rustray._runtime.api.functions import RemoteFunction
+from rustray._pickling.serialization.namespaces import PoolCode, SentNamespaces
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.records import INLINE_LIMIT
 from rustray._runtime.client.session import auto_init
-from rustray._runtime.maps.records import Item
-from rustray._runtime.pools.running import Call, Chunk, Frozen, Function, run_task, use_authkey
-
-MAX_CHANGES = 2
-_WITHOUT_IDENTITY = (str, bytes, tuple, type, Enum, FunctionType, BuiltinFunctionType, ModuleType)
-"""Two pickles may both contain such an object. Its mutable parts count separately."""
+from rustray._runtime.maps.random_numbers import Splitter
+from rustray._runtime.pools.chunks import Call, Chunk, Function, SentCode
+from rustray._runtime.pools.pickles import CodeById, PickledValue
 
 
-class _Pickle:
-    """A pickled value. `definitions` is the code of local modules in it. Raises SerializationError."""
+class _Snapshot(NamedTuple):
+    """A snapshot of `code`, with the `names` and the `version` of `SentCode`. It is valid until `watch` finds a change."""
 
-    def __init__(self, value: object, name: str, new_pickler: Callable[..., ByValuePickler]) -> None:
-        def keep_pickler(*args: Any, **options: Any) -> ByValuePickler:
-            self._pickler = new_pickler(*args, **options)
-            return self._pickler
-
-        with noted_code as self.definitions:
-            self._packed = serialization.serialize_with(partial(dumps, pickler=keep_pickler), value, name)
-
-    def freeze(self) -> Frozen:
-        item = Item(*self._packed)
-        if item.size >= INLINE_LIMIT:
-            return auto_init().tasks.arguments.put(item)
-        item.buffers = list(map(bytes, item.buffers))
-        return item
-
-    @functools.cached_property
-    def _mutable_ids(self) -> set[int]:
-        ignored = (*_WITHOUT_IDENTITY, getattr(imported("numpy"), "dtype", ()))
-        memo = self._pickler.memo.copy()
-        ids = {key for key, (_number, value) in memo.items() if not issubclass(type(value), ignored)}
-        return ids | self._pickler.scope_ids()
-
-    def shares_objects_with(self, larger: _Pickle) -> bool:
-        return bool(self._mutable_ids) and not self._mutable_ids.isdisjoint(larger._mutable_ids)
+    code: CodeById
+    names: str
+    version: str
+    taken: PackedSnapshot
+    watch: Watch
 
 
 @dataclass(eq=False)
-class SentFunction:
-    """The way in which the chunks of a function get it. By default, each chunk has it in its own pickle.
-
-    Attributes
-    ----------
-    task
-        Runs the chunks, or None for actors.
-    is_in_task
-        Whether the function is in the snapshot of `task`. Then each chunk has seeds for the `generators`.
-    pickled, frozen
-        The function, if it has its own pickle.
-    watch
-        Shows whether later chunks can use this object too.
-    changes
-        How many comparisons in a row have found a change. From `MAX_CHANGES`, each chunk pickles the function.
-    """
+class _PickledFunction:
+    """The pickle of a function, such as a partial with its arguments. With a `watch`, later submissions can use it."""
 
     function: Function
-    task: RemoteFunction | None
-    is_in_task: bool = False
-    generators: Sequence[object] = ()
-    pickled: _Pickle | None = None
-    frozen: Frozen | None = None
+    pickled: PickledValue
     watch: Watch | None = None
-    changes: int = 0
 
 
 class PackedChunk(NamedTuple):
+    """A chunk, with what the driver needs to start its task.
+
+    Attributes
+    ----------
+    name
+        The name of its function, for the dashboard and for notes.
+    recipes
+        The labels of the `rustray.per_worker` values in its snapshot. A node prefers workers that have loaded them.
+    function
+        Keeps the pickle of the function in the `Sender` while this chunk waits.
+    """
+
     chunk: Chunk
-    sent: SentFunction
-    size: int
+    name: str
+    recipes: tuple[bytes, ...]
+    function: _PickledFunction | None
 
 
 class Sender:
-    """Pickles the chunks of one pool. It remembers a function only while something refers to one of its chunks.
+    """Remembers what one pool has pickled, so that a later submission sends again only what has changed.
 
     Parameters
     ----------
-    task_options
-        The options of the tasks, or None for actors.
     is_like_loky
-        Pickle a plain function as any other value, and give no note about changed variables. Otherwise, a plain
-        function of a task follows the rules of remote functions.
+        Whether each chunk contains the script's functions with their variables, as joblib's users expect.
+    has_actors
+        Whether the workers are actors, which may have run an initializer.
     """
 
-    def __init__(self, task_options: Mapping[str, Any] | None, *, is_like_loky: bool = False) -> None:
-        self._task_options = task_options
+    def __init__(self, *, is_like_loky: bool, has_actors: bool) -> None:
         self._is_like_loky = is_like_loky
-        self._id = uuid.uuid4().hex
-        self._new_pickler: Callable[..., ByValuePickler] = ByValuePickler
-        if task_options is None:
-            self._new_pickler = partial(SharingPickler, {})
-        self._functions: WeakValueDictionary[object, SentFunction] = WeakValueDictionary()
-        self._tasks: WeakValueDictionary[object, RemoteFunction] = WeakValueDictionary()
+        self._namespaces = SentNamespaces()
+        self._has_actors = has_actors
+        self._lock = threading.RLock()  # two threads must not create two versions of the same code
+        self._snapshots: dict[str, _Snapshot] = {}  # by their names
+        self._functions: WeakValueDictionary[object, _PickledFunction] = WeakValueDictionary()
 
-    def send(self, function: Function) -> SentFunction:
-        """Pickle a function as it is now, for the chunks of one map. Raises SerializationError."""
-        if self._is_for_task(function):
-            task = self._new_task(name_of(function), function)
-            taken, watch = task._fix()
-            return SentFunction(function, task, is_in_task=True, generators=taken.generators, watch=watch)
-        sent = self.with_each_chunk(function)
-        sent.pickled = _Pickle(function, f"function {name_of(function)}", self._new_pickler)
-        sent.frozen = sent.pickled.freeze()
-        return sent
+    def snapshot_of(self, code: CodeById, name: str) -> _Snapshot:
+        """Return the last snapshot of this code, or a new one if anything has changed. `name` is for errors."""
+        names = " ".join(sorted(map(_name_of_code, code.values())))
+        with self._lock:
+            last = self._snapshots.get(names)
+            if last is not None and last.code.keys() == code.keys() and last.watch.change() is None:
+                return last
+            taken = auto_init().code.take(PoolCode(code, self._namespaces), f"function {name}")
+            # Drawing a seed changes a generator, which must not count as a change of the variables.
+            watch = Watch(list(code.values()), ignored=taken.generators)
+            self._snapshots[names] = _Snapshot(code, names, uuid.uuid4().hex, taken, watch)
+            return self._snapshots[names]
 
-    def current(self, function: Function, *, expects_more: bool = False) -> SentFunction:
-        """Do the same as `send` for a single chunk. Use the function of earlier chunks, unless it has changed."""
-        # A remote function does not notice that the settings of its context have changed.
-        key = identity_of(function), call_settings.current()
-        earlier = self._functions.get(key)
-        changes = 0
-        if earlier is not None and earlier.changes >= MAX_CHANGES and not earlier.is_in_task:
-            return earlier
-        if earlier is not None and earlier.watch is not None:
-            if earlier.watch.change() is None:
-                earlier.changes = 0
-                return earlier
-            changes = earlier.changes + 1
-        # Many programs create a new partial for each call, and some objects change when they are pickled.
-        is_reusable = (expects_more or earlier is not None) and changes < MAX_CHANGES
-        if is_reusable or self._is_for_task(function):
-            sent = self.send(function)
-            sent.watch = sent.watch or Watch(function)
+    def pickle_function(self, function: Function) -> _PickledFunction:
+        """Return the pickle of a function as it is now.
+
+        A script may submit the method of a large model a thousand times. The waiting calls then share one pickle,
+        instead of filling the object store.
+        """
+        key = identity_of(function)
+        last = self._functions.get(key)
+        if last is not None and last.watch is not None and last.watch.change() is None:
+            return last
+        new = _PickledFunction(function, self.pickle(function, f"function {name_of(function)}"))
+        # A watch costs as much as a pickle. It pays only for a large function that the script uses again.
+        if last is not None and new.pickled.size >= INLINE_LIMIT:
+            new.watch = Watch(function, ignored=new.pickled.global_generators)
+        self._functions[key] = new
+        return new
+
+    def pickle(self, value: object, name: str) -> PickledValue:
+        namespaces = None
+        if self._has_actors:
+            namespaces = self._namespaces
+        return PickledValue(value, name, is_like_loky=self._is_like_loky, namespaces=namespaces)
+
+    def release(self) -> None:
+        """Let a closed pool no longer keep the values of the script's variables alive."""
+        self._snapshots = {}
+
+
+class Submission:
+    """One call of a method such as `map` or `submit`. It reads the settings of libraries when it is created.
+
+    Only one thread at a time may use it. Its methods raise SerializationError.
+
+    Parameters
+    ----------
+    function
+        The function of all calls. With None, each call may have another function.
+    is_initializer
+        Whether the call is an initializer. It gets the random generators as they are, and not its own streams.
+    around
+        The attribute `around` of its chunks: a pickled function that returns a context manager.
+
+    Attributes
+    ----------
+    context
+        The context in which to start its tasks. A task gets some settings from the thread that starts it, and a thread
+        of the pool does not have those of the user's thread.
+    """
+
+    def __init__(
+        self,
+        sender: Sender,
+        function: Function | None,
+        *,
+        is_initializer: bool = False,
+        around: bytes | None = None,
+    ) -> None:
+        self.context = call_settings.snapshot()
+        self._sender = sender
+        self._around = around
+        self._settings: bytes = cloudpickle.dumps(read_settings())
+        self._splitter = Splitter(block=False, continues=is_initializer)
+        self._count = 0
+        self._function: _PickledFunction | None = None
+        self.use_function(function)
+
+    @property
+    def function(self) -> Function | None:
+        if self._function is None:
+            return None
+        return self._function.function
+
+    def use_function(self, function: Function | None) -> None:
+        """Let later chunks call this function, with the variables as they are now. The random streams continue."""
+        if function is None:
+            self._function = None
         else:
-            sent = self.with_each_chunk(function)
-        sent.changes = changes
-        self._functions[key] = sent
-        return sent
+            self._function = self._sender.pickle_function(function)
+        self._code: tuple[_Snapshot, SentCode] | None = None
 
-    def with_each_chunk(self, function: Function) -> SentFunction:
-        """Send nothing in advance. The calls of a chunk may then have different functions."""
-        if self._task_options is None:
-            return SentFunction(function, task=None)
-        key = name_of(function), call_settings.current()
-        task = self._tasks.get(key)
-        if task is None:
-            task = self._tasks[key] = self._new_task(name_of(function), function=None)
-            task._fix()
-        return SentFunction(function, task)
+    def look_at(self, calls: Sequence[Call]) -> None:
+        """Take the snapshot and draw the seeds now, for calls like these. Another thread will pack them later."""
+        self._code_for(self._pickle(calls, with_functions=False), calls)
 
-    def pack(self, sent: SentFunction, calls: Sequence[Call], scope: bytes | None = None) -> PackedChunk:
-        """Pickle calls of `sent.function`. `scope` is described at `Chunk`. Raises SerializationError."""
-        name = name_of(sent.function)
+    def pack(self, calls: Sequence[Call], positions: Sequence[int] | None = None) -> PackedChunk:
+        """Return the chunk for some calls. By default, their `positions` follow those of the last chunk."""
+        if positions is None:
+            positions = range(self._count, self._count + len(calls))
+            self._count += len(calls)
         if imported("dask.array.core"):
             integration("dask").check_call_of_executor(*calls[0][:2])
-        function = sent.frozen
-        pickled = self._pickle(calls, name, with_functions=function is None and not sent.is_in_task)
-        if sent.pickled is not None:
-            if pickled.shares_objects_with(sent.pickled):
-                function = None
-                pickled = self._pickle(calls, name, with_functions=True)
-            pickled.definitions |= sent.pickled.definitions
-        context = None
-        if pickled.definitions or sent.generators:
-            context = auto_init().code.context(sent.generators, pickled.definitions)
-        search_key = ""
-        if not self._is_like_loky:
-            search_key = f"{self._id} {name}"
-        chunk = Chunk(pickled.freeze(), function, context, _authkey(), scope, search_key)
-        return PackedChunk(chunk, sent, len(calls))
+        function = self._function
+        pickled = self._pickle(calls, with_functions=function is None)
+        if function is not None and pickled.shares_objects_with(function.pickled):
+            # As in `pool.map(graph.degree, graph.nodes)`. In a separate pickle, a node would not be in the graph.
+            function = None
+            pickled = self._pickle(calls, with_functions=True)
+        snapshot, code = self._code_for(pickled, calls)
+        sent_function = None
+        generators = pickled.global_generators
+        if function is not None:
+            sent_function = function.pickled.sent
+            generators = generators + function.pickled.global_generators
+        seeds = {id(generator): self._splitter.seed_of(generator) for generator in generators}
+        chunk = Chunk(
+            pickled.sent, sent_function, positions, code, seeds, self._settings, _authkey(), self._around
+        )
+        return PackedChunk(chunk, name_of(calls[0][0]), tuple(snapshot.taken.recipes), function)
 
-    def pack_call(
-        self, function: Function, args: Sequence[object], kwargs: Mapping[str, object]
-    ) -> PackedChunk:
-        return self.pack(self.current(function), [(function, args, kwargs)])
+    def _code_for(self, pickled: PickledValue, calls: Sequence[Call]) -> tuple[_Snapshot, SentCode]:
+        """Return the snapshot for the pickle of some calls. Only code that earlier inputs lack needs another one."""
+        code: CodeById = {}
+        if self._code is not None:
+            earlier = self._code[0].code
+            if pickled.code.keys() <= earlier.keys():
+                return self._code
+            # Inputs of a few classes soon have one snapshot. But each input may bring its own lambda or closure.
+            code = {key: value for key, value in earlier.items() if not _is_inner_function(value)}
+        if self._function is not None:
+            code |= self._function.pickled.code
+        function = calls[0][0]
+        try:
+            snapshot = self._sender.snapshot_of(code | pickled.code, name_of(function))
+        except SerializationError:
+            _raise_clear_error(calls)
+            raise
+        seeded = self._splitter.split(snapshot.taken)
+        self._code = snapshot, SentCode(snapshot.names, snapshot.version, seeded)
+        return self._code
 
-    def _pickle(self, calls: Iterable[Call], name: str, *, with_functions: bool) -> _Pickle:
-        # With tuples, only the user's own objects are mutable.
+    def _pickle(self, calls: Sequence[Call], *, with_functions: bool) -> PickledValue:
+        # With tuples, the only mutable objects in the pickle are the user's own, as `shares_objects_with` needs.
         rows = tuple(
             (function if with_functions else None, tuple(args), tuple(kwargs.items()))
             for function, args, kwargs in calls
         )
         try:
-            return _Pickle(rows, f"the call of {name}()", self._new_pickler)
-        except SerializationError as error:
-            unclear = error
-        # These errors name the variable or the parameter.
+            return self._sender.pickle(rows, f"the call of {name_of(calls[0][0])}()")
+        except SerializationError:
+            _raise_clear_error(calls)
+            raise
+
+
+def _raise_clear_error(calls: Sequence[Call]) -> None:
+    """Pickle each part of the calls by itself, because such an error names the variable or the parameter."""
+    try:
         for function, args, kwargs in calls:
-            if with_functions:
-                serialization.serialize(function, f"function {name}")
-            serialization.serialize_call(tuple(args), kwargs, function, name)
-        raise unclear
-
-    def _is_for_task(self, function: Function) -> bool:
-        return type(function) is FunctionType and self._task_options is not None and not self._is_like_loky
-
-    def _new_task(self, name: str, function: Function | None) -> RemoteFunction:
-        assert self._task_options is not None
-        options = TaskOptions.build({"name": name, **self._task_options, "num_returns": 1})
-        if function is None:
-            return RemoteFunction(run_task, options)
-        # The key must arrive before the proxies among the variables of the function.
-        key: Any = None
-        if (authkey := _authkey()) is not None:
-            key = OnArrival(use_authkey, authkey)
-        return RemoteFunction(partial(run_task, authkey=key, function=function), options)
+            serialization.serialize(function, f"function {name_of(function)}")
+            serialization.serialize_call(tuple(args), kwargs, function, name_of(function))
+    except SerializationError as error:
+        raise error from error.__cause__  # without the unclear error as its context
 
 
 def name_of(function: object) -> str:
@@ -230,10 +260,23 @@ def name_of(function: object) -> str:
 
 
 def identity_of(function: object) -> object:
-    """Each access to a method creates another object."""
+    """Return a key for a function that is alive. `id` would not do, because each access to a method creates an object."""
     if type(function) is MethodType:
         return id(function.__self__), id(function.__func__)
     return id(function)
+
+
+def _name_of_code(code: object) -> str:
+    """Return a name that stays the same if the script creates this function or class again, as a loop does."""
+    name = f"{getattr(code, '__module__', '')}.{getattr(code, '__qualname__', None) or name_of(code)}"
+    if _is_inner_function(code):
+        assert isinstance(code, FunctionType)
+        return f"{name}:{code.__code__.co_firstlineno}"  # all lambdas have the same name
+    return name
+
+
+def _is_inner_function(code: object) -> bool:
+    return type(code) is FunctionType and "<" in code.__qualname__  # "<lambda>" or "<locals>"
 
 
 def _authkey() -> bytes | None:

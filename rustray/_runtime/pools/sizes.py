@@ -1,4 +1,8 @@
-"""The default size of a pool, and the nodes of its workers. The cluster may start empty, and grow while work waits."""
+"""Chooses the default size of a pool, and the nodes of its workers.
+
+A Slurm cluster may start with only a login node, and gets a further node for each batch job while work waits. So a pool
+plans for the cluster's largest size, and not for the present nodes.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,9 @@ from rustray._runtime.api.core import cluster_resources, get, remote
 from rustray._runtime.client.capacity import max_cpus, nodes_with_cpus
 
 _PLACEMENT = frozenset({"label_selector", "placement_group", "scheduling_strategy"})
+"""The options with which the user chooses nodes."""
 _NEEDS = _PLACEMENT | {"accelerator_type", "memory", "num_cpus", "num_gpus", "resources"}
+"""The options that decide on which nodes a worker can run."""
 
 
 def capacity(options: TaskOptions | ActorOptions) -> int:
@@ -25,22 +31,27 @@ def capacity(options: TaskOptions | ActorOptions) -> int:
 
 
 def wait_for_first_node(options: Mapping[str, Any]) -> None:
-    """Call this before a size is chosen that cannot change. Only the first node shows how large a job is."""
+    """Wait until the cluster has a node for a worker with these options.
+
+    Call this before you choose a size that cannot change later. Only the first node shows how large the nodes will be.
+    """
     if not cluster_resources().get("CPU"):
         needs = {name: value for name, value in options.items() if name in _NEEDS}
         get(remote(first_worker_of_pool).options(**task_options(needs)).remote())
 
 
 def first_worker_of_pool() -> None:
-    """The user sees this name while the pool waits."""
+    """An empty task, which makes a launcher start a node. The user sees its name while the pool waits."""
 
 
 def task_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options for the tasks of a pool, from the options that the user has given."""
     return _on_nodes_with_cpus(options, TaskOptions.build(options))
 
 
 def actor_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    # Actors that reserve nothing would all run in the first job.
+    """Return the options for the actors of a pool, from the options that the user has given."""
+    # While the cluster can grow, each actor reserves a CPU. Otherwise all actors would start on the first node.
     if max_cpus() > cluster_resources().get("CPU", 0):
         options = {"num_cpus": 1, **options}
     return _on_nodes_with_cpus(options, ActorOptions.build(options))

@@ -1,4 +1,4 @@
-"""Runs chunks as tasks or in actors. The calling thread waits for the result."""
+"""Runs the chunks of a pool as tasks or in actors. A thread of the driver waits for each of them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import itertools
 import queue
 import sys
 import threading
+import time
+import uuid
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures.process import BrokenProcessPool
 from functools import partial
@@ -14,22 +16,28 @@ from typing import Any
 
 from rustray._base import errors
 from rustray._base.model.options import TaskOptions
+from rustray._base.wire.messages.queries import ListWorkerLoads
 from rustray._integrations.settings import call_settings
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.api.core import cancel, get, kill, remote
+from rustray._runtime.api.functions import RemoteFunction
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import auto_init, is_connected
 from rustray._runtime.maps.records import Elements, Outcome
 from rustray._runtime.pools import sizes
-from rustray._runtime.pools.running import Answer, PoolProcess
-from rustray._runtime.pools.sending import PackedChunk, Sender, name_of
+from rustray._runtime.pools.chunks import Answer
+from rustray._runtime.pools.running import ChunkRunner, PoolProcess
+from rustray._runtime.pools.sending import PackedChunk, Sender, Submission
 
 CHANGED = (
     "rustray: A call of {}() has changed {}, but only in its worker. Your program and other workers do not see the "
-    "change. Return what you need as the value of the call. If it is a random generator, calls repeat its numbers: "
-    "create one in each call."
+    "change. Return what you need as the value of the call."
 )
+EXIT_S = 10.0
+"""Seconds to wait for the end of killed processes. A process on a hanging disk must not block the script forever."""
+EXIT_POLL_S = 0.005
+"""The first pause between two checks of whether they have ended. Most processes need a few milliseconds."""
 _actor_numbers = itertools.count(1)
 
 
@@ -38,8 +46,11 @@ class Workers:
 
     Attributes
     ----------
+    sender
+        Pickles the chunks for these workers.
     stops
-        A chunk does not start if this number has changed while it waited.
+        How often the calls of this pool were stopped. A chunk remembers this number when it is submitted, and does not
+        start if the number has changed. So a stop also ends the waiting chunks, and later submissions still run.
     """
 
     def __init__(self, sender: Sender) -> None:
@@ -50,6 +61,7 @@ class Workers:
         self._noted: set[str] = set()
 
     def run(self, stops: int, packed: PackedChunk) -> Answer:
+        """Run a chunk and wait for its result. `stops` is the attribute of this name at the chunk's submission."""
         raise NotImplementedError
 
     def values_of(self, packed: PackedChunk) -> Callable[[], list[Any]]:
@@ -58,7 +70,7 @@ class Workers:
         return lambda: self.run(stops, packed).values
 
     def value_of(self, packed: PackedChunk) -> Callable[[], Any]:
-        """Do the same as `values_of` for a single call."""
+        """Return a function that runs a chunk with a single call, and returns the value of this call."""
         values = self.values_of(packed)
         return lambda: values()[0]
 
@@ -71,13 +83,14 @@ class Workers:
             result: Answer | Outcome = get(ref)
         except (errors.TaskCancelledError, errors.SessionError) as error:
             # The stop button and `rustray.shutdown` see only the running calls. The waiting calls must end, too.
-            if stops == self.stops and not isinstance(error, errors.TaskError):
+            is_raised_by_call = isinstance(error, errors.TaskError)
+            if stops == self.stops and not is_raised_by_call:
                 self.stops = stops + 1
             raise
         finally:
             self._running.discard(ref)
         if result.changed:
-            self._note_change(name_of(packed.sent.function), result.changed)
+            self._note_change(packed.name, result.changed)
         return result
 
     def _note_change(self, function: str, variable: str) -> None:
@@ -86,24 +99,44 @@ class Workers:
             if variable in self._noted:
                 return
             self._noted.add(variable)
-        if " " not in variable:
+        if " " not in variable:  # otherwise it is a description, such as "the function"
             variable = f"`{variable}`"
         print(CHANGED.format(function, variable), file=sys.stderr)
 
     def interrupt(self, force: bool = False) -> None:
-        """End the running and the waiting calls."""
+        """End the running and the waiting calls. `force` kills the processes of running tasks."""
         with self._lock:
             self.stops += 1
+        self.sender.release()
         for ref in list(self._running):
             with contextlib.suppress(errors.UnsupportedError, errors.SessionError):  # Dask cannot stop a task
                 cancel(ref, force=force)
 
+    def wait_for_exit(self) -> None:
+        """After `interrupt`, wait until the pool's processes have ended. The workers of tasks belong to no pool."""
+
 
 class TaskWorkers(Workers):
-    """Runs each chunk, or each batch of chunks, as a task. `is_like_loky` is described at `Sender`."""
+    """Runs each chunk, or each batch of chunks, as a task with these `options`.
+
+    With `is_like_loky`, each chunk gets fresh global variables, as joblib's users expect.
+
+    Attributes
+    ----------
+    may_batch
+        Whether several chunks may share a task.
+    """
 
     def __init__(self, options: Mapping[str, Any], *, is_like_loky: bool = False) -> None:
-        super().__init__(Sender(sizes.task_options(options), is_like_loky=is_like_loky))
+        super().__init__(Sender(is_like_loky=is_like_loky, has_actors=False))
+        self._options = sizes.task_options(options)
+        self._is_like_loky = is_like_loky
+        # Two executors must not share their variables. The calls of joblib keep none, and an optimiser makes hundreds
+        # of calls. So each of them can use the leases of the call before.
+        self._id = ""
+        if not is_like_loky:
+            self._id = uuid.uuid4().hex
+        self._tasks: dict[object, RemoteFunction] = {}
         checked = TaskOptions.build(options)
         # These options count, limit or repeat single calls, or forbid a second run after a crash.
         self.may_batch = checked.max_retries != 0 and not (
@@ -111,8 +144,7 @@ class TaskWorkers(Workers):
         )
 
     def run(self, stops: int, packed: PackedChunk) -> Answer:
-        assert packed.sent.task is not None
-        answer: Answer = self._wait(stops, packed, partial(packed.sent.task.remote, packed.chunk))
+        answer: Answer = self._wait(stops, packed, partial(self._task_for(packed).remote, packed.chunk))
         return answer
 
     def run_batch(self, stops: int, chunks: Sequence[PackedChunk], seconds: float, output: Sink) -> Outcome:
@@ -126,14 +158,34 @@ class TaskWorkers(Workers):
             seconds=seconds,
             is_trial=False,
         )
-        task = chunks[0].sent.task
-        assert task is not None
+        task = self._task_for(chunks[0])
         outcome: Outcome = self._wait(stops, chunks[0], partial(task._submit_batch, elements, output))
         return outcome
 
+    def _task_for(self, packed: PackedChunk) -> RemoteFunction:
+        """Return the remote function for a chunk. Each name has its own, for the dashboard and the run times."""
+        # A remote function does not notice that the settings of its context have changed.
+        key = packed.name, packed.recipes, call_settings.current()
+        with self._lock:
+            if key not in self._tasks:
+                options = TaskOptions.build({"name": packed.name, **self._options, "num_returns": 1})
+                runner = ChunkRunner(f"{self._id} {packed.name}", self._is_like_loky)
+                self._tasks[key] = RemoteFunction(runner, options)
+                self._tasks[key]._send_without_snapshot(packed.recipes)
+            return self._tasks[key]
+
 
 class ActorWorkers(Workers):
-    """Runs the calls in `count` actors. An actor is replaced if it dies, and after `max_calls` calls."""
+    """Runs the chunks in `count` actors with these `options`. Each actor first calls `initializer(*initargs)`.
+
+    An actor is replaced if it dies, and after `max_chunks` chunks. With `is_like_loky`, each chunk gets fresh global
+    variables, except for those of the initializer.
+
+    Attributes
+    ----------
+    started
+        The present actors, each with the result of its initializer.
+    """
 
     def __init__(
         self,
@@ -141,24 +193,29 @@ class ActorWorkers(Workers):
         count: int,
         initializer: Callable[..., object] | None,
         initargs: Sequence[object],
-        max_calls: int | None,
+        max_chunks: int | None,
         *,
         is_like_loky: bool = False,
     ) -> None:
-        super().__init__(Sender(task_options=None, is_like_loky=is_like_loky))
+        super().__init__(Sender(is_like_loky=is_like_loky, has_actors=True))
         if initializer is not None and not callable(initializer):
             raise TypeError(f"initializer must be a callable, not {initializer!r}.")
         options = sizes.actor_options(options)
         self._class = remote(**{"scheduling_strategy": "SPREAD", **options})(PoolProcess)
         if initializer is None:
-            initializer, initargs = tuple, ()
-        self._initializer = self.sender.pack_call(initializer, initargs, {}).chunk._replace(search_key="")
-        self._name = f"RustRayPool{auto_init().client}Worker"
-        self._max_calls = max_calls
-        self._context = call_settings.snapshot()  # an actor that replaces another one gets the same settings
-        self._idle = queue.SimpleQueue[tuple[ActorHandle, int]]()  # with their numbers of calls
+            initializer, initargs = tuple, ()  # the result of any call shows that the actor has started
+        # An actor that replaces another one gets the same initializer, and the same settings of libraries.
+        submission = Submission(self.sender, function=None, is_initializer=True)
+        self._initializer = submission.pack([(initializer, initargs, {})]).chunk
+        self._context = submission.context
+        self._session = auto_init()
+        self._name = f"RustRayPool{self._session.client}Worker"
+        self._is_like_loky = is_like_loky
+        self._max_chunks = max_chunks
+        self._idle = queue.SimpleQueue[tuple[ActorHandle, int]]()  # with the numbers of their chunks so far
         self._is_ended = False
-        self.started: dict[ActorHandle, ObjectRef] = {}  # each actor, with the result of its initializer
+        self._killed: set[str] = set()  # the ids of the actors whose processes may still exist
+        self.started: dict[ActorHandle, ObjectRef] = {}
         for _ in range(count):
             try:
                 self._add_actor()
@@ -167,39 +224,63 @@ class ActorWorkers(Workers):
                 self._add_actor()
 
     def _add_actor(self) -> None:
-        actor = self._context.run(self._class.remote, self._name, next(_actor_numbers))
-        idle = self._idle
+        actor = self._context.run(self._class.remote, self._name, next(_actor_numbers), self._is_like_loky)
+        idle = self._idle  # the callback must not keep the pool alive
         self.started[actor] = actor.start.remote(self._initializer)
         # An actor takes no call before it has started, because its resources may never be free.
         self.started[actor].future().add_done_callback(lambda _future: idle.put((actor, 0)))
 
     def run(self, stops: int, packed: PackedChunk) -> Answer:
-        actor, calls = self._idle.get()
+        actor, chunks = self._idle.get()
         is_alive = True
         try:
             try:
                 get(self.started[actor])
             except errors.TaskError as error:
                 raise BrokenProcessPool(f"The initializer has failed: {error}") from error
-            calls += 1
+            chunks += 1
             answer: Answer = self._wait(stops, packed, partial(actor.run.remote, packed.chunk))
             return answer
         except (errors.ActorError, errors.OutOfMemoryError) as error:
-            is_alive = isinstance(error, errors.TaskError)  # the call has raised it
+            is_alive = isinstance(error, errors.TaskError)  # the call has raised it, about another actor
             raise
         finally:
             with self._lock:
-                if self._is_ended or not is_connected() or (is_alive and calls != self._max_calls):
-                    self._idle.put((actor, calls))
-                else:
+                needs_replacement = not is_alive or chunks == self._max_chunks
+                if needs_replacement and not self._is_ended and is_connected():
                     del self.started[actor]
-                    kill(actor)
+                    self._kill(actor)
                     self._add_actor()
+                else:
+                    # A dead actor of an ended pool also returns, so that the waiting threads get its error.
+                    self._idle.put((actor, chunks))
+
+    def _kill(self, actor: ActorHandle) -> None:
+        kill(actor)
+        self._killed.add(actor._actor_id.hex())
 
     def interrupt(self, force: bool = False) -> None:
         """End the actors and their calls."""
+        self.sender.release()
         with self._lock, contextlib.suppress(errors.SessionError):  # they have ended with the session
-            actors = [] if self._is_ended else list(self.started)
-            self._is_ended = True
-            for actor in actors:
-                kill(actor)
+            if not self._is_ended:
+                self._is_ended = True
+                for actor in self.started:
+                    self._kill(actor)
+
+    def wait_for_exit(self) -> None:
+        """Wait until the killed actors have released their files. A script often writes to their database next."""
+        if not self._session.backend.is_native:  # Ray and Dask do not report the end of a process
+            return
+        deadline = time.monotonic() + EXIT_S
+        pause_s = EXIT_POLL_S
+        with contextlib.suppress(
+            errors.RustRayError
+        ):  # without a session or a head, no process can be watched
+            while self._killed and self._session.ended is None and time.monotonic() < deadline:
+                alive = {row["actor"] for row in self._session.requests.query(ListWorkerLoads())}
+                with self._lock:
+                    self._killed &= alive
+                if self._killed:
+                    time.sleep(max(0.0, min(pause_s, deadline - time.monotonic())))
+                    pause_s *= 1.5

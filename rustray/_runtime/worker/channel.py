@@ -194,9 +194,10 @@ def _joined(first: Notice, second: Notice) -> Printed | None:
     """Return one notice for two, if they are printed text from the same source."""
     if not (isinstance(first, Printed) and isinstance(second, Printed) and first.kind in STREAMS):
         return None
-    if (first.kind, first.pid, first.element) != (second.kind, second.pid, second.element):
+    source = first.pid, first.element, first.has_prefix
+    if first.kind != second.kind or source != (second.pid, second.element, second.has_prefix):
         return None
-    return Printed(first.kind, first.text + second.text, first.pid, first.element)
+    return Printed(first.kind, first.text + second.text, *source)
 
 
 def _is_small(outcome: Outcome) -> bool:

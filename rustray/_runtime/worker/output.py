@@ -1,6 +1,7 @@
 """Sends the printed text and the displays of tasks to their submitters.
 
 If a task prints more than its allowance, the rest is only written to the worker's log, and a line reports this.
+There is no such limit if the driver prints to a file or a pipe.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import codecs
 import contextlib
 import io
+import math
 import os
 import socket
 import sys
@@ -37,12 +39,11 @@ class WorkerLogFile(Protocol):
 
 
 class _Printed:
-    def __init__(self, task: Running) -> None:
+    def __init__(self, task: Running, burst: float) -> None:
         self.task = task
         self.line = OpenLine()
         self.element: int | None = None  # the element of a map that has printed this line
-        # This is more than a cell shows, because `rustray.logs` also returns text that the cell does not show.
-        self.limit = RateLimit(burst=4 << 20, per_second=256 << 10)
+        self.limit = RateLimit(burst=burst, per_second=256 << 10)
 
 
 class _Buffer(io.BufferedIOBase):
@@ -83,6 +84,8 @@ class TaskStream(io.TextIOBase):
     errors = "replace"
     mode = "w"
     line_buffering = write_through = True
+    burst: float = 4 << 20
+    """The characters that a task may print at once. A cell shows fewer, but `rustray.logs` returns the others too."""
 
     def __init__(
         self, stream: str, fd: int, log: WorkerLogFile, main_task: Callable[[], Running | None]
@@ -124,7 +127,7 @@ class TaskStream(io.TextIOBase):
         with self._lock:
             printed = self.tasks.get(key)
             if printed is None:
-                printed = self.tasks[key] = _Printed(task)
+                printed = self.tasks[key] = _Printed(task, self.burst)
             if element != printed.element:
                 self._end_line(printed)
                 printed.element = element
@@ -226,6 +229,13 @@ class TaskOutput:
             current_task=running.get,
             is_in_map=self._is_in_map,
         )
+
+    def remove_limits(self) -> None:
+        """Send all text, however fast it is printed. Call this after `install`."""
+        for stream in self._streams:
+            stream.burst = math.inf
+        if isinstance(self._log, WorkerLog):
+            self._log.max_read_bytes = sys.maxsize
 
     def _is_in_map(self) -> bool:
         task = running.get() or self._main_task()
@@ -342,7 +352,7 @@ class TaskOutput:
             element = None
             if current is not None and current.channel is channel and current.number == number:
                 element = current.only_element
-            notice = Printed(notice.kind, notice.text, notice.pid or os.getpid(), element)
+            notice = Printed(notice.kind, notice.text, notice.pid or os.getpid(), element, notice.has_prefix)
         channel.notify(number, notice)
 
 
@@ -363,6 +373,7 @@ class WorkerLog:
         self._reader: int | None = None
         self._position = os.fstat(fd).st_size
         self._unread = b""
+        self.max_read_bytes = MAX_READ_BYTES
 
     def write(self, text: str) -> None:
         """Append text that `read_new` does not return. If the disk is full, the text is lost."""
@@ -391,12 +402,12 @@ class WorkerLog:
             self._position = end
         if end == self._position:
             return
-        start = max(self._position, end - MAX_READ_BYTES)
+        start = max(self._position, end - self.max_read_bytes)
         self._position = end
         try:
             if self._reader is None:
                 self._reader = os.open(self.path(), os.O_RDONLY)
-            self._unread = (self._unread + os.pread(self._reader, MAX_READ_BYTES, start))[-MAX_READ_BYTES:]
+            self._unread = (self._unread + os.pread(self._reader, end - start, start))[-self.max_read_bytes :]
         except OSError:
             pass  # the file was deleted
 

@@ -229,6 +229,8 @@ class Worker:
         host.import_joblib_backend = lambda: importlib.import_module("rustray.util.joblib")
         self._session.process_context = ProcessContext()
         info = self._session.info
+        if info["is_output_data"]:
+            self._output.remove_limits()
         self._state = ProcessState(
             self._session.process_context, info.get("runtime_env") or {}, bool(info.get("gpus"))
         )

@@ -161,6 +161,8 @@ class Printed(_Part):
     pid: Count = 0
     element: Count | None = None
     """The index of the element of a map that has printed it."""
+    has_prefix: bool = True
+    """Whether each line is shown with the name of its task. The calls of a pool print their lines as they are."""
 
 
 class Logged(_Part):

@@ -41,9 +41,12 @@ class SharedCopy:
         cell: CodeType | None,
         is_watched: bool,
         is_cached: bool = False,
+        *,
+        is_addition: bool = False,
     ) -> None:
         # The cache must see each file that a local module loads, also if an earlier map has loaded it.
-        self.copy = Copy(shared.packed.pickle, is_fresh=is_cached, cell=cell)
+        self.copy = Copy(shared.packed.pickle, is_addition, is_fresh=is_cached, cell=cell)
+        self._cell = cell
         self._is_cached = is_cached
         self.call = build(self.copy.value)
         self.streams = self._own_streams = _streams(self.copy, shared)
@@ -51,11 +54,14 @@ class SharedCopy:
         self._additions: dict[bytes, Copy] = {}
         self._watch: Watch | None = None
         if is_watched:
-            self._watch = Watch(
-                self.copy.value, self.copy.generators, cell=cell, is_plain=True, in_worker=True
-            )
-            self.copy.variables = self._watch.bindings.variables
+            self.watch()
         self._next_search = 0.0
+
+    def watch(self, ignored: Sequence[object] = ()) -> None:
+        """Record the variables for `change`. Changes inside the `ignored` objects do not count."""
+        ignored = [*self.copy.generators, *ignored]
+        self._watch = Watch(self.copy.value, ignored, cell=self._cell, is_plain=True, in_worker=True)
+        self.copy.variables = self._watch.bindings.variables
 
     @property
     def copies(self) -> list[Copy]:
@@ -93,14 +99,14 @@ class SharedCopy:
             if isinstance(seed, bytes)
         }
 
-    def change(self) -> str:
+    def change(self, quick_s: float = QUICK_S) -> str:
         """Return the name of a variable that the elements have changed, or "". It is only for a note."""
         if self._watch is None or perf_counter() < self._next_search:
             return ""
         used = thread_time()
         if name := self._watch.change():
             self._watch = None
-        elif (seconds := thread_time() - used) > QUICK_S:
+        elif (seconds := thread_time() - used) > quick_s:
             self._next_search = perf_counter() + SLOW_SHARE * seconds
         return name or ""
 
