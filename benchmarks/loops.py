@@ -49,6 +49,9 @@ def opened(way: str) -> Iterator[Map]:
     elif way == "pool":
         with importlib.import_module("rustray.util.multiprocessing").Pool(WORKERS) as pool:
             yield pool.map
+    elif way == "imap":
+        with importlib.import_module("rustray.util.multiprocessing").Pool(WORKERS) as pool:
+            yield lambda function, inputs: list(pool.imap(function, inputs))
     elif way == "executor":
         with importlib.import_module("rustray.util.executor").Executor(WORKERS) as executor:
             yield lambda function, inputs: list(executor.map(function, inputs))
@@ -160,6 +163,16 @@ def large_dict(run: Map) -> float:
     return once_ms(partial(run, look_up, list(data)[:40]), list(range(40)))
 
 
+def start_of(number: int) -> object:
+    return data[f"g{number}"][0]
+
+
+def large_table(run: Map) -> float:
+    global data
+    data = {f"g{number}": (number, str(number)) for number in range(max(300, round(50_000 * size)))}
+    return once_ms(partial(run, start_of, range(300)), list(range(300)))
+
+
 class Cost(NamedTuple):
     milliseconds: float
     mebibytes: float
@@ -213,6 +226,7 @@ WORK: dict[str, Callable[[Map], float]] = {
     "milliseconds": milliseconds,
     "neat": neat_generation,
     "parameter": new_parameter,
+    "table": large_table,
 }
 
 
@@ -230,13 +244,13 @@ def main(side: str, keys: list[str]) -> None:
         print("records_cell", side, records_cell(side))
         return
     modules = []
-    if not all(key.startswith(("records", "dict")) for key in keys):
+    if not all(key.startswith(("records", "dict", "table")) for key in keys):
         # Maps send the settings of the last two libraries, which most notebooks have.
         modules = ["emcee", "neat", "scipy.optimize", "matplotlib", "pandas"]
         emcee, neat, optimize, *_others = map(importlib.import_module, modules)
     default = "loky"
     with contextlib.ExitStack() as stack:
-        if side == "rustray":
+        if side != "loky":
             default = "map"
             stack.callback(RayApi("rustray").stop)
         with opened(default) as run:
@@ -249,8 +263,8 @@ def main(side: str, keys: list[str]) -> None:
                 value = records(default).mebibytes
             elif key == "records_map":
                 value = records(default).milliseconds
-            elif side == "loky":
-                value = measure(work, "loky")
+            elif side in ("loky", "map"):
+                value = measure(work, side)
             else:
                 value = measure(work, way)
             print(key, side, value, flush=True)

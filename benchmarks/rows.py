@@ -19,6 +19,7 @@ SIDES = {
     "processes": "100 worker processes",
     "kernel": "a local cell",
     "numbers": "a map of numbers",
+    "map": "`rustray.map`",
 }
 PROGRAMS = {
     "cached": "cached_map",
@@ -30,7 +31,7 @@ PROGRAMS = {
     "over_ssh": "engines ssh",
 }
 """For these groups, one program runs all sides and rounds. It prints a line `KEY SIDE VALUE` for each sample."""
-SCRIPTS = dict.fromkeys(["loops", "records", "records_cell"], "loops.py")
+SCRIPTS = dict.fromkeys(["loops", "records", "records_cell", "imap"], "loops.py")
 """For these groups, another script takes the place of `workloads.py`."""
 
 
@@ -143,6 +144,8 @@ SECTIONS = {
         Row("records_memory", "further memory of all processes for this map", "MiB", "records", "loky"),
         Row("dict_pool", "40 calls that read a dict of 100,000 keys, with our `Pool`", "ms", "records", "loky"),
         Row("dict_joblib", "40 calls that read this dict, with our joblib backend", "ms", "records", "loky"),
+        Row("table_imap", "300 calls of our `Pool.imap` that read a dict of 50,000 tuples", "ms", "imap", "map",
+            reason="`imap` sends each call by itself, and a map sends them in batches."),
         Row("records_cell", "a cell that reads 200,000 records", "ms", "records_cell", "loky",
             reason="The worker compares the records before and after the cell, because changes come back."),
     ],

@@ -16,5 +16,3 @@ import_joblib_backend: Callable[[], ModuleType]
 """The worker itself sets this name, because the backend imports most parts of a worker."""
 send_record: Callable[[str], bool]
 """Sends a log record of the running task, as JSON. Returns False if there is no task."""
-is_repeating_import: Callable[[], bool] = bool
-"""Returns whether this thread imports a module because the program has imported it. The worker itself sets this name."""

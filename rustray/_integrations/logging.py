@@ -145,11 +145,11 @@ class _Sender(logging.Handler):
             self.handleError(record)
 
 
-def keep_log_files() -> None:
-    """Let this worker not empty the program's log file when it repeats an import of the program.
+def keep_log_files(is_repeating_import: Callable[[], bool]) -> None:
+    """Let this process not empty the program's log file when it repeats an import of the program.
 
     A module may call `logging.basicConfig(filename="run.log", filemode="w")`. The program has imported it too, so the
-    program has the same handler, and gets the records of tasks. The worker's handler is muted, and never opens the file.
+    program has the same handler, and gets the records of tasks. The second handler is muted, and never opens the file.
     """
     create = logging.FileHandler.__init__
 
@@ -163,7 +163,7 @@ def keep_log_files() -> None:
         errors: str | None = None,
     ) -> None:
         # "w" empties an existing file, and "x" fails for it.
-        is_muted = mode.startswith(("w", "x")) and host.is_repeating_import()
+        is_muted = mode.startswith(("w", "x")) and is_repeating_import()
         create(handler, filename, mode, encoding, delay or is_muted, errors)
         if is_muted:
             handler.emit = _drop_record

@@ -14,7 +14,6 @@ from typing import Any
 from rustray._base import patches
 from rustray._base.system.modules import imported
 from rustray._integrations import host
-from rustray._integrations.logging import keep_log_files
 from rustray._integrations.registry import (
     WITH_SETTINGS,
     WITH_WORKER_SETUP,
@@ -54,7 +53,6 @@ def install(
 @patches.once  # a worker may have inherited the patches from a warm zygote
 def _adapt_libraries() -> None:
     patches.replace(builtins, "display", display)  # as in a notebook, where it needs no import
-    keep_log_files()
     for name in filter(imported, _adapted):
         integration(name).set_up_worker()
     calls: dict[str, Callable[[], None]] = {

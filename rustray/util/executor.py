@@ -128,7 +128,7 @@ class Executor(concurrent.futures.Executor):
         return run.values(deadline)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Stop accepting calls. With `wait`, return when all calls and all actors have ended. Ctrl-C interrupts the calls.
+        """Stop accepting calls. With `wait`, return when all calls and actors have ended. Ctrl-C interrupts them.
 
         `cancel_futures` cancels the calls that are not running. Without `wait`, actors end with this object.
         """

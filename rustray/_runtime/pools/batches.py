@@ -66,7 +66,7 @@ class BatchedMap:
         self._is_cancelled = False
 
     def add_all(self, chunks: Iterable[PackedChunk], *, is_lazy: bool) -> None:
-        """Add chunks as they are pickled, while the first ones already run. With `is_lazy`, the inputs are an iterator."""
+        """Add chunks while the first ones already run. With `is_lazy`, their inputs come from an iterator."""
         group: list[PackedChunk] = []
         due = time.monotonic() + GROUP_S
         for packed in chunks:

@@ -89,7 +89,7 @@ class CallQueue:
             self._wake()
 
     def resume(self, work: Work) -> None:
-        """Queue a further part of running work, even after `close`. It comes first, because it was submitted earlier."""
+        """Queue a further part of running work, even after `close`. It was submitted earlier, so it comes first."""
         with self._lock:
             self.waiting.appendleft(work)
             self._wake()

@@ -31,7 +31,7 @@ from rustray._runtime.pools.pickles import CodeById, PickledValue
 
 
 class _Snapshot(NamedTuple):
-    """A snapshot of `code`, with the `names` and the `version` of `SentCode`. It is valid until `watch` finds a change."""
+    """A snapshot of `code`, which is valid until `watch` finds a change. Workers know its `names` and `version`."""
 
     code: CodeById
     names: str
@@ -111,8 +111,10 @@ class Sender:
         if last is not None and last.watch is not None and last.watch.change() is None:
             return last
         new = _PickledFunction(function, self.pickle(function, f"function {name_of(function)}"))
-        # A watch costs as much as a pickle. It pays only for a large function that the script uses again.
-        if last is not None and new.pickled.size >= INLINE_LIMIT:
+        # A watch costs as much as a pickle. It pays only for a large function that is used again. joblib asks again
+        # for its function each time that it has read more inputs.
+        is_repeated = last is not None or (self._is_like_loky and not self._functions)
+        if is_repeated and new.pickled.size >= INLINE_LIMIT:
             new.watch = Watch(function, ignored=new.pickled.global_generators)
         self._functions[key] = new
         return new
@@ -260,7 +262,7 @@ def name_of(function: object) -> str:
 
 
 def identity_of(function: object) -> object:
-    """Return a key for a function that is alive. `id` would not do, because each access to a method creates an object."""
+    """Return a key for a function. `id` would not do, because each access to a method creates another object."""
     if type(function) is MethodType:
         return id(function.__self__), id(function.__func__)
     return id(function)

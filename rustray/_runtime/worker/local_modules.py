@@ -6,7 +6,6 @@ import contextlib
 from types import ModuleType
 
 from rustray._base.wire.messages.tasks import ModuleNote
-from rustray._integrations import host
 from rustray._pickling.serialization.local import importer, notes, turns
 from rustray._runtime.worker.channel import running
 
@@ -21,7 +20,7 @@ def become_actor() -> None:
 
 def install() -> None:
     importer.around_import = _around_import
-    host.is_repeating_import = importer.is_repeating_driver
+    importer.protect_logs_of_driver()
     notes.send = _send_note
 
 

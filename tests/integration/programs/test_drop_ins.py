@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import concurrent.futures
+import itertools
 import multiprocessing
+import operator
 import os
 from functools import partial
 
 import numpy as np
 import pytest
 
+import rustray
 from rustray._runtime.maps import paces
 from rustray._runtime.pools.workers import TaskWorkers
 from rustray.errors import SerializationError, WorkerCrashedError
 from rustray.util.executor import Executor
 from rustray.util.multiprocessing import Pool
-from tests.support import Gate, eventually, tick, ticks
+from tests.support import Gate, eventually, is_running, run_program, tick, ticks
 from tests.support.drop_ins import DROP_INS, opened
 from tests.support.fixtures import cluster_fixture
 
@@ -97,19 +100,186 @@ def test_one_line_reports_a_lost_write(name, capsys):
     assert capsys.readouterr().err.count("fill() has changed `output`, but only in its worker") == 1
 
 
-@pytest.mark.parametrize("name", ["Pool", "Executor"])
-def test_one_line_reports_a_generator_that_repeats_its_numbers(name, capsys):
-    generator = np.random.default_rng(0)
-    global_generator = np.random.get_state.__self__
+SCRIPT = """
+import functools, numpy
+rng = numpy.random.default_rng(0)
+factor, calls, loads = 1, 0, []
 
-    def draw(scale, _number):
-        return scale * generator.random()
+def start():
+    global factor
+    factor = 100
 
-    with opened(name, workers=2) as run:
-        run(partial(lambda _number: generator and global_generator.random()), range(4))
-        assert "has changed" not in capsys.readouterr().err
-        run(partial(draw, 2), range(4))
-    assert capsys.readouterr().err.count("draw() has changed `generator`") == 1
+@functools.lru_cache
+def model():
+    loads.append(1)
+
+def predict(_number):
+    model()
+    return factor, len(loads), model.cache_info().hits
+
+def count(_number=None):
+    global calls
+    calls += 1
+    return factor, calls
+
+def scale(number):
+    return factor * number
+
+def draw(_number, generator=None):
+    return (generator or rng).random()
+
+class Sample:
+    def draw(self, _number):
+        return rng.random()
+
+    def scaled(self):
+        return factor
+"""
+
+
+@pytest.fixture
+def script():
+    names = {"__name__": "__main__"}
+    exec(SCRIPT, names)
+    return names
+
+
+def test_a_worker_keeps_its_variables_until_the_program_changes_them(script):
+    with opened("Pool", workers=1) as run:
+        assert run(script["predict"], range(2)) == [(1, 1, 0), (1, 1, 1)]
+        assert run(partial(script["predict"]), range(1)) == [(1, 1, 2)]
+        assert run(script["count"], range(2)) == [(1, 1), (1, 2)]
+        script["factor"] = 2
+        assert run(script["count"], range(1)) == [(2, 3)], "what a call has assigned stays"
+        assert run(script["predict"], range(1)) == [(2, 1, 0)]
+
+
+def test_functions_in_turns_keep_their_variables(script):
+    with Pool(1) as pool:
+        assert pool.apply(script["predict"], (0,)) == (1, 1, 0)
+        script["factor"] = 2
+        assert pool.apply(script["scale"], (1,)) == 2
+        script["factor"] = 1
+        assert pool.apply(script["predict"], (0,)) == (1, 1, 1)
+
+
+def test_a_submission_has_the_variables_of_its_moment(script, tmp_path):
+    gate, sample = Gate(tmp_path / "gate"), script["Sample"]()
+    with Pool(1) as pool:
+        for _ in range(3):  # the pool reads no further input while these calls wait
+            pool.apply_async(gate.wait)
+        single = pool.apply_async(script["scale"], (1,))
+        script["factor"] = 2
+        lazy = pool.imap(script["scale"], iter([1, 2]))
+        script["factor"] = 3
+        in_inputs = pool.map_async(operator.methodcaller("scaled"), [sample])
+        script["factor"] = 4
+        gate.open()
+        assert (single.get(), list(lazy), in_inputs.get()) == (1, [2, 4], [3])
+
+
+def test_the_code_in_inputs_sees_the_variables_of_the_initializer(script):
+    with Pool(1, script["start"]) as pool:
+        assert pool.map(operator.call, [int, script["Sample"]().scaled], chunksize=1) == [0, 100]
+
+
+@pytest.mark.slow
+def test_joblib_sees_the_variables_of_the_initializer(script):
+    joblib = pytest.importorskip("joblib")
+    with opened("joblib", workers=2):
+        parallel = joblib.Parallel(2, backend="rustray", initializer=script["start"])
+        assert parallel(joblib.delayed(script["scale"])(number) for number in (1, 2)) == [100, 200]
+
+
+@pytest.mark.slow
+def test_a_module_keeps_its_variables_its_log_and_its_rows(tmp_path):
+    (tmp_path / "lab.py").write_text(
+        "import logging\n"
+        "logging.basicConfig(filename='run.log', filemode='w', level='INFO', format='%(message)s')\n"
+        "calls = 0\n"
+        "def count(_number):\n"
+        "    global calls\n"
+        "    calls += 1\n"
+        "    logging.info('call %d', calls)\n"
+        "    print(*['row'] * 4000, sep='\\n')\n"
+    )
+    code = """
+        import logging
+        from rustray.util.executor import Executor
+        from rustray.util.multiprocessing import Pool
+        import lab
+        logging.info("first")
+        with Pool(1) as pool, Executor(1) as executor:
+            pool.map(lab.count, range(2))
+            list(executor.map(lab.count, range(2), chunksize=2))
+    """
+    assert run_program(code, folder=tmp_path) == "row\n" * 16_000, "all lines arrive, without a prefix"
+    assert (tmp_path / "run.log").read_text().splitlines() == ["first", *["call 1", "call 2"] * 2]
+
+
+def test_each_call_has_the_stream_of_its_position(run, script):
+    def draws(run, function):
+        script["rng"] = np.random.default_rng(0)
+        return list(run(function, range(6))) + list(run(function, range(6)))
+
+    expected = draws(rustray.map, script["draw"])
+    assert len(set(expected)) == 12
+    for function in (script["draw"], partial(script["draw"]), script["Sample"]().draw):
+        assert draws(run, function) == expected
+    given = partial(script["draw"], generator=np.random.default_rng(1))
+    assert run(given, range(3)) == [np.random.default_rng(1).random()] * 3
+
+
+def test_the_streams_do_not_depend_on_the_chunks(script):
+    with Pool(2) as pool, Executor(2) as executor:
+        numbers = set()
+        for method, chunksize in itertools.product([pool.map, pool.imap, executor.map], [1, 4]):
+            script["rng"] = np.random.default_rng(0)
+            numbers.add(tuple(method(script["draw"], range(9), chunksize=chunksize)))
+    assert len(numbers) == 1
+
+
+def test_the_generator_of_an_initializer_is_untouched(script):
+    exec("def seed(): global rng; rng = numpy.random.default_rng(7)", script)
+    with Pool(1, script["seed"]) as pool:
+        assert pool.map(script["draw"], range(3), chunksize=1) == list(np.random.default_rng(7).random(3))
+
+
+def test_workers_get_the_settings_of_a_map(run):
+    def precision(_number):
+        return np.get_printoptions()["precision"]
+
+    with np.printoptions(precision=3):
+        assert run(precision, range(2)) == [3, 3]
+    assert run(precision, range(2)) == [8, 8]
+
+
+def test_the_settings_of_an_initializer_stay():
+    with Pool(1, np.set_printoptions, (3,)) as pool, np.printoptions(linewidth=50):
+        options = pool.apply(np.get_printoptions)
+    assert (options["precision"], options["linewidth"]) == (3, 50)
+
+
+def test_the_processes_have_ended_afterwards():
+    with Pool(1) as pool:
+        process = pool.apply(os.getpid)
+    assert not is_running(process)
+    pool = Pool(1)
+    process = pool.apply(os.getpid)
+    pool.close()
+    pool.join()
+    assert not is_running(process)
+    with Executor(1, initializer=int) as executor:
+        process = executor.submit(os.getpid).result()
+    assert not is_running(process)
+
+
+def test_the_module_has_the_names_of_multiprocessing():
+    from rustray.util.multiprocessing import Manager, cpu_count, get_context
+
+    assert (cpu_count, Manager) == (multiprocessing.cpu_count, multiprocessing.Manager)
+    assert get_context("spawn").Pool is Pool and get_context("spawn").get_start_method() == "spawn"
+    assert multiprocessing.get_context("spawn").Pool is not Pool
 
 
 def test_the_variables_of_an_initializer_may_change_without_a_note(capsys):
@@ -121,8 +291,8 @@ def test_the_variables_of_an_initializer_may_change_without_a_note(capsys):
     assert "has changed" not in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("name", ["Executor", "joblib"])
-def test_the_generator_of_the_inputs_may_change_a_variable(name):
+@pytest.mark.parametrize(("name", "later"), [("Executor", 0), ("joblib", 1)])
+def test_only_joblib_sees_a_change_by_the_generator_of_the_inputs(name, later):
     settings = {"stage": 0}
 
     def inputs():
@@ -131,7 +301,7 @@ def test_the_generator_of_the_inputs_may_change_a_variable(name):
         yield from range(4)
 
     with opened(name, workers=2) as run:
-        assert run(lambda _number: settings["stage"], inputs()) == [0] * 4 + [1] * 4
+        assert run(lambda _number: settings["stage"], inputs()) == [0] * 4 + [later] * 4
 
 
 def test_joblib_without_n_jobs_stays_in_the_program():
@@ -159,19 +329,11 @@ class TestBatchesOfExecutor:
         yield
         assert batches
 
-    def test_the_values_are_those_of_single_calls(self):
-        seen = []
-
-        def draw(number):
-            seen.append(number)
-            return len(seen), generator.random()
-
+    def test_the_random_numbers_are_those_of_a_map(self, script):
+        expected = rustray.map(script["draw"], range(8))
+        script["rng"] = np.random.default_rng(0)
         with Executor(2) as executor:
-            generator = np.random.default_rng(0)
-            singles = [executor.submit(draw, number).result() for number in range(8)]
-            generator = np.random.default_rng(0)
-            assert list(executor.map(draw, range(8))) == singles
-        assert len(set(singles)) == 8
+            assert list(executor.map(script["draw"], range(8))) == expected
 
     def test_a_long_call_delays_no_other_call(self, tmp_path):
         gate = Gate(tmp_path / "gate")

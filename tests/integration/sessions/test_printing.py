@@ -113,6 +113,7 @@ class TestPrinting:
         output = run_program(
             """
             import re, rustray, sys
+            sys.stdout.isatty = lambda: True
             rustray.init(num_cpus=1)
 
             @rustray.remote
@@ -133,6 +134,24 @@ class TestPrinting:
         lines = output.splitlines()
         assert len(lines) < 6000 and "in the file: True" in lines
         assert any("rustray.logs(ref)" in line for line in lines)
+
+    @pytest.mark.slow
+    def test_a_pipe_gets_each_line(self, tmp_path):
+        output = run_program(
+            """
+            import os, rustray
+            rustray.init(num_cpus=2)
+
+            def flood(_number):
+                print(("." * 999 + "\\n") * 6000, end="")
+                os.write(1, (b"." * 999 + b"\\n") * 2000)
+
+            rustray.get([rustray.remote(flood).remote(number) for number in range(2)])
+            rustray.map(flood, range(2), progress=False)
+            """,
+            folder=tmp_path,
+        )
+        assert output.count("." * 999 + "\n") == 4 * 8000 and "repeated" not in output
 
     def test_output_of_c_libraries_and_child_processes(self, tmp_path):
         output = run_program(

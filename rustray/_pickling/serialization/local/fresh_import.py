@@ -95,6 +95,7 @@ def _digest(node: Node) -> bytes | None:
 
 def describe_import(names: Sequence[str], sources: bytes) -> None:
     """Run in the new process, and write the answer to its standard output."""
+    importer.protect_logs_of_driver()
     host.is_worker = True  # the baseline must be complete
     opened = set()
 

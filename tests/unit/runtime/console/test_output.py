@@ -203,6 +203,12 @@ class TestLines:
         assert cell.take(0, "display_data", "{}", None) == [("display_data", "{}")]
 
 
+def test_data_is_neither_merged_nor_hidden() -> None:
+    file = Transcript("", rewrites=False, is_data=True)
+    shown = [text(file.take(0, "stdout", "same\n" * 5000, worker(pid))) for pid in (1, 2)]
+    assert shown == ["(f pid=1) same\n" * 5000, "(f pid=2) same\n" * 5000] and not file.waits
+
+
 class TestOpenLine:
     def test_whole_lines_are_sent_and_the_rest_waits(self) -> None:
         line = OpenLine()
