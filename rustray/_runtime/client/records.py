@@ -524,6 +524,7 @@ class Running(Struct, eq=False):
     find_element: Callable[[], int | None] | None = None  # while a larger batch runs
     is_cancelled: bool = False  # its code has got the interrupt or the CancelledError, and may have caught it
     has_prefix: bool = True  # whether its printed lines are shown with its name
+    is_packing: bool = False  # the code of a cell has ended, so an interrupt would only lose its variables
 
     @property
     def element(self) -> int | None:
