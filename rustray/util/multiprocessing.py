@@ -47,7 +47,7 @@ def __getattr__(name: str) -> Any:
 def _get_context(method: str | None = None) -> Any:
     """Return the standard context, but with our `Pool`. Otherwise `get_context("spawn").Pool()` would stay local."""
     context = copy.copy(multiprocessing.get_context(method))
-    context.Pool = Pool  # type: ignore[assignment, method-assign]
+    context.Pool = Pool  # type: ignore[method-assign]
     return context
 
 
