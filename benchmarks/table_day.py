@@ -15,10 +15,10 @@ import time
 from pathlib import Path
 
 import psutil
+from jupyter_client.blocking.client import BlockingKernelClient
 from jupyter_client.manager import start_new_kernel
 
-from benchmarks.remote_cell import SIDES, run
-
+SIDES = ("kernel", "rustray")
 PREPARE = """%load_ext rustray
 import numpy as np, pandas as pd
 rustray.init("local")
@@ -46,6 +46,14 @@ assert np.allclose(last, (np.log1p(df.a * df.b) - df.c).tail())
 """
 SETTLE_S = 5.0
 """Warm workers import the notebook's packages in the background."""
+
+
+def run(client: BlockingKernelClient, cell: str) -> float:
+    """Run a cell, and return its seconds."""
+    began = time.perf_counter()
+    reply = client.execute_interactive(cell, output_hook=lambda _message: None)["content"]
+    assert reply["status"] == "ok", reply
+    return time.perf_counter() - began
 
 
 def usage() -> tuple[float, float]:
