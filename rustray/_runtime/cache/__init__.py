@@ -10,15 +10,16 @@
 tests/unit/runtime/cache/test_rules.py has the tests of these rules.
 
 - Code and values: `fingerprints` identifies a run and its inputs, with `parts`, `values`, `bytecode` and `modules`.
+  `pickled_inputs` is a shortcut for iterators.
   `comparison` finds the differences, and `ignoring` checks and suggests the names for `ignore`.
 - Files, in a worker: `events` go to the `element_files` of the running element. The `observer` reports their `stamps`.
   `holders` finds the files that stay in memory, and `loading` has the files of `per_worker`.
   `imported` has the local modules of the worker.
-- Files, in the driver: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
+- Files, in the owner: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
   `listings`. `verdicts` later compares all of them with the present state.
-- On disk: `manifests`, and the command in `results`.
+- On disk: `entries`, `manifests`, and the command in `results`.
 
-`maps/driver/reuse.py`, `maps/driver/saving.py` and `maps/history/` put these together.
+`maps/driver/reuse.py` and `maps/history/` put these together.
 """
 
 import time

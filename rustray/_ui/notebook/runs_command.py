@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from html import escape
 
@@ -10,7 +10,10 @@ from rustray._base.errors import DurableStoreError
 from rustray._base.model.runs import ID_DIGITS, Run
 from rustray._base.text import byte_size, clock, counted, short_duration
 from rustray._base.text.table import MAX_SHOWN_ROWS, Column, Table
+from rustray._runtime.cache import results
+from rustray._runtime.cells.map_owner import saved_runs_of
 from rustray._runtime.client.notebook_identity import notebook_id
+from rustray._runtime.client.session import current_or_none
 from rustray._runtime.console.bars import laid_out
 from rustray._storage.durable.runs import RunFolder, RunStore
 from rustray._ui.dashboard.runs import RunView, dot, summary
@@ -76,6 +79,14 @@ def clear_runs(listing: RunList, name: str, command: str) -> str:
         listing.newest(name, command)  # a misspelled name is an error
     sizes = [size for access in listing.stores for size in access(partial(_clear, name))]
     return f"Removed {counted(len(sizes), 'saved run')} with {byte_size(sum(sizes))}."
+
+
+def cache(action: str, names: Sequence[str]) -> Table:
+    """`%rustray cache`. With `ssh://`, the cache of a notebook is on the server, beside its runs."""
+    session = current_or_none()
+    if session is None or session.ended is not None:
+        return results.command(action, names)
+    return results.command(action, names, saved_runs_of(session))
 
 
 def _usage(store: RunStore) -> str:
