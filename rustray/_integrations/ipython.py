@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
+import traceback
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -76,6 +78,10 @@ class TaskShell(InteractiveShell):
     def enable_gui(self, gui: str | None = None) -> None:
         """Do nothing, because a worker has no user interface."""
 
+    def showtraceback(self, *_arguments: Any, **_options: Any) -> None:
+        """Print the error that is being handled. A formatter calls this if a method such as `_repr_html_` fails."""
+        traceback.print_exc()
+
 
 class CellShell(TaskShell):
     """Runs the magics and shell commands of a `%%remote` cell or of a function, with its global variables."""
@@ -89,6 +95,25 @@ class CellShell(TaskShell):
             if name in before:
                 space[name] = before[name]
         space["_dh"] = [os.getcwd()]  # %cd needs this list of folders
+
+    def showtraceback(self, *_arguments: Any, **_options: Any) -> None:
+        """Raise the error that a magic has caught in the user's code, so that the task fails."""
+        if (error := sys.exception()) is not None:
+            raise error
+
+    def display_settings(self) -> list[object]:
+        """Return a value that changes if a cell changes how this shell displays values, as `%precision` does."""
+        settings: list[object] = []
+        for formatter in self.display_formatter.formatters.values():
+            # A formatter moves functions between its tables when it uses them, so only their union counts.
+            functions = set()
+            for value in formatter.trait_values(config=True).values():
+                if isinstance(value, dict):
+                    functions.update(map(id, value.values()))
+                else:
+                    settings.append(value)
+            settings.append(functions)
+        return settings
 
     @property
     def system(self) -> Callable[[str], None]:  # type: ignore[override]

@@ -17,6 +17,7 @@ INLINE = "matplotlib_inline.backend_inline"
 
 _NOT_THE_LOOK = ("backend", "interactive", "savefig.directory", "tk.", "toolbar", "webagg.")
 """Prefixes of parameters of matplotlib that do not change the look of figures."""
+_COLOUR_MAP = "image.cmap"
 
 _parameters: Any = matplotlib.rcParams
 _LEFT_OUT = [name for name in _parameters.validate if name.startswith(_NOT_THE_LOOK)]
@@ -49,10 +50,25 @@ def _look(parameters: Any) -> Settings:
     look = dict(dict.items(parameters))
     for name in _LEFT_OUT:
         look.pop(name, None)
+    # A library may have registered this colour map, as seaborn does with "rocket". A worker then lacks the name.
+    name = look[_COLOUR_MAP]
+    if (
+        isinstance(name, str)
+        and name != matplotlib.rcParamsDefault[_COLOUR_MAP]
+        and name in matplotlib.colormaps
+    ):
+        look[_COLOUR_MAP] = name, matplotlib.colormaps[name]
     return look
 
 
+def _apply_look(look: Settings) -> None:
+    if isinstance(look.get(_COLOUR_MAP), tuple):
+        name, colour_map = look[_COLOUR_MAP]
+        if name not in matplotlib.colormaps:
+            matplotlib.colormaps.register(colour_map, name=name)
+        look = look | {_COLOUR_MAP: name}
+    _parameters.update(look)
+
+
 # The defaults are those without a file `matplotlibrc`, because another machine may have another file.
-SETTINGS = SettingsAccess(
-    lambda: _look(_parameters), _parameters.update, _look(matplotlib.rcParamsDefault).copy
-)
+SETTINGS = SettingsAccess(lambda: _look(_parameters), _apply_look, _look(matplotlib.rcParamsDefault).copy)

@@ -1,7 +1,8 @@
-"""PyTorch: readers share the data of tensors, and tensors keep their gradients."""
+"""PyTorch: readers share the data of tensors, tensors keep their gradients, and optimizers their hooks."""
 
 from __future__ import annotations
 
+import copyreg
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -15,7 +16,26 @@ if TYPE_CHECKING:
 
 
 def find_reducer(kind: type) -> Reducer | None:
-    return _reduce_with_gradient if kind in (torch.Tensor, torch.nn.Parameter) else None
+    if kind in (torch.Tensor, torch.nn.Parameter):
+        return _reduce_with_gradient
+    # Most optimizers have their own `__setstate__`, which accepts further attributes.
+    if issubclass(kind, torch.optim.Optimizer) and _has_usual_state(kind):
+        return _reduce_optimizer
+    return None
+
+
+def _has_usual_state(kind: type) -> bool:
+    methods = "__reduce_ex__", "__reduce__", "__getstate__"
+    return all(getattr(kind, name) is getattr(torch.optim.Optimizer, name) for name in methods)
+
+
+def _reduce_optimizer(optimizer: torch.optim.Optimizer) -> Reduced:
+    """Reduce an optimizer with all its attributes. PyTorch keeps only three, which breaks `LBFGS` and drops hooks."""
+    state = vars(optimizer).copy()
+    # A scheduler wraps `step` only to warn about the order of calls. The weak reference in it cannot be pickled.
+    if hasattr(state.get("step"), "_wrapped_by_lr_sched"):
+        del state["step"]
+    return copyreg.__newobj__, (type(optimizer),), state  # type: ignore[attr-defined]
 
 
 def _reduce_with_gradient(tensor: torch.Tensor) -> Reduced:

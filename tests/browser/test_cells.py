@@ -37,6 +37,18 @@ import time
 print("it has begun", n)
 time.sleep(600)"""
 
+NESTED_BARS = """\
+%%remote --num-cpus 0
+import time
+from pathlib import Path
+from tqdm.auto import trange
+for epoch in trange(3, desc="epoch"):
+    for batch in trange(5, desc="batch", leave=False):
+        time.sleep(0.11)
+        while (epoch, batch) == (2, 3) and not Path("go").exists():
+            time.sleep(0.05)
+    print("loss", epoch)"""
+
 
 @pytest.fixture(scope="module")
 def cluster(lab: Lab) -> Iterator[Cluster]:
@@ -60,6 +72,27 @@ def test_output_appears_below_its_own_cell(lab: Lab, page: Page, cluster: Cluste
     for cell, own, other in ((one, "one", "two"), (two, "two", "one")):
         expect(output_of(cell).filter(has_text=f"{own} says 19")).to_be_visible()
         expect(output_of(cell).filter(has_text=f"{other} says")).to_have_count(0)
+
+
+@pytest.mark.slow
+def test_nested_bars_stay_in_place(lab: Lab, page: Page, cluster: Cluster) -> None:
+    folder = lab.notebooks / "bars"
+    folder.mkdir()
+    write_notebook(folder / "bars.ipynb", CONNECT, NESTED_BARS)
+    page.goto(lab.page("bars", "bars/bars.ipynb"))
+    kernel_is_ready(page)
+    run_cell(cell_with(page, "%rustray init"))
+    cell = cell_with(page, "trange")
+    run_cell(cell)
+    outputs = cell.locator(".jp-OutputArea")
+    expect(outputs).to_contain_text("3/5")
+    expect(outputs).to_contain_text("2/3")
+    assert (outputs.inner_text().count("epoch:"), outputs.inner_text().count("batch:")) == (1, 1)
+    page.screenshot(path="/tmp/models_live.png")
+    (folder / "go").touch()
+    expect(outputs).to_contain_text("epoch: 100%")
+    assert (outputs.inner_text().count("epoch:"), outputs.inner_text().count("batch:")) == (1, 0)
+    page.screenshot(path="/tmp/models_end.png")
 
 
 @pytest.mark.slow

@@ -128,7 +128,9 @@ def _new_type(name: str, supertype: Any, module: str) -> object:
 
 def _reduce_method(method: MethodType) -> Reduced:
     """Reduce a method. Functions with magics refer to the method `get_ipython` of the notebook's shell."""
-    if method.__name__ == "get_ipython" and type(method.__self__).__module__.startswith(_SHELLS):
+    # A method may have no name, because it may be made of any callable, such as a `functools.partial`.
+    is_getter = getattr(method, "__name__", "") == "get_ipython"
+    if is_getter and type(method.__self__).__module__.startswith(_SHELLS):
         return _shell_of_receiver, ()
     return MethodType, (method.__func__, method.__self__)
 

@@ -25,6 +25,7 @@ from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.packing import Packer
 from rustray._runtime.cells.variables.random_states import STATES_NAME, continued
 from rustray._runtime.cells.variables.records import FORWARDED_NAME, IMPORTED_NAME, Targets
+from rustray._runtime.cells.variables.sharing import SHARED_NAME, report_separation
 from rustray._runtime.cells.workspace_value import Output, format_value
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.maps.records import decode, encode
@@ -106,6 +107,7 @@ class PlainCell:
             space |= {name: values[name] for name in forwarded.names}
             self._forwarded.update(forwarded.names)
             used |= bundle.reads | self._forwarded
+        report_separation(space.pop(SHARED_NAME, ()), space)
 
         def drop_unused() -> None:
             # Functions keep `space` until the next garbage collection, and these values may be large.

@@ -15,6 +15,7 @@ from rustray._integrations.autoreload import autoreloaded
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.copies import workspace_globals
 from rustray._runtime.cells.variables.digests import digest
+from rustray._runtime.cells.variables.sharing import SHARED_NAME, report_separation
 from rustray._runtime.cells.worker_cell import VALUE_NAME, compiled, execute, prepare_globals, show_figures
 from rustray._runtime.cells.workspace_value import display_shell, pack_value
 from rustray._runtime.workspaces import rank
@@ -35,6 +36,7 @@ class WorkspaceCell:
         self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
     ) -> None:
         self._autoreloaded = variables.pop(AUTORELOAD_NAME, ())
+        self._shared = variables.pop(SHARED_NAME, ())
         rank.borrow(variables)
         prepare_globals(source, file, workspace_globals)
         if "get_ipython()" in source:  # all cells share one shell, which keeps its extensions
@@ -49,6 +51,7 @@ class WorkspaceCell:
         self.results: dict[int, object] = {}
 
     def __call__(self, _element: object) -> None:
+        report_separation(self._shared, workspace_globals)
         # Changes inside a module stay in the workspace.
         digests = {
             name: digest(value) for name, value in rank.borrowed.items() if not isinstance(value, ModuleType)

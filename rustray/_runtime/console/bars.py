@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 WIDTH = 12
 """Width of the drawing in a terminal, in characters."""
+BAR_SEPARATOR = " ┆ "
+"""Separates the rows of a task's live bars, such as nested bars of tqdm, while they are in one line."""
 _EIGHTHS = " ▏▎▍▌▋▊▉█"
 
 

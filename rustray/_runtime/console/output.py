@@ -140,7 +140,7 @@ class Terminal:
             return
         with self._lock:
             if self._transcript is None:
-                self._transcript = Transcript("rustray.logs(ref)", _is_terminal())
+                self._transcript = Transcript("rustray.logs(ref)", _is_terminal(), _columns())
             kind = notice.kind if notice.kind in STREAMS else "stdout"
             text = plain_text(notice.kind, notice.text)
             self._show(self._transcript.take(time.monotonic(), kind, text, source_of(notice, name)))

@@ -8,6 +8,8 @@ source. If a task ends in the middle of a line, the line ends with "\\r\\n".
 
 - Lines of different sources never mix.
 - A progress bar stays in one line, even if other tasks print between its steps.
+- A step may contain several bars. A remote cell shows them below each other, in a display that it updates. With a
+  source, they share one line, because a map would otherwise leave a display for each element.
 - A line that several workers print within `REPORT_S` is shown once, and then once more with "[repeated 40x]".
   This does not apply to the elements of a map, because each line names another input.
 - A display from an element of a map has a line with its input above it.
@@ -17,14 +19,16 @@ source. If a task ends in the middle of a line, the line ends with "\\r\\n".
 
 from __future__ import annotations
 
+import json
 import re
+import uuid
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from rustray._base.wire.messages.tasks import Printed
-from rustray._runtime.console.bars import read_bar
+from rustray._runtime.console.bars import BAR_SEPARATOR, read_bar
 
 STREAMS = ("stdout", "stderr")
 UPDATE = "update_display_data"
@@ -43,6 +47,7 @@ MAX_REPEATED = 1000
 """Maximum number of lines that are compared at once. Further lines are shown as they arrive."""
 _LINE = re.compile(r".*\n|.+")
 """A line with its end, or an unfinished last line."""
+_STYLE = re.compile(r"\x1b\[[\d;]*m")
 
 Shown = list[tuple[str, str]]
 """Kind and text, in order."""
@@ -124,11 +129,18 @@ class Transcript:
         The command that shows hidden output, such as "rustray.logs(ref)"; "" if there is none.
     rewrites
         Whether "\\r" returns to the start of a line, as in a notebook or a terminal. In a file it does not.
+    columns
+        The width of the terminal, or None in a notebook.
     """
 
-    def __init__(self, logs: str, rewrites: bool = True) -> None:
+    def __init__(self, logs: str, rewrites: bool = True, columns: int | None = None) -> None:
         self._logs = logs
         self._rewrites = rewrites
+        self._columns = columns
+        self._bar_displays: dict[str, str] = {}
+        """For each stream that has had several live bars, the id of their display."""
+        self._streams_with_bars: set[str] = set()
+        """The streams whose display shows bars now."""
         # The repeated lines by stream, function and text, the oldest first.
         self._repeated: dict[tuple[str, str, str], _Repeated] = {}
         self._limit = _cell_limit()
@@ -158,6 +170,8 @@ class Transcript:
             self._limit = _cell_limit()
             self._open = None
             self._hidden.clear()
+            self._bar_displays.clear()
+            self._streams_with_bars.clear()
             shown.append((kind, text))
         elif self._limit.allows(now, len(text), cost=DISPLAY_COST):
             self._show_display(kind, text, source, shown)
@@ -237,6 +251,13 @@ class Transcript:
         continues = self._open == (stream, source)
         bar = self._bars.pop((stream, source), "")
         # A step of a progress bar does not make the page longer, so it has no limit.
+        if replaces and not whole and BAR_SEPARATOR in text:
+            if source is None and self._columns is None:
+                self._display_bars(stream, text.split(BAR_SEPARATOR), shown)
+                return
+            text = _bars_in_line(text, self._columns and self._columns - len(prefix(source)))
+        elif source is None and stream in self._streams_with_bars:
+            self._display_bars(stream, [], shown)
         if replaces and not whole:
             self._bars[stream, source] = text
             if self._rewrites:
@@ -250,6 +271,28 @@ class Transcript:
         is_new = whole and not continues and not replaces and not bar
         if not (is_new and source is not None and self._is_repeated(now, stream, text, source)):
             self._add_line(now, stream, text, source, shown=shown, replaces=replaces, whole=whole)
+
+    def _display_bars(self, stream: str, rows: list[str], shown: Shown) -> None:
+        """Show the live bars of a stream. Without rows, empty their display, because finished bars are printed."""
+        if rows:
+            self._streams_with_bars.add(stream)
+            if self._open == (stream, None) and self._is_bar and self._width:
+                self._print(
+                    stream, "", None, shown, replaces=True, whole=False
+                )  # the outer bar was alone until now
+        else:
+            self._streams_with_bars.remove(stream)
+        kind = UPDATE
+        if stream not in self._bar_displays:
+            kind = "display_data"
+            self._bar_displays[stream] = uuid.uuid4().hex
+            self._open = None
+        content = {
+            "data": {"text/plain": "\n".join(rows)},
+            "metadata": {},
+            "transient": {"display_id": self._bar_displays[stream]},
+        }
+        shown.append((kind, json.dumps(content)))
 
     def _add_line(
         self,
@@ -296,6 +339,15 @@ class Transcript:
             self._print("stdout", prefix(source).rstrip(), None, shown)
         shown.append((kind, text))
         self._open = None
+
+
+def _bars_in_line(step: str, columns: int | None) -> str:
+    """Return the bars of a step as one line. A terminal cannot replace a line that is longer than its `columns`."""
+    rows = [row.rstrip() for row in step.split(BAR_SEPARATOR) if row.strip()]
+    if columns is not None and rows:
+        width = max(1, columns // len(rows) - len(BAR_SEPARATOR))
+        rows = [_STYLE.sub("", row)[:width] for row in rows]
+    return BAR_SEPARATOR.join(rows)
 
 
 def _cell_limit() -> RateLimit:

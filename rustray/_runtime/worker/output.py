@@ -26,6 +26,7 @@ from rustray._runtime.client.records import OutputChannel, Running, Task
 from rustray._runtime.console.transcript import UNENDED, RateLimit, counted
 from rustray._runtime.worker import displays
 from rustray._runtime.worker.channel import running
+from rustray._runtime.worker.screen import Screen
 
 
 class WorkerLogFile(Protocol):
@@ -39,6 +40,7 @@ class WorkerLogFile(Protocol):
 class _Printed:
     def __init__(self, task: Running) -> None:
         self.task = task
+        self.screen = Screen()
         self.line = OpenLine()
         self.element: int | None = None  # the element of a map that has printed this line
         # This is more than a cell shows, because `rustray.logs` also returns text that the cell does not show.
@@ -95,6 +97,8 @@ class TaskStream(io.TextIOBase):
         self.tasks: dict[tuple[int, int], _Printed] = {}
         self.name = f"<{stream}>"
         self.buffer = _Buffer(self)
+        self.other: TaskStream | None = None
+        """The other standard stream of the process."""
 
     def reconfigure(self, **_settings: object) -> None:
         """Do nothing. Text is sent without an encoding or a delay."""
@@ -121,6 +125,8 @@ class TaskStream(io.TextIOBase):
 
     def write_for(self, task: Running, text: str, element: int | None) -> None:
         key = (id(task.channel), task.number)
+        if self.other is not None and key in self.other.tasks:
+            self.other.make_way(task)
         with self._lock:
             printed = self.tasks.get(key)
             if printed is None:
@@ -128,8 +134,24 @@ class TaskStream(io.TextIOBase):
             if element != printed.element:
                 self._end_line(printed)
                 printed.element = element
-            if lines := printed.line.feed(text):
-                self._send(printed, lines)
+            self._feed(printed, printed.screen.feed(text))
+
+    def _feed(self, printed: _Printed, text: str) -> None:
+        if text and (lines := printed.line.feed(text)):
+            self._send(printed, lines)
+
+    def _feed_step(self, printed: _Printed, text: str) -> None:
+        """Feed text of the screen, and send its unfinished line too."""
+        if text:
+            self._feed(printed, text)
+            if part := printed.line.part(time.monotonic()):
+                self._send(printed, part)
+
+    def make_way(self, task: Running) -> None:
+        """Send the bars that a task has finished, so that they appear above its next output elsewhere."""
+        with self._lock:
+            if (printed := self.tasks.get((id(task.channel), task.number))) is not None:
+                self._feed_step(printed, printed.screen.before_other_output())
 
     def flush(self) -> None:
         task = running.get() or self.main_task()
@@ -139,8 +161,10 @@ class TaskStream(io.TextIOBase):
     def flush_of(self, task: Running) -> None:
         with self._lock:
             printed = self.tasks.get((id(task.channel), task.number))
-            if printed is not None and (part := printed.line.part(time.monotonic())):
-                self._send(printed, part)
+            if printed is not None:
+                self._feed(printed, printed.screen.flush())
+                if part := printed.line.part(time.monotonic()):
+                    self._send(printed, part)
         task.channel.flush()
 
     def write_to_file(self) -> None:
@@ -154,6 +178,7 @@ class TaskStream(io.TextIOBase):
             return
         with self._lock:
             for printed in self.tasks.values():
+                self._feed_step(printed, printed.screen.tick())
                 if part := printed.line.settled(now):
                     self._send(printed, part)
                 self._report_hidden(printed, now)
@@ -166,8 +191,10 @@ class TaskStream(io.TextIOBase):
                 self._report_hidden(printed, float("inf"))
 
     def _end_line(self, printed: _Printed) -> None:
+        self._feed(printed, printed.screen.end())
         if part := printed.line.end():
             self._send(printed, part)
+        printed.screen = Screen()
         printed.line = OpenLine()
 
     def _send(self, printed: _Printed, text: str) -> None:
@@ -205,6 +232,7 @@ class TaskOutput:
         self._updates_lock = threading.RLock()  # a signal handler may publish a display
         self._log = log = log or WorkerLog(os.dup(1))  # the user's code may redirect its own output
         self._streams = TaskStream("stdout", 1, log, main_task), TaskStream("stderr", 2, log, main_task)
+        self._streams[1].other, self._streams[0].other = self._streams
 
     @property
     def stdout(self) -> TaskStream:
@@ -271,6 +299,7 @@ class TaskOutput:
         self._send_updates()
         self._send_log(task)
         for stream in self._streams:
+            stream.make_way(task)
             stream.flush_of(task)
         self._send(kind, content, task)
 

@@ -14,13 +14,14 @@ from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.global_names import names_in_text
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
-from rustray._runtime.cells.variables.parts import parts_of
+from rustray._runtime.cells.variables.parts import NEAR_PARTS, parts_of
 from rustray._runtime.cells.variables.records import FORWARDED_NAME
+from rustray._runtime.cells.variables.sharing import to_check
 from rustray._runtime.cells.worker_cell import GLOBALS_NAME
 from rustray._runtime.cells.workspace_cell import AUTORELOAD_NAME
 from rustray._runtime.workspaces.workspace import Prepared
 from rustray._ui.notebook.cell_source import CellCode
-from rustray._ui.notebook.variables.arrival import NEAR_PARTS, user_variables
+from rustray._ui.notebook.variables.arrival import user_variables
 from rustray._ui.notebook.variables.left_behind import left_behind
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ def for_plain_cell(shell: InteractiveShell, code: CellCode) -> dict[str, object]
     aliases = _aliases(shell, variables)
     outdated = table.needed_by(aliases.keys() - variables.keys())
     variables |= {name: value for name, value in aliases.items() if name not in outdated}
+    variables |= to_check(variables, shell.user_ns, hidden=needed)
     if forwarded:
         variables[FORWARDED_NAME] = forwarded
     return variables
@@ -77,6 +79,7 @@ def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -
     mentions = (_mentions(shell, code) | prepared.read) - own
     refuse_left_behind(shell, "%%remote -w", [*reads, *(mentions - code.always_binds)], own)
     variables = _collect(shell, reads, mentions)
+    variables |= to_check(variables, shell.user_ns, hidden=own)
     # The snapshot has the notebook's version of a shared module. The workspace reloads its other modules itself.
     shared = list(filter(modules.find, prepared.modules))
     variables[AUTORELOAD_NAME] = autoreloaded(

@@ -37,6 +37,7 @@ from rustray._ui.notebook.map_cell import (
 )
 from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, named_cells
 from rustray._ui.notebook.plain_cell import run_cell
+from rustray._ui.notebook.process_state import note_mlflow_run
 from rustray._ui.notebook.setup_cell import run_setup_cell
 from rustray._ui.notebook.variables.left_behind import left_behind
 
@@ -126,6 +127,7 @@ def _run(
     is_repeat = options.pop("is_repeat", False)
     returns_variables = not (wanted or loops or prepared or is_repeat)
     session = notebook_session()
+    note_mlflow_run(code, shell.user_ns)
     if loops:
         own = element_variables(code.source, {name for loop in loops for name in loop.names})
         cell = Cell(code, file, wanted, name, cell_inputs.for_map(shell, code, own))
@@ -179,15 +181,18 @@ def _prepare_workspace(options: CellOptions) -> Prepared:
 
 @contextlib.contextmanager
 def _sending_to(prepared: Prepared | None) -> Iterator[None]:
-    """Name the notebook's variable that a workspace cannot receive."""
-    if prepared is None:
-        yield
-        return
+    """If a variable of the notebook cannot be sent, add the way that always works: create it where it is used."""
     try:
-        with prepared.ranks.receiving():
+        with contextlib.nullcontext() if prepared is None else prepared.ranks.receiving():
             yield
     except SerializationError as error:
-        if not isinstance(error, TaskError) and (variable := re.match(r"\['(\w+)'\]", error.path)):
+        if isinstance(error, TaskError) or not (variable := re.match(r"\['(\w+)'\]", error.path)):
+            raise
+        if prepared is None:
+            error.add_note(
+                f"Create `{variable[1]}` in the cell that uses it, or in a workspace: %%remote -w NAME"
+            )
+        else:
             error.add_note(
                 f"Run the line that creates `{variable[1]}` with %%remote -w {prepared.ranks.workspace}"
             )

@@ -214,6 +214,47 @@ def test_a_progress_bar_uses_one_line(notebook: Notebook, gate: Gate) -> None:
     assert steps[-1].rstrip().endswith(") done")
 
 
+NESTED_BARS = {
+    "tqdm": (
+        "for _ in trange(2, desc='epoch'):\n    for _ in trange(3, desc='batch', leave=False):\n        gate.wait()"
+    ),
+    "rich": (
+        "with Progress() as bars:\n    tasks = bars.add_task('epoch', total=1), bars.add_task('batch', total=1)\n"
+        "    gate.wait()\n    for task in tasks: bars.advance(task)"
+    ),
+}
+
+
+@pytest.mark.parametrize(("library", "stream", "finished"), [("tqdm", "stderr", 1), ("rich", "stdout", 2)])
+def test_nested_bars_stay_in_place(
+    notebook: Notebook, gate: Gate, library: str, stream: str, finished: int
+) -> None:
+    notebook.run("%load_ext rustray\nfrom rich.progress import Progress\nfrom tqdm.auto import trange")
+    cell = notebook.start("%%remote\n" + NESTED_BARS[library])
+    shown = notebook.shown[cell]
+    notebook.read(lambda _message: any(re.search("epoch.*\n.*batch", text) for text in shown.cards.values()))
+    gate.open()
+    notebook.finish(cell)
+    assert not shown.error and "" in shown.cards.values()
+    assert shown.text[stream].count("\n") == shown.text[stream].count("100%") == finished
+    assert not re.search(r"\x1b\[\d*A", shown.text[stream])
+
+
+def test_a_failing_representation_shows_its_own_error(notebook: Notebook) -> None:
+    notebook.run("%load_ext rustray\nclass Table:\n    def _repr_html_(self): raise KeyError('no rows')")
+    shown = notebook.run("%%remote\ndisplay(Table())")
+    assert not shown.error and "KeyError: 'no rows'" in shown.text["stderr"]
+    assert "Table" in shown.displays[0]["text/plain"]
+    assert notebook.run("%%remote\n%time 1 / 0").kind == "TaskError(ZeroDivisionError)"
+
+
+def test_a_change_of_the_display_settings_names_setup(notebook: Notebook) -> None:
+    notebook.run("%load_ext rustray")
+    assert "--setup" not in notebook.run("%%remote\n%time 1.5").text["stderr"]
+    for cell in "%precision %.2f", "import sys\nsys.displayhook = lambda value: None":
+        assert "%%remote --setup" in notebook.run(f"%%remote\n{cell}").text["stderr"]
+
+
 @pytest.mark.slow
 def test_a_flood_of_output_is_limited(notebook: Notebook) -> None:
     notebook.run("@rustray.remote\ndef flood(n):\n    for i in range(n):\n        print('line', i)")

@@ -22,6 +22,7 @@ from rustray._runtime.cells.variables.parts import Part, connected, parts_of
 from rustray._runtime.cells.variables.pickles import Writer
 from rustray._runtime.cells.variables.process_changes import ProcessWatch
 from rustray._runtime.cells.variables.records import Bundle, Import, Reason, Returned, Stayed, Targets
+from rustray._runtime.cells.variables.sharing import shared_parts
 from rustray._runtime.maps.records import Item
 from rustray.stable import stable_name
 
@@ -57,7 +58,7 @@ class Packer:
             for name, value in self._before.items()
             if type(value) not in ATOMS and not _is_module(value) and name not in only_edited
         }
-        self._process = ProcessWatch(self._before)
+        self._process = ProcessWatch(self._before, space.get("get_ipython"))
         self._writer = Writer(space)
         self._returned = Returned(received=set(self._before))
         self._not_compared: set[str] = set()
@@ -79,6 +80,7 @@ class Packer:
             returned.stayed.append(Stayed(tuple(sorted(lost)), Reason.NEVER_REPLACED, ""))
         assigned = rebound | returned.in_place
         self._pack_values(assigned - imports - fixed)
+        returned.shared = shared_parts(after, sent=assigned - imports - fixed)
 
         for cls in self._writer.classes:
             classes.hand_over(cls)

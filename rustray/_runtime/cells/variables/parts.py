@@ -19,6 +19,8 @@ from rustray._integrations import class_name
 from rustray.stable import stable_name
 
 MAX_PARTS = 20_000
+NEAR_PARTS = 300
+"""The limit for a search that each cell makes in many variables, so that a quick cell stays quick."""
 MAX_ITEMS = 10_000
 """The search does not enter a longer container."""
 
@@ -44,6 +46,7 @@ class _Role(Enum):
     CLOSED = auto()  # a part that is not entered
     OPEN = auto()
     TRANSPARENT = auto()  # it is immutable, but may contain parts
+    VALUE = auto()  # it is probably immutable, and is entered only if it is known to have changed
 
 
 @functools.lru_cache(maxsize=1000)
@@ -57,9 +60,11 @@ def _role(kind: Any) -> _Role:
         return _Role.IGNORED
     if hasattr(kind, "__array__") and hasattr(kind, "__len__"):
         return _Role.CLOSED
-    # The class of a library has its own hash if its instances are immutable, such as paths and formulas.
-    if package != "__main__" and kind.__hash__ not in (None, object.__hash__):
-        return _Role.IGNORED
+    # The class of a library has its own hash and equality if its instances are immutable, such as paths and formulas.
+    # A hash alone does not show this: a model of PyMC has one.
+    has_own_hash = kind.__hash__ not in (None, object.__hash__)
+    if package != "__main__" and has_own_hash and kind.__eq__ is not object.__eq__:
+        return _Role.VALUE
     return _Role.OPEN
 
 
@@ -94,8 +99,16 @@ def _children(value: object) -> Iterable[tuple[object, object]]:
     return list(enumerate(contents))
 
 
-def parts_of(variables: Mapping[str, object], limit: int = MAX_PARTS) -> dict[int, Part]:
-    """Return the values of the variables and the mutable objects in them, by id. The nearest ones are found first."""
+def parts_of(
+    variables: Mapping[str, object], limit: int = MAX_PARTS, *, have_changed: bool = False
+) -> dict[int, Part]:
+    """Return the values of the variables and the mutable objects in them, by id. The nearest ones are found first.
+
+    If the values `have_changed`, they are mutable, whatever their classes suggest.
+    """
+    skipped = {_Role.IGNORED, _Role.CLOSED}
+    if not have_changed:
+        skipped.add(_Role.VALUE)
     waiting = deque(
         Part(value, (name,))
         for name, value in variables.items()
@@ -106,18 +119,26 @@ def parts_of(variables: Mapping[str, object], limit: int = MAX_PARTS) -> dict[in
     while waiting and len(seen) < limit:
         value, path = waiting.popleft()
         kind: Any = type(value)
-        if _role(kind) in (_Role.IGNORED, _Role.CLOSED):
+        if _role(kind) in skipped:
             continue
         for key, child in _children(value):
             child_kind: Any = type(child)
             role = _role(child_kind)
-            if role is _Role.IGNORED or id(child) in seen:
+            if role is _Role.IGNORED or role is _Role.VALUE or id(child) in seen:
                 continue
             seen.add(id(child))
             waiting.append(Part(child, (*path, key)))
             if role is not _Role.TRANSPARENT:
                 parts[id(child)] = waiting[-1]
     return parts
+
+
+def holds_data(value: object) -> bool:
+    """Return whether a value is an array or a container, or has a mutable part, and not only simple attributes."""
+    kind: Any = type(value)
+    if _role(kind) is _Role.CLOSED or issubclass(kind, dict | list | set | deque | bytearray):
+        return True
+    return len(parts_of({"": value}, limit=2)) > 1
 
 
 def place_of(part: Part) -> Place | None:

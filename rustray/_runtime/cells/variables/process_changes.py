@@ -5,7 +5,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Mapping
 from types import ModuleType
+from typing import Any
 
+from rustray._integrations import class_name
 from rustray._pickling.serialization.local.baseline import changed_states
 from rustray._pickling.serialization.local.edits import difference
 from rustray._pickling.serialization.local.importer import working_directory
@@ -13,9 +15,15 @@ from rustray._pickling.serialization.local.nodes import Kind, Node, State, is_in
 
 
 class ProcessWatch:
-    """Records the working directory, the local modules, and the modules among the variables of a cell."""
+    """Records the working directory, the local modules, the modules among a cell's variables, and the display settings.
 
-    def __init__(self, variables: Mapping[str, object]) -> None:
+    `get_ipython` is the variable of that name, which only a cell with magics has.
+    """
+
+    def __init__(self, variables: Mapping[str, object], get_ipython: object) -> None:
+        self._display_hook = sys.displayhook  # outside a kernel, SymPy's `init_printing` replaces it
+        self._shell: Any = getattr(get_ipython, "__self__", None)
+        self._display_settings = self._read_display_settings()
         self._directory = working_directory()
         self._states = changed_states()
         # A reload gives a module a new spec.
@@ -26,10 +34,19 @@ class ProcessWatch:
         names = {module.__name__ for module, spec in self._specs.items() if module.__spec__ is not spec}
         if working_directory() != self._directory:
             names.add("os.getcwd()")
+        if sys.displayhook is not self._display_hook:
+            names.add("sys.displayhook")
+        if self._read_display_settings() != self._display_settings:
+            names.add("get_ipython().display_formatter")
         states = changed_states()
         for node in self._states.keys() | states.keys():
             names.update(_variables(node, self._states.get(node, node.state), states.get(node, node.state)))
         return names
+
+    def _read_display_settings(self) -> object:
+        if class_name(type(self._shell)) != "rustray._integrations.ipython.CellShell":
+            return None
+        return self._shell.display_settings()
 
 
 def _variables(node: Node, old: State, new: State) -> Iterator[str]:

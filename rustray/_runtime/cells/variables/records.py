@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from rustray._runtime.cells.variables.parts import Place
 from rustray._runtime.cells.variables.random_states import States
+from rustray._runtime.cells.variables.sharing import SharedPart
 from rustray._runtime.maps.records import Item
 from rustray.stable import stable_name
 
@@ -121,6 +122,8 @@ class Returned:
         A variable that has the same object as the value of the cell, or "".
     settings
         The result of `cell_settings.recording_changes`.
+    shared
+        The objects that the returned variables share with each other, or with other variables of the cell.
     """
 
     bundles: list[Bundle] = field(default_factory=list)
@@ -132,6 +135,7 @@ class Returned:
     value_name: str = ""
     random_states: States = field(default_factory=dict)
     settings: dict[str, bytes] = field(default_factory=dict)
+    shared: Sequence[SharedPart] = ()
 
     def names(self) -> tuple[str, ...]:
         """Return the variables whose new values have left the worker."""

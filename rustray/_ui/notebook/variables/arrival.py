@@ -16,9 +16,10 @@ from rustray._integrations.settings.cell_settings import receive_changes
 from rustray._pickling.serialization import classes
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables import pickles
-from rustray._runtime.cells.variables.parts import MAX_PARTS, parts_of
+from rustray._runtime.cells.variables.parts import MAX_PARTS, NEAR_PARTS, parts_of
 from rustray._runtime.cells.variables.random_states import write_states
 from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, Stayed
+from rustray._runtime.cells.variables.sharing import separation_sentences
 from rustray._runtime.maps.records import encode
 from rustray._ui.notebook.named_cells import CELLS
 from rustray._ui.notebook.variables.background import BackgroundCell
@@ -27,8 +28,6 @@ from rustray._ui.notebook.variables.left_behind import Group, left_behind
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-NEAR_PARTS = 300
-"""How far each variable of the notebook is searched for a replaced object."""
 CONFLICT = "the notebook has assigned or changed it since the start of {}"
 
 
@@ -89,7 +88,8 @@ def receive(
     write_states(returned.random_states)
     receive_changes(returned.settings)
     _update(shell, values, returned.deleted.difference(conflicts), returned.changed)
-    sentences = []
+    unchanged = {name: value for name, value in originals.items() if name not in returned.names()}
+    sentences = separation_sentences(returned.shared, unchanged | values)
     # The table has one value for each variable, and a value that later cells use must stay in it.
     if occupied := table.newest().keys() & conflicts & set(returned.names()):
         sentences.append(f"Skipped {_listed(sorted(occupied))} of {cell}: a newer value is on the cluster.")
@@ -180,7 +180,7 @@ def _holder_sentences(
     still_used = _memory_of(values, MAX_PARTS)
     sentences = []
     for name, old in replaced.items():
-        outdated = _memory_of({name: old}, MAX_PARTS) - still_used
+        outdated = _memory_of({name: old}, MAX_PARTS, have_changed=True) - still_used
         if holders := [other for other, ids in others.items() if not ids.isdisjoint(outdated)]:
             sentences.append(
                 f"`{name}` is now a copy. The old object, or a part of it, is still in {_listed(holders)}."
@@ -188,10 +188,10 @@ def _holder_sentences(
     return sentences
 
 
-def _memory_of(variables: dict[str, object], limit: int) -> set[int]:
+def _memory_of(variables: dict[str, object], limit: int, *, have_changed: bool = False) -> set[int]:
     """Return the ids of the parts of variables. A view of a NumPy array counts as that array."""
     ids = set()
-    for part in parts_of(variables, limit).values():
+    for part in parts_of(variables, limit, have_changed=have_changed).values():
         value: Any = part.value
         if class_name(type(value)) == "numpy.ndarray" and type(value.base) is type(value):
             value = value.base

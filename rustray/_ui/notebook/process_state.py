@@ -1,0 +1,33 @@
+"""Names state of the kernel's process that a remote cell would use, but does not get."""
+
+from __future__ import annotations
+
+from types import FunctionType, ModuleType
+
+from rustray._base.advice import advise
+from rustray._integrations.mlflow import active_run_name
+from rustray._pickling.serialization.global_names import imported_modules
+from rustray._runtime.cells.variables.sharing import with_globals
+from rustray._ui.notebook.cell_source import CellCode
+
+
+def note_mlflow_run(code: CellCode, space: dict[str, object]) -> None:
+    """Advise before the cell runs, because it may train for an hour and log to the wrong run."""
+    name = active_run_name()
+    if name is not None and "mlflow" in _used_packages(code, space):
+        advise(
+            f"The notebook's MLflow run {name!r} is not active on the cluster, so this cell does not log to it. "
+            "Start the run in the cell: with mlflow.start_run():"
+        )
+
+
+def _used_packages(code: CellCode, space: dict[str, object]) -> set[str]:
+    """Return the packages that a cell imports or reads, also through the functions of the notebook."""
+    modules = {entry.module for entry in code.targets.imports}
+    for value in with_globals(code.reads, space).values():
+        if issubclass(type(value), ModuleType):
+            modules.add(vars(value).get("__name__", ""))
+        elif type(value) is FunctionType:
+            modules.add(str(value.__module__))
+            modules.update(module for module, _members in imported_modules(value.__code__, ""))
+    return {module.partition(".")[0] for module in modules}
