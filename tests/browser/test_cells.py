@@ -85,14 +85,13 @@ def test_nested_bars_stay_in_place(lab: Lab, page: Page, cluster: Cluster) -> No
     cell = cell_with(page, "trange")
     run_cell(cell)
     outputs = cell.locator(".jp-OutputArea")
-    expect(outputs).to_contain_text("3/5")
     expect(outputs).to_contain_text("2/3")
+    expect(outputs).to_contain_text("3/5")
     assert (outputs.inner_text().count("epoch:"), outputs.inner_text().count("batch:")) == (1, 1)
-    page.screenshot(path="/tmp/models_live.png")
     (folder / "go").touch()
+    expect(cell.locator(".jp-InputPrompt")).to_contain_text("[2]")
     expect(outputs).to_contain_text("epoch: 100%")
     assert (outputs.inner_text().count("epoch:"), outputs.inner_text().count("batch:")) == (1, 0)
-    page.screenshot(path="/tmp/models_end.png")
 
 
 @pytest.mark.slow

@@ -107,6 +107,34 @@ def test_an_mlflow_run_of_the_notebook_is_named(notebook: Notebook, folder: Path
     assert run(notebook, "set(mlflow.search_runs().status)").value == "{'FINISHED'}"
 
 
+SEARCH = """%%remote
+import numpy as np
+from sklearn.callback import ProgressBar
+from sklearn.linear_model import LogisticRegression
+from sklearn.model_selection import GridSearchCV
+
+def score(model, x, y):
+    gate.wait()
+    return model.score(x, y)
+
+search = GridSearchCV(LogisticRegression(), {"C": [1]}, cv=2, scoring=score)
+search.set_callbacks(ProgressBar()).fit(np.eye(4), [0, 1, 0, 1]);
+"""
+
+
+def test_the_bars_of_scikit_learn_stay_in_place(notebook: Notebook, tmp_path: Path) -> None:
+    notebook.run("%reset -f")
+    gate = notebook.make_gate(tmp_path / "gate")
+    cell = notebook.start(SEARCH)
+    shown = notebook.shown[cell]
+    notebook.read(lambda _message: shown.error or any(text.count("%") > 1 for text in shown.cards.values()))
+    gate.open()
+    notebook.finish(cell)
+    assert not shown.error
+    lines = [line.rpartition("\r")[2] for line in shown.text["stdout"].split("\n")[:-1]]
+    assert len(lines) > 1 and all("100%" in line for line in lines), lines
+
+
 def test_the_printing_of_sympy_names_setup(notebook: Notebook) -> None:
     if importlib.util.find_spec("sympy") is None:
         pytest.skip("sympy is not installed")
