@@ -31,6 +31,13 @@ def test_on_the_way_back(notebook: Notebook) -> None:
     assert APART not in notebook.run("%%remote\nb = [a.weights]").text["stderr"]
 
 
+def test_between_two_cells(notebook: Notebook) -> None:
+    notebook.run(CLASS + "class OnGpu(Model):\n    def __dlpack_device__(self): return 2, 0")
+    assert "Not copied" in notebook.run("%%remote\na = OnGpu([1])\nb = OnGpu(a.weights)").text["stderr"]
+    assert APART in notebook.run("%%remote\na.weights, b.weights").text["stderr"]
+    assert APART in notebook.run("%rustray get a").text["stderr"]
+
+
 def test_a_variable_that_cannot_be_sent_names_the_workspace(notebook: Notebook) -> None:
     notebook.run("import threading\nlock = threading.Lock()")
     assert "Create `lock` in the cell that uses it, or in a workspace" in notebook.run("%%remote\nlock").error

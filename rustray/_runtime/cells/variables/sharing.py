@@ -46,7 +46,9 @@ def with_globals(names: Iterable[str], space: dict[str, object]) -> dict[str, ob
     return variables
 
 
-def to_check(names: Iterable[str], space: dict[str, object], hidden: Collection[str]) -> dict[str, object]:
+def to_check(
+    names: Iterable[str], space: dict[str, object], hidden: Collection[str] = ()
+) -> dict[str, object]:
     """Return the extra variable of a cell that reads these names of the notebook. The `hidden` ones are not sent."""
     sent = {name: value for name, value in with_globals(names, space).items() if name not in hidden}
     shared = shared_parts(sent, sent)
@@ -83,8 +85,8 @@ def _is_option(first: Part, second: Part) -> bool:
     return not is_variable and type(first.value).__module__ != "__main__" and not holds_data(first.value)
 
 
-def separation_sentences(shared: Iterable[SharedPart], variables: Mapping[str, object]) -> list[str]:
-    """Return the sentences that name the variables that have arrived apart, if there are any."""
+def report_separation(shared: Iterable[SharedPart], variables: Mapping[str, object]) -> None:
+    """Print one line with the variables that have arrived apart, if there are any."""
     names: set[str] = set()
     for first, second in shared:
         try:
@@ -95,16 +97,11 @@ def separation_sentences(shared: Iterable[SharedPart], variables: Mapping[str, o
         ):  # the variable has not arrived, or its pickle leaves this part out, such as a cache
             continue
     if not names:
-        return []
+        return
     *others, last = (f"`{name}`" for name in sorted(names))
-    return [
-        f"{', '.join(others)} and {last} shared an object, but have arrived with separate copies of it.",
-        "To keep them connected, create and use them in a workspace (%%remote -w NAME).",
-    ]
-
-
-def report_separation(shared: Iterable[SharedPart], space: Mapping[str, object]) -> None:
-    """Check the notebook's variables in the worker of a cell. Call this before the cell, which may run for hours."""
     # Not a warning: many notebooks turn all warnings off, and would then continue with an untrained model.
-    if sentences := separation_sentences(shared, space):
-        print("rustray:", *sentences, file=sys.stderr)
+    print(
+        f"rustray: {', '.join(others)} and {last} shared an object, but have arrived with separate copies of it. "
+        "To keep them connected, create and use them in a workspace: %%remote -w NAME",
+        file=sys.stderr,
+    )

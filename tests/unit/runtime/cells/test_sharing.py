@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import io
 import pickle
 from types import SimpleNamespace
 
 from rustray._runtime.cells.variables.parts import parts_of
-from rustray._runtime.cells.variables.sharing import separation_sentences, shared_parts, with_globals
+from rustray._runtime.cells.variables.sharing import report_separation, shared_parts, with_globals
 
 
 class Archived:
@@ -29,7 +31,9 @@ class WithoutCache(SimpleNamespace):
 
 def note(**variables: object) -> str:
     shared = shared_parts(variables, sent=variables)
-    return " ".join(separation_sentences(shared, pickle.loads(pickle.dumps(variables))))
+    with contextlib.redirect_stderr(io.StringIO()) as printed:
+        report_separation(shared, pickle.loads(pickle.dumps(variables)))
+    return printed.getvalue().removeprefix("rustray: ")
 
 
 def test_a_variable_inside_another_one() -> None:
