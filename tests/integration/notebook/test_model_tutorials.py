@@ -127,12 +127,12 @@ def test_the_bars_of_scikit_learn_stay_in_place(notebook: Notebook, tmp_path: Pa
     gate = notebook.make_gate(tmp_path / "gate")
     cell = notebook.start(SEARCH)
     shown = notebook.shown[cell]
-    notebook.read(lambda _message: shown.error or any(text.count("%") > 1 for text in shown.cards.values()))
+    notebook.read(lambda _message: shown.error or any("search #0" in text for text in shown.cards.values()))
     gate.open()
     notebook.finish(cell)
     assert not shown.error
-    lines = [line.rpartition("\r")[2] for line in shown.text["stdout"].split("\n")[:-1]]
-    assert len(lines) > 1 and all("100%" in line for line in lines), lines
+    lines = [line.rpartition("\r")[2] for line in shown.text["stdout"].split("\n")]
+    assert [sum(bar in line for line in lines) for bar in ("GridSearchCV - fit", "search #0")] == [1, 1]
 
 
 def test_the_printing_of_sympy_names_setup(notebook: Notebook) -> None:
