@@ -15,8 +15,9 @@ from rustray._integrations import Reduced, Reducer
 from rustray.stable import stable_name
 
 
-def find_reducer(kind: type) -> Reducer | None:
-    if issubclass(kind, LabelledData) and kind.__reduce__ is object.__reduce__:
+def find_reducer(kind: Any) -> Reducer | None:
+    has_usual_pickle = kind.__reduce__ is object.__reduce__
+    if has_usual_pickle and issubclass(kind, LabelledData):
         return _reduce_plot
     return None
 

@@ -103,10 +103,11 @@ class CellShell(TaskShell):
 
     def display_settings(self) -> list[object]:
         """Return a value that changes if a cell changes how this shell displays values, as `%precision` does."""
+        assert self.display_formatter is not None
         settings: list[object] = []
         for formatter in self.display_formatter.formatters.values():
             # A formatter moves functions between its tables when it uses them, so only their union counts.
-            functions = set()
+            functions: set[int] = set()
             for value in formatter.trait_values(config=True).values():
                 if isinstance(value, dict):
                     functions.update(map(id, value.values()))

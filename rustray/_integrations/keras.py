@@ -19,7 +19,7 @@ from rustray._integrations import NotSendable, Reduced, Reducer
 from rustray.stable import stable_name
 
 
-def find_reducer(kind: type) -> Reducer | None:
+def find_reducer(kind: Any) -> Reducer | None:
     # Layers, optimizers, losses and metrics are pickled in the same way as models.
     is_archived = kind.__reduce__ is keras.Model.__reduce__ and kind.__reduce_ex__ is object.__reduce_ex__
     return _reduce_model if is_archived else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from typing import Any
+from typing import Any, Final
 
 import matplotlib
 
@@ -17,7 +17,7 @@ INLINE = "matplotlib_inline.backend_inline"
 
 _NOT_THE_LOOK = ("backend", "interactive", "savefig.directory", "tk.", "toolbar", "webagg.")
 """Prefixes of parameters of matplotlib that do not change the look of figures."""
-_COLOUR_MAP = "image.cmap"
+_COLOUR_MAP: Final = "image.cmap"
 
 _parameters: Any = matplotlib.rcParams
 _LEFT_OUT = [name for name in _parameters.validate if name.startswith(_NOT_THE_LOOK)]
