@@ -14,12 +14,14 @@ from rustray._base.errors import GetTimeoutError, OptionError, RustRayError
 from rustray._base.model.option_checks import suggestion
 from rustray._runtime.api import core
 from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.session import Session
 from rustray._runtime.console.tracebacks import running_shell
 from rustray._runtime.maps.driver.run import background_maps
 from rustray._runtime.maps.records import Status
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.workspace import variables_by_workspace
+from rustray._ui.notebook import saved_maps
 from rustray._ui.notebook.attach import attach
 from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.named_cells import named_cells
@@ -32,6 +34,7 @@ def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> No
     """Copy variables to the notebook. Each comes from the cell that has assigned it last, or from `workspace`.
 
     The name of a background cell stands for its variables. No name stands for all background cells and maps.
+    A name that this kernel does not know may also belong to a saved map.
     With `old`, the variables get the values back that the notebook had before they went to the cluster.
     """
     space = running_shell().user_ns
@@ -43,7 +46,7 @@ def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> No
         for name in names:
             table.restore_older(name)
         return
-    notebook_session(resumes=True)
+    session = notebook_session(resumes=True)
     if workspace:
         if not names:
             raise OptionError("%rustray get -w needs the names of the variables to fetch.")
@@ -54,19 +57,53 @@ def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> No
     cells = table.background()
     maps = sorted(background_maps, key=lambda state: state.started)
     if names:
+        names, followed = _get_maps(names, table, session)
         runs = {*named_cells(space), *(cell.name for cell in cells), *(state.layout.name for state in maps)}
         variables = [
             name for name in names if name not in runs or name in table.groups() or name in table.workspaces
         ]
         _finish(
             [cell for cell in cells if cell.name in names],
-            [state for state in maps if state.layout.name in names],
+            [state for state in maps if state.layout.name in names or state in followed],
         )
         _fetch_variables(variables, "")
     elif cells or maps:
         _finish(cells, maps)
     else:
         print("No background cell or map is left to wait for.")
+
+
+def _get_maps(names: Sequence[str], table: LeftBehind, session: Session) -> tuple[list[str], list[MapState]]:
+    """Assign the values of maps that this kernel follows, or that are only on the disk.
+
+    Return the other names, and the followed maps, which may still be running.
+    """
+    space = running_shell().user_ns
+    others = []
+    followed = []
+    for name in names:
+        is_in_background = any(cell.name == name or cell.may_return(name) for cell in table.background())
+        if is_in_background or name in table.groups() or name in table.workspaces:
+            others.append(name)
+        elif (state := saved_maps.assign_followed(name, space)) is not None:
+            followed.append(state)
+            if state not in background_maps and not state.is_success:
+                print(f"{state.layout.name}: {state.summary()}", *state.details(), sep="\n")
+        elif _is_known_here(name, table) or not saved_maps.assign_saved(name, space, session):
+            others.append(name)
+    return others, followed
+
+
+def _is_known_here(name: str, table: LeftBehind) -> bool:
+    """Return whether a name belongs to work of this kernel, which is newer than any saved run."""
+    space = running_shell().user_ns
+    return (
+        name in named_cells(space)
+        or isinstance(space.get(name), ObjectRef | MapResults)
+        or bool(table.advice(name))
+        or any(state.layout.name == name for state in background_maps)
+        or any(name in variables for variables in variables_by_workspace().values())
+    )
 
 
 def _may_mean_earlier_kernel(names: Sequence[str], table: LeftBehind) -> bool:

@@ -7,6 +7,7 @@ consecutive groups of a table, are stored as one object. A worker takes its inpu
 
 from __future__ import annotations
 
+import functools
 import itertools
 import sys
 import time
@@ -21,6 +22,7 @@ from rustray._integrations import class_name
 from rustray._integrations.registry import integration
 from rustray._pickling.serialization import Packed, serialize
 from rustray._runtime.cache.fingerprints import Key
+from rustray._runtime.cache.pickled_inputs import InputPickler
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import INLINE_LIMIT
 from rustray._runtime.client.repeated_parts import Keep
@@ -28,14 +30,12 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.maps.failures import label
 from rustray._runtime.maps.plan import whole_groups
 from rustray._runtime.maps.random_numbers import Repeats
-from rustray._runtime.maps.records import Item, Point, Rows, are_plain, decode, encode
+from rustray._runtime.maps.records import KEPT_BYTES, Item, Point, Rows, are_plain, decode, encode
 
 MAX_CHUNK = 65_536
 CHUNK_BYTES = 4 << 20
 READ_S = 0.05
 """After this many seconds, the inputs that were read are sent. So a slow iterator holds nothing back."""
-KEPT_BYTES = 4096
-"""If an input from an iterator is larger, the results keep only its description, unless its element has failed."""
 
 
 def grid(**values: Iterable[object]) -> list[Point]:
@@ -131,7 +131,7 @@ class InputChunk(NamedTuple):
     Attributes
     ----------
     values
-        The inputs. shown: what the results have for them, which may be their keys or descriptions.
+        The inputs. shown: what the results have for them, which may be their keys, descriptions or pickles.
     items, labels
         `values` and `shown`, encoded. `labels` are only for a new kernel.
     keys
@@ -171,7 +171,7 @@ class Inputs:
     repeats
         Finds a random generator that is in several inputs.
     describe
-        If it is set, it gets each input that may change, before the next one is read.
+        If it is set, it gets each input that may change, before the next one is read. See `Fingerprint.key`.
     group
         The option `batch_size`. Each read but the last gives a multiple of it.
     """
@@ -201,7 +201,8 @@ class Inputs:
         self.count = 0
         self.group = 1
         self.repeats = Repeats()
-        self.describe: Callable[[object], Key] | None = None
+        self._pickler = InputPickler()
+        self.describe: Callable[..., Key] | None = None
         self.is_exhausted = self.total == 0
 
     def read(self, session: Session, count: int, name: str, keep: Keep | None) -> InputChunk:
@@ -268,27 +269,38 @@ class Inputs:
         size = 0
         is_plain = True
         deadline = time.monotonic() + READ_S
+        encode_input: Callable[[Any, str], object] = encode
+        # The items of a list are hashed later, if at all. Those of an iterator cannot wait, so they need cheap keys.
+        if self._iterator is not None:
+            encode_input = functools.partial(encode, dumps=self._pickler.dumps)
         for index, (shown, value) in enumerate(pairs, self.count):
             what = f"element {index} of {name}"
-            item = value if type(value) is ObjectRef else self.repeats.check(encode, value, what)
+            item = value if type(value) is ObjectRef else self.repeats.check(encode_input, value, what)
+            of_pickle = self._pickler.take_key()
             if self.describe is not None:
-                keys.append(self.describe(value))
+                keys.append(self.describe(value, of_pickle))
             if item is not value or type(value) is ObjectRef:
                 is_plain = False
             if type(item) is dict and self._iterator is not None and not self.has_keys:
                 shown = decode(item)
             elif type(item) is Item:
-                size += item.size
+                item_size = item.size
+                size += item_size
                 if self._iterator is not None and not self.has_keys:
-                    shown = label(value) if item.size > KEPT_BYTES else _kept(value, item)
+                    if item_size > KEPT_BYTES:
+                        shown = label(value)
+                    elif of_pickle is not None:  # a later edit of the user's code cannot change what it gives
+                        shown = item
+                    else:
+                        shown = _kept(value, item)
                     is_copied_string = type(value) is str and shown == value
                     if type(shown) is str and not is_copied_string:
                         unkept.append(index)
-                if item.size >= INLINE_LIMIT and session.info.get("on_gateway"):
+                if item_size >= INLINE_LIMIT and session.info.get("on_gateway"):
                     item.buffers = [
                         bytes(buffer) for buffer in item.buffers
                     ]  # the gateway may be disconnected later
-                elif item.size >= INLINE_LIMIT:
+                elif item_size >= INLINE_LIMIT:
                     item = session.writer.put_pickled(
                         Packed(item.pickle, [memoryview(buffer) for buffer in item.buffers], item.refs)
                     )
