@@ -121,6 +121,7 @@ add_chromium() {
 # Installs the servers for tests/launchers and tests/ssh.
 add_servers() {
     if ! command -v slurmctld >/dev/null; then add_packages slurmctld slurmd slurm-client; fi
+    if ! command -v bindfs >/dev/null; then add_packages bindfs; fi
     if ! command -v sshd >/dev/null; then add_packages openssh-server openssh-client; fi
     if ! command -v nft >/dev/null || ! command -v ip >/dev/null || ! command -v tcsh >/dev/null; then
         add_packages nftables iproute2 tcsh

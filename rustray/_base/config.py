@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from rustray._base.errors import OptionError
-from rustray._base.model.option_checks import suggestion
+from rustray._base.model.option_checks import suggestion, time_span
 
 T = TypeVar("T")
 
@@ -68,6 +68,13 @@ def _positive(value: object) -> float:
     if not 0 < number < math.inf:
         raise ValueError("a finite number above 0")
     return number
+
+
+def _time(value: object) -> float:
+    try:
+        return time_span("a time", value)
+    except OptionError:
+        raise ValueError("a number of seconds, or a time such as '30m' or '2h'") from None
 
 
 def _fraction(value: object) -> float:
@@ -212,6 +219,7 @@ _LAUNCHER_KEYS: dict[str, Callable[[object], object]] = {
     "arguments": _strings,
     "setup": _string,
     "python": _string,
+    "node_idle": _time,
 }
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -53,7 +54,7 @@ def test_jobs_become_nodes_and_end_with_the_cluster(cluster: Cluster, tmp_path: 
 
 def test_the_script_and_the_arguments_contain_no_token(cluster: Cluster, tmp_path: Path) -> None:
     script = rustray_command("scale", "--on", "slurm", "--show-script", "--", "--partition=all")
-    assert "#SBATCH --partition=all" in script
+    assert " --partition=all " in script
     token = Path(cluster.token_file).read_text().strip()
     assert token not in script
     assert jobs() == [] and not (tmp_path / ".rustray").exists()
@@ -75,6 +76,71 @@ def test_waiting_jobs_are_replaced_when_the_arguments_change(cluster: Cluster) -
     eventually(lambda: cpus() == 2)
     assert jobs() == ["RUNNING"]
     eventually(lambda: not cluster.launches)
+
+
+def test_the_options_of_a_launcher_win_over_the_variables_of_the_shell(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as shell:
+        shell.setenv("SBATCH_TIMELIMIT", "10")
+        for name in ("SBATCH_PARTITION", "SQUEUE_PARTITION", "SCANCEL_PARTITION"):
+            shell.setenv(name, "other")
+        cluster.scale(1, on="slurm", arguments=["--partition=all", "--time=4:00:00", "--hold"])
+    assert "held by you" in "".join(cluster.launches)
+    assert subprocess.check_output(["squeue", "--noheader", "--format=%P %l"]) == b"all 4:00:00\n"
+    cluster.stop()
+    eventually(lambda: not jobs())
+
+
+# A real second cluster needs a database. So these programs present the real Slurm as "two", beside an empty default.
+SECOND_CLUSTER = """#!/bin/bash
+echo {name} >>{calls}
+cluster=$SLURM_CLUSTERS
+unset SLURM_CLUSTERS
+for word; do
+    if [[ $word = --clusters=* ]]; then cluster=${{word#*=}}; else words+=("$word"); fi
+done
+[ "$cluster" = two ] || exit 0
+[ {name} = sbatch ] || exec {program} "${{words[@]}}"
+echo "$({program} "${{words[@]}}");two"
+"""
+
+
+@pytest.mark.parametrize("is_variable", [False, True])
+def test_a_job_on_a_second_cluster_is_followed_and_cancelled(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_variable: bool
+) -> None:
+    calls = tmp_path / "calls"
+    (tmp_path / "bin").mkdir()
+    for name in ("sbatch", "squeue", "scancel"):
+        wrapper = tmp_path / "bin" / name
+        wrapper.write_text(SECOND_CLUSTER.format(name=name, program=shutil.which(name), calls=calls))
+        wrapper.chmod(0o755)
+    arguments = ["--hold"]
+    with monkeypatch.context() as shell:
+        shell.setenv("PATH", str(tmp_path / "bin"), prepend=":")
+        if is_variable:
+            shell.setenv("SLURM_CLUSTERS", "two")
+        else:
+            arguments.append("--clusters=two")
+        cluster.scale(1, on="slurm", arguments=arguments)
+    eventually(lambda: calls.read_text().count("squeue") >= 2)
+    assert "held by you" in "".join(cluster.launches)
+    cluster.stop()
+    eventually(lambda: not jobs())
+    assert calls.read_text().count("sbatch") == 1
+
+
+def test_an_idle_node_is_released_after_the_time_of_its_launcher(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    (tmp_path / "rustray").mkdir()
+    (tmp_path / "rustray/config.toml").write_text('[launchers.slurm]\nnode_idle = "1s"\n')
+    cluster.scale(0, on="slurm", max_nodes=1)
+    rustray.init("work")
+    assert rustray.get(rustray.remote(lambda: 1).remote()) == 1
+    eventually(lambda: not jobs())
 
 
 def test_jobs_end_with_a_cluster_that_stops_at_once(cluster: Cluster, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from tests.launchers.conftest import require
 from tests.ssh.hosts import PIP_INSTALL, PYTHON, WHEELS, Hosts, LaptopNotebook
-from tests.support import eventually
+from tests.support import BINDFS, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
@@ -29,6 +29,9 @@ arguments = ["--partition=bigmem", "--cpus-per-task=1", "--mem=2G"]
 on = "slurm"
 arguments = ["--partition=gpu", "--gpus=1", "--mem=3G", "--time=2", "--signal=B:USR1@1"]
 """
+# Sites set such variables for their users.
+BASHRC = "export SBATCH_PARTITION=gpu SBATCH_TIMELIMIT=30 SQUEUE_PARTITION=all SCANCEL_PARTITION=all\n"
+DATA = "/home/ann/.rustray/data"
 FUNCTIONS = """
 import os, pathlib, time
 import rustray
@@ -42,6 +45,13 @@ def analyse(megabytes):
     while megabytes > int(os.environ["SLURM_MEM_PER_NODE"]):
         time.sleep(0.1)
     return job()
+
+def simulate(number):
+    with open(f"out-{number}.txt", "w") as file:
+        for step in range(5):
+            print(step, file=file, flush=True)
+            time.sleep(0.15 + number % 3 * 0.03)
+    return os.uname().nodename
 """
 SEARCH = """
 import joblib, rustray.util.joblib
@@ -69,9 +79,13 @@ trained = [int(checkpoint.read_text()), job()]
 
 @pytest.fixture
 def notebook(hosts: Hosts) -> Iterator[LaptopNotebook]:
-    require("slurmctld", "slurmd", "sbatch")
+    require("slurmctld", "slurmd", "sbatch", "bindfs")
     hosts.start_slurm()
     hosts.write(hosts.home("login") / ".config/rustray/config.toml", CONFIG)
+    hosts.write(hosts.home("login") / ".bashrc", BASHRC)
+    hosts("run", "login", f"umask 077; mkdir -p {DATA}")
+    for host in ("c1", "c2"):  # each gets its own locks
+        hosts("run", f"root@{host}", f"{BINDFS} {DATA} {DATA} >/dev/null 2>&1")
     added = [wheel for wheel in WHEELS.glob("scikit-learn/*.whl") if not (WHEELS / wheel.name).exists()]
     for wheel in added:
         hosts.publish(Path(shutil.copy(wheel, hosts.shared / "wheels")))
@@ -83,6 +97,9 @@ def notebook(hosts: Hosts) -> Iterator[LaptopNotebook]:
         yield notebook
     finally:
         notebook.close()
+        (hosts.home("login") / ".bashrc").unlink()
+        for host in ("c1", "c2"):
+            hosts("run", f"root@{host}", f"umount --lazy {DATA}")
         hosts("run", "laptop", f"/mnt/uv pip uninstall -q --python {PYTHON} {names}")
 
 
@@ -96,7 +113,7 @@ def test_each_piece_of_work_gets_the_job_that_it_needs(hosts: Hosts, notebook: L
 
     notebook.ok("%load_ext rustray")
     # The GPU jobs come first and have the most memory, so they could run everything.
-    notebook.ok("%rustray init ssh://login --on gpu --on cpu --on bigmem --max 2")
+    notebook.ok("%rustray init ssh://login --on gpu --on cpu --on bigmem --max 2 --node-idle 30m")
     notebook.ok(FUNCTIONS)
 
     notebook.ok("%%remote -w notes\nkept = job()")
@@ -107,6 +124,10 @@ def test_each_piece_of_work_gets_the_job_that_it_needs(hosts: Hosts, notebook: L
     assert value("[swept[10]]") == jobs("bigmem")
     assert value("swept") <= jobs("cpu,bigmem")
     assert not jobs("gpu")
+
+    notebook.ok("%%remote --map 'number in range(48)' -o machines\nsimulate(number)")
+    assert value("machines") == {"c1", "c2"}
+    assert [path.read_text() for path in notebook.folder.glob("out-*")] == ["0\n1\n2\n3\n4\n"] * 48
 
     notebook.ok("%%remote --num-gpus 1\nassert os.environ['CUDA_VISIBLE_DEVICES'] == '0'\nwith_gpu = job()")
     notebook.ok(SEARCH)

@@ -23,6 +23,8 @@ WAIT_S = 60.0
 """Timeout for conditions that usually become true at once. The machine may be busy."""
 NEVER_S = 1e6
 """Timeout for unit tests that never expires, also with the jumping clock. pytest ends a test that hangs."""
+BINDFS = "bindfs --multithreaded -o attr_timeout=0,entry_timeout=0,negative_timeout=0"
+"""Mounts a folder at a second place. The mount has its own locks, like a parallel file system on another machine."""
 
 ROOT = Path(__file__).resolve().parents[2]
 

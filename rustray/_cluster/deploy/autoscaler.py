@@ -22,7 +22,7 @@ from rustray._base.model.launches import (
 WAIT_S = 2.0
 """Tasks must wait for this time in seconds before nodes are started for them."""
 IDLE_S = 300.0
-"""A node without actors and without tasks of its own launcher is released after this time in seconds."""
+"""A node without actors and without tasks of its own launcher is released after this time in seconds, by default."""
 MIN_PAUSE_S = 10.0
 MAX_PAUSE_S = 300.0
 """Pauses in seconds after a node that failed to start. Each failure doubles the pause."""
@@ -68,7 +68,7 @@ class ScalingPlan(NamedTuple):
 
 
 class Autoscaler:
-    """Keeps the number of nodes between `minimum` and `maximum`. Both can be changed at any time.
+    """Keeps the number of nodes between `minimum` and `maximum`. They and `idle_s` can be changed at any time.
 
     Parameters
     ----------
@@ -83,6 +83,7 @@ class Autoscaler:
     ) -> None:
         self.minimum = minimum
         self.maximum = maximum
+        self.idle_s = IDLE_S
         self._joined: dict[str, bool] = {}  # whether each known node has joined the cluster
         self._draining: set[str] = set()
         self._idle_since: dict[str, float] = {}
@@ -114,7 +115,8 @@ class Autoscaler:
 
     def _measure(self, nodes: Sequence[LaunchedNode]) -> None:
         for node in nodes:
-            if node.id in self.outdated:
+            # A job has no resources until Slurm was asked about it.
+            if node.id in self.outdated or not node.resources:
                 continue
             self._machines = node.machines
             if node.leases is None:
@@ -198,7 +200,7 @@ class Autoscaler:
         newest_first = active[::-1]
         order = sorted(newest_first, key=lambda node: -1 if node.leases is None else node.leases)
         above = max(0, len(active) - self.maximum)
-        idle = [node.id for node in order[above:] if now - self._idle_since.get(node.id, now) >= IDLE_S]
+        idle = [node.id for node in order[above:] if now - self._idle_since.get(node.id, now) >= self.idle_s]
         return [node.id for node in order[:above]] + idle[: max(0, len(active) - above - self.minimum)]
 
 

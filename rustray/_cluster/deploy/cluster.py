@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError
 from rustray._base.model.launches import LABEL
+from rustray._base.model.option_checks import time_span
 from rustray._base.text import counted, launch_lines, short_duration
 from rustray._base.text.table import html_table
 from rustray._base.wire.messages.queries import ListLaunches
@@ -144,6 +145,7 @@ class Cluster:
         on: str = "",
         max_nodes: int | None = None,
         arguments: Sequence[str] = (),
+        node_idle: float | str | None = None,
     ) -> Cluster:
         """Change the number of nodes on this machine, or of the nodes that a launcher starts on other machines.
 
@@ -163,9 +165,12 @@ class Cluster:
             Where the nodes run: "slurm", "ssh:HOST,HOST", or a launcher in `config.toml`. The default is this
             machine.
         max_nodes
-            More nodes are started while tasks wait, up to this number. Idle nodes are released after 5 minutes.
+            More nodes are started while tasks wait, up to this number.
         arguments
             Options of sbatch or ssh, for example ["--partition=gpu"].
+        node_idle
+            Nodes above the minimum are released after this idle time: seconds, or a time such as "30m". 0 means
+            never. The default is `node_idle` of the launcher in `config.toml`, or 5 minutes.
 
         Raises
         ------
@@ -176,9 +181,12 @@ class Cluster:
         """
         check_counts(nodes=nodes)
         if on:
-            return self._launch(nodes, nodes if max_nodes is None else max_nodes, on, arguments)
-        if max_nodes is not None or arguments:
-            raise OptionError("max_nodes= and arguments= need a launcher. Give on=, for example on='slurm'.")
+            idle_s = None if node_idle is None else time_span("node_idle", node_idle)
+            return self._launch(nodes, nodes if max_nodes is None else max_nodes, on, arguments, idle_s)
+        if max_nodes is not None or arguments or node_idle is not None:
+            raise OptionError(
+                "max_nodes=, arguments= and node_idle= need a launcher. Give on=, for example on='slurm'."
+            )
         if nodes == 0 and not force and self.heads and self.nodes:
             raise OptionError(
                 f"Without a node on this machine, the cluster {self.name!r} would lose its objects and actors, and "
@@ -241,18 +249,20 @@ class Cluster:
                 "a named cluster: 'rustray start --head' or rustray.clusters.start()."
             )
 
-    def _launch(self, minimum: int, maximum: int, on: str, arguments: Sequence[str]) -> Cluster:
+    def _launch(
+        self, minimum: int, maximum: int, on: str, arguments: Sequence[str], idle_s: float | None
+    ) -> Cluster:
         from rustray._cluster.deploy import launcher_process
 
         check_counts(nodes=maximum)
         if minimum > maximum:
             raise OptionError(f"The minimum of {minimum} nodes is above the maximum of {maximum}.")
         self._check_heads()
-        launcher_process.scale(self.name, self._members(), on, minimum, maximum, arguments)
+        launcher_process.scale(self.name, self._members(), on, minimum, maximum, arguments, idle_s)
         return self
 
     def script(self, on: str, arguments: Sequence[str] = ()) -> str:
-        """Return the job script that `scale` would use with these arguments."""
+        """Return the command and the job script that `scale` would use with these arguments."""
         from rustray._cluster.deploy import launcher_process
 
         self._check_heads()

@@ -23,7 +23,8 @@ from rustray._base.system import batch_jobs
 from rustray._base.wire.messages.queries import ListNodes
 from rustray._cluster.deploy import certificates, discovery, processes, registry
 from rustray._cluster.deploy.connection import reach
-from rustray._cluster.deploy.launchers import SRUN, ClusterAccess, LaunchTarget
+from rustray._cluster.deploy.launchers import ClusterAccess, LaunchTarget
+from rustray._cluster.deploy.slurm import SRUN
 
 JOIN_TIMEOUT_S = 180.0  # many machines may load Python from one shared disk
 POLL_S = 0.5

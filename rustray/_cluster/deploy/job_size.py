@@ -1,8 +1,9 @@
-"""Reads the size of a Slurm job from the options of sbatch."""
+"""Reads the size and the cluster of a Slurm job from the options of sbatch."""
 
 from __future__ import annotations
 
 import argparse
+import os
 import re
 from collections.abc import Sequence
 
@@ -24,6 +25,7 @@ _OPTIONS = (
     ("--mem-per-cpu",),
     ("--mem-per-gpu",),
     ("--exclusive",),
+    ("--clusters", "--cluster", "-M"),
 )
 _UNITS = {"K": 1 << 10, "": 1 << 20, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 
@@ -33,11 +35,7 @@ def requested_size(arguments: Sequence[str]) -> dict[str, float]:
 
     In this module, 0 stands for an unknown amount.
     """
-    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    for names in _OPTIONS:
-        parser.add_argument(*names, nargs="?", const="yes", default="")
-    options, _others = parser.parse_known_args(arguments)
-
+    options = _read(arguments)
     tasks = _tasks_per_machine(options)
     gpus = _gpus_per_machine(options, tasks)
     cpus = _count(options.cpus_per_task) * tasks or _count(options.cpus_per_gpu) * gpus
@@ -46,6 +44,20 @@ def requested_size(arguments: Sequence[str]) -> dict[str, float]:
     memory = _bytes(options.mem) or _bytes(options.mem_per_cpu) * cpus or _bytes(options.mem_per_gpu) * gpus
     size = {CPU: cpus, GPU: gpus, MEMORY: offered_memory(memory)}
     return {name: float(amount) for name, amount in size.items() if amount}
+
+
+def requested_clusters(arguments: Sequence[str]) -> str:
+    """Return the Slurm clusters to which `sbatch` would submit such a job, or "" for the default cluster."""
+    from_variables = os.environ.get("SLURM_CLUSTERS") or os.environ.get("SBATCH_CLUSTERS", "")
+    return str(_read(arguments).clusters or from_variables)
+
+
+def _read(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    for names in _OPTIONS:
+        parser.add_argument(*names, nargs="?", const="yes", default="")
+    options, _others = parser.parse_known_args(arguments)
+    return options
 
 
 def _tasks_per_machine(options: argparse.Namespace) -> int:

@@ -3,7 +3,7 @@
 `scale` starts the first nodes, so that the user sees errors at once. Then a background process continues. It replaces
 nodes that have ended, and adds and releases nodes between the minimum and the maximum. When the cluster has stopped,
 it stops these nodes. After each step, it reports the nodes to the head, which explains why tasks wait.
-Its log and the files `settings.json` and `state.json` are in `launch-ID` of the runtime folder.
+Its log and the files `settings.json`, `state.json` and `jobs.json` are in `launch-ID` of the runtime folder.
 
 A *place* is where a launcher starts nodes: a value of `on`, such as "slurm".
 """
@@ -16,6 +16,7 @@ import gc
 import hashlib
 import json
 import logging
+import math
 import os
 import shlex
 import shutil
@@ -48,11 +49,12 @@ from rustray._base.wire.security import (
 from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.autoscaler import Autoscaler, Share, share
 from rustray._cluster.deploy.connection import Contact, reach
-from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, Slurm, Ssh
+from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, Ssh
 from rustray._cluster.deploy.registry import Process
+from rustray._cluster.deploy.slurm import Slurm
 
 T = TypeVar("T")
-_Joined = Callable[[str], Mapping[str, NodeRow]]
+_Joined = Callable[[Launcher], Mapping[str, NodeRow]]
 
 log = logging.getLogger(__name__)
 
@@ -64,20 +66,31 @@ LOG = "launcher.log"
 
 
 class _Wanted(NamedTuple):
-    """What the user has requested for a place. `settings.json` has one for each place."""
+    """What the user has requested for a place. `settings.json` has one for each place.
+
+    `node_idle` is described at `LaunchTarget`. None stands for the value in the configuration.
+    """
 
     minimum: int
     maximum: int
     arguments: list[str]
+    node_idle: float | None = None
 
 
 def scale(
-    name: str, group: Sequence[Process], on: str, minimum: int, maximum: int, arguments: Sequence[str]
+    name: str,
+    group: Sequence[Process],
+    on: str,
+    minimum: int,
+    maximum: int,
+    arguments: Sequence[str],
+    node_idle: float | None = None,
 ) -> None:
     """Keep between `minimum` and `maximum` nodes in a place. Returns when the first nodes are requested.
 
     Without `arguments`, the arguments of the previous call for this place are used. With other arguments, nodes that
-    have not joined the cluster are replaced. They may be waiting only because of a wrong argument.
+    have not joined the cluster are replaced. They may be waiting only because of a wrong argument. Without `node_idle`,
+    its previous value stays.
 
     Raises OptionError for wrong arguments, and ClusterStartError if a node cannot be started.
     """
@@ -104,7 +117,7 @@ def scale(
         if is_first or (on not in settings and launcher.hosts):
             on_failure.callback(_attempt, launcher.close)
         os.makedirs(folder, mode=0o700, exist_ok=True)
-        nodes = launcher.nodes(_joined(contact, launcher.kind))
+        nodes = launcher.nodes(_joined(contact, launcher))
         present = [node.id for node in nodes]
         outdated = [node for node in nodes if node.leases is None and arguments != previous]
         missing = minimum - len(nodes) + len(outdated)
@@ -114,12 +127,14 @@ def scale(
             elif maximum and arguments != previous:
                 launcher.check()
             launcher.stop(outdated, drain=False)
-            nodes = launcher.nodes(_joined(contact, launcher.kind))
+            nodes = launcher.nodes(_joined(contact, launcher))
         except BaseException:
-            started = launcher.nodes(_joined(contact, launcher.kind))
+            started = launcher.nodes(_joined(contact, launcher))
             launcher.stop([node for node in started if node.id not in present], drain=False)
             raise
-        settings[on] = _Wanted(minimum, maximum, arguments)
+        if node_idle is None and on in settings:
+            node_idle = settings[on].node_idle
+        settings[on] = _Wanted(minimum, maximum, arguments, node_idle)
         _write(folder, "settings.json", settings)
         _start_process(name, folder, group)
         on_failure.pop_all()
@@ -149,8 +164,10 @@ def create(name: str, group: Sequence[Process], on: str, arguments: Sequence[str
     head = next(process for process in group if process.role == "head")
     _check_reachable(name, head, target)
     cluster_id = _id(name, group)
-    kind = Slurm if target.on == "slurm" else Ssh
-    return kind(target, ClusterAccess(cluster_id, head.heads, _secrets(cluster_id), bool(head.tls_folder)))
+    access = ClusterAccess(cluster_id, head.heads, _secrets(cluster_id), bool(head.tls_folder))
+    if target.on == "slurm":
+        return Slurm(target, access, os.path.join(_folder(cluster_id), "jobs.json"))
+    return Ssh(target, access)
 
 
 def _secrets(cluster_id: str) -> str:
@@ -197,12 +214,12 @@ def _check_reachable(name: str, head: Process, target: LaunchTarget) -> None:
         )
 
 
-def _joined(contact: Contact, kind: str) -> dict[str, NodeRow]:
-    """Return the rows of the query "nodes" for the nodes that this kind of launcher has started, by their id."""
+def _joined(contact: Contact, launcher: Launcher) -> dict[str, NodeRow]:
+    """Return the rows of the query "nodes" for the nodes that this launcher may have started, by their id."""
     joined: dict[str, NodeRow] = {}
     for row in contact.query(ListNodes()):
         prefix, _dash, node_id = row["labels"].get(LABEL, "").partition("-")
-        if prefix == kind:
+        if prefix == launcher.kind and launcher.labels.items() <= row["labels"].items():
             # The machines of one Slurm job have the same id. The job is idle only if all of them are.
             if node_id in joined:
                 row["leases"] += joined[node_id]["leases"]
@@ -316,7 +333,7 @@ class LauncherProcess:
                 try:
                     with _locked(self._name):
                         if not self._step():
-                            shutil.rmtree(self._folder, ignore_errors=True)
+                            self._clean_up()
                             break
                 except RustRayError as error:
                     log.warning("%s", error)
@@ -325,11 +342,14 @@ class LauncherProcess:
         else:
             log.info("the cluster has stopped")
             self._stop_nodes()
-            shutil.rmtree(self._folder, ignore_errors=True)
+            self._clean_up()
         if self._contact is not None:
             self._contact.close()
+
+    def _clean_up(self) -> None:
         for place in self._places.values():
             _attempt(place.launcher.close)
+        shutil.rmtree(self._folder, ignore_errors=True)
         _remove_secrets(_id(self._name, self._group))
 
     def _stop_nodes(self) -> None:
@@ -410,11 +430,13 @@ class _ScaledPlace:
                 self.autoscaler.outdated = {node.id for node in self.nodes}
         self.autoscaler.minimum = settings.minimum
         self.autoscaler.maximum = settings.maximum
+        node_idle = self.launcher.node_idle if settings.node_idle is None else settings.node_idle
+        self.autoscaler.idle_s = node_idle or math.inf
 
     def list_nodes(self, joined: _Joined) -> bool:
         """Update `nodes`. Return False if that has failed."""
         try:
-            self.nodes = self.launcher.nodes(joined(self.launcher.kind))
+            self.nodes = self.launcher.nodes(joined(self.launcher))
         except RustRayError as error:
             self._report(str(error))
             self.autoscaler.on_failure(time.monotonic())
@@ -435,7 +457,7 @@ class _ScaledPlace:
                 try:
                     self.launcher.start(changes.start, [node.id for node in self.nodes])
                 finally:  # the cluster may stop before the next step
-                    self.nodes = self.launcher.nodes(joined(self.launcher.kind))
+                    self.nodes = self.launcher.nodes(joined(self.launcher))
             if changes.drain:
                 log.info("draining %s", changes.drain)
                 self.launcher.stop([node for node in self.nodes if node.id in changes.drain], drain=True)

@@ -1,4 +1,4 @@
-"""Launchers start nodes of a cluster on other machines. This module has the launchers for Slurm and SSH.
+"""Launchers start nodes of a cluster on other machines. This module has their base class, and the launcher for SSH.
 
 Each node needs the token and the certificates of its cluster. These secrets are in the folder ~/.rustray/ID with mode
 0700. The machines of a Slurm cluster share the home folder, so they can read the secrets there. Over SSH, the secrets
@@ -8,7 +8,6 @@ are sent through standard input. So they are never in a job script, an argument 
 from __future__ import annotations
 
 import contextlib
-import glob
 import io
 import os
 import re
@@ -21,24 +20,21 @@ import tempfile
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
 
 from rustray._base import config
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.launches import LABEL, LaunchedNode
-from rustray._base.model.option_checks import unknown_name
+from rustray._base.model.option_checks import time_span, unknown_name
 from rustray._base.model.rows import NodeRow
-from rustray._base.system.batch_jobs import TIMES_VARIABLE
 from rustray._base.wire.security import (
     TOKEN_VARIABLE,
     is_loopback,
     join_address,
     reachable_host,
-    split_address,
 )
-from rustray._cluster.deploy.job_size import requested_size
+from rustray._cluster.deploy.autoscaler import IDLE_S
 
 T = TypeVar("T")
 
@@ -46,23 +42,6 @@ PYTHON_VARIABLE = "RUSTRAY_PYTHON"
 """Replaces the path of this interpreter. `ssh.bootstrap` sets it to a script that also finds RustRay's files."""
 COMMAND_TIMEOUT_S = 20.0
 SSH_TIMEOUT_S = 60.0  # includes the start of the node
-DRAIN_SIGNAL_S = 90
-"""A Slurm job drains its node this many seconds before its time limit."""
-SRUN = (
-    "srun --nodes=$SLURM_JOB_NUM_NODES --ntasks=$SLURM_JOB_NUM_NODES --ntasks-per-node=1 --whole --overlap "
-    "--cpu-bind=none --kill-on-bad-exit=0 --wait=0 --mpi=none --export=ALL"
-)
-"""A shell command that runs its arguments once on each machine of a job, with all of the job's CPUs there. Other steps
-of the job can run at the same time, and the end of one node does not end the others."""
-_ON_EACH_MACHINE = f"""\
-# srun would pass USR1 to all processes, and kill the workers. So the signal is sent as a line of input.
-coproc {SRUN} \\
-    sh -c 'exec 3<&0; (read line <&3 && kill -USR1 $$) >/dev/null 2>&1 & exec "$@"' sh "$@" >&2
-step=$!
-trap 'echo >&"${{COPROC[1]}}"' USR1
-while kill -0 $step 2>/dev/null; do wait $step; done
-"""
-"""The end of the script of a job with several machines. "$@" is the command of a node."""
 
 
 @dataclass(frozen=True)
@@ -100,6 +79,8 @@ class LaunchTarget:
         Shell commands that run before the node starts, such as ``module load python``.
     python
         The Python interpreter on the other machines; "" for the path of this interpreter.
+    node_idle
+        The seconds after which an idle node is released; 0 for never.
     """
 
     on: str
@@ -107,6 +88,7 @@ class LaunchTarget:
     arguments: Sequence[str] = ()
     setup: str = ""
     python: str = ""
+    node_idle: float = IDLE_S
 
     @classmethod
     def read(cls, on: str, arguments: Sequence[str] = ()) -> LaunchTarget:
@@ -116,14 +98,15 @@ class LaunchTarget:
         target = cls(**{"on": on, **section, "name": label(on)})
         if target.on != "slurm" and not target.on.startswith("ssh:"):
             raise unknown_name("launcher", on, ("slurm", "ssh:HOST,...", *settings))
-        return replace(target, arguments=(*target.arguments, *arguments))
+        node_idle = time_span("node_idle", target.node_idle)
+        return replace(target, arguments=(*target.arguments, *arguments), node_idle=node_idle)
 
     def own_host(self) -> str:
         """Return the address of this machine in the network of these nodes. A login node has a second, outer one."""
         hosts = self.on.removeprefix("ssh:").split(",") if self.on.startswith("ssh:") else []
         if self.on == "slurm":
             with contextlib.suppress(ClusterStartError):
-                hosts = run(["sinfo", "--noheader", "--Node", "--format=%o"]).split()
+                hosts = run(["sinfo", "--noheader", "--Node", "--format=%o"], keep=["SLURM_CLUSTERS"]).split()
         for host in hosts[:3]:
             with contextlib.suppress(OSError):
                 address = socket.gethostbyname(host.rpartition("@")[2])
@@ -143,10 +126,16 @@ class Launcher:
     kind = ""
     hosts: Set[str] = frozenset()
     """The hosts of a launcher that starts one node on each host, as ids of nodes. Other launchers cannot use them."""
+    labels: Mapping[str, str] = {}
+    """Labels that tell its nodes from the nodes of other launchers of the same kind."""
 
     def __init__(self, target: LaunchTarget, membership: ClusterAccess) -> None:
         self._target = target
         self._membership = membership
+
+    @property
+    def node_idle(self) -> float:
+        return self._target.node_idle
 
     @property
     def _python(self) -> str:
@@ -179,7 +168,7 @@ class Launcher:
         raise NotImplementedError
 
     def close(self) -> None:
-        """Remove the secrets that `start` has copied to other places. Raises ClusterStartError."""
+        """Remove what `start` has left in other places, such as secrets. Raises ClusterStartError."""
 
     def explain_failure(self) -> list[str]:
         """Return sentences on why nodes have ended before they joined the cluster."""
@@ -190,17 +179,20 @@ def joined_node(node_id: str, row: NodeRow) -> LaunchedNode:
     return LaunchedNode(node_id, row["resources"], row["leases"], pid=row["pid"], draining=row["draining"])
 
 
-def run(command: Sequence[str], timeout: float = COMMAND_TIMEOUT_S, data: bytes = b"") -> str:
+def run(
+    command: Sequence[str], timeout: float = COMMAND_TIMEOUT_S, data: bytes = b"", keep: Collection[str] = ()
+) -> str:
     """Run a program and return its output. Raises ClusterStartError if it fails or does not end in time.
 
     A Slurm job inherits the environment of `sbatch`. So the program gets no variables that describe the job of this
-    process, for example its memory and its GPUs.
+    process, for example its memory and its GPUs. It also gets no filters such as SQUEUE_PARTITION, which would hide
+    jobs. `keep` names exceptions.
     """
     environment = {
         name: value
         for name, value in os.environ.items()
         if name not in (TOKEN_VARIABLE, "CUDA_VISIBLE_DEVICES")
-        and (name == "SLURM_CONF" or not name.startswith("SLURM_"))
+        and (name in ("SLURM_CONF", *keep) or not name.startswith(("SLURM_", "SQUEUE_", "SCANCEL_")))
     }
     # Use files instead of pipes, because a background process of the program could keep a pipe open.
     with (
@@ -230,134 +222,6 @@ def run(command: Sequence[str], timeout: float = COMMAND_TIMEOUT_S, data: bytes 
             )
             raise ClusterStartError(f"{command[0]} failed: {problem}")
         return text
-
-
-# -- Slurm -------------------------------------------------------------------------------------------------
-
-REASONS = {
-    "Resources": "waiting for free machines",
-    "Priority": "waiting behind jobs with a higher priority",
-    "Dependency": "waiting for another job",
-    "BeginTime": "its start time is in the future",
-    "JobHeldUser": "held by you. Release it with: scontrol release",
-    "JobHeldAdmin": "held by an administrator",
-    "PartitionTimeLimit": "its time limit is longer than the partition allows",
-    "PartitionNodeLimit": "it needs more machines than the partition allows",
-    "PartitionConfig": "the partition cannot run it",
-    "PartitionDown": "the partition is down",
-    "PartitionInactive": "the partition is not active",
-    "ReqNodeNotAvail": "the requested machines are not available",
-    "Licenses": "waiting for licenses",
-    "Reservation": "waiting for its reservation",
-    "InvalidAccount": "the account is not valid",
-    "InvalidQOS": "the QOS is not valid",
-}
-"""What the reasons in `squeue` mean."""
-
-
-def reason_text(reason: str) -> str:
-    """Return why a Slurm job is pending, in words and as `squeue` prints it. "" if it was only just submitted."""
-    name = reason.partition(",")[0].strip("() ")
-    if name in REASONS:
-        return f"{REASONS[name]} ({name})"
-    if "Limit" in name or name.startswith(("Assoc", "QOS")):
-        return f"you have reached a limit of your account or partition ({name})"
-    return "" if name == "None" else reason
-
-
-def _last_line(path: str) -> str:
-    """Return the last line of a log, or "" if there is none."""
-    try:
-        with open(path, "rb") as file:
-            file.seek(max(0, os.path.getsize(path) - 1000))
-            return file.read().decode(errors="replace").strip().rpartition("\n")[2]
-    except OSError:
-        return ""
-
-
-class Slurm(Launcher):
-    """Submits jobs. Each job runs a node on each of its machines."""
-
-    kind = "slurm"
-
-    @property
-    def _name(self) -> str:
-        return f"rustray-{self._membership.id}-{self._target.name}"
-
-    def script(self) -> str:
-        options = [
-            f"--job-name={self._name}",
-            f"--signal=B:USR1@{DRAIN_SIGNAL_S}",
-            f"--output={self._membership.folder}/slurm-%j.log",
-            *self._target.arguments,
-        ]
-        start = self._membership.command(
-            self._python, shlex.quote(self._membership.folder), "slurm-$SLURM_JOB_ID"
-        )
-        lines = ["#!/bin/bash", *(f"#SBATCH {shlex.quote(option)}" for option in options)]
-        lines += [
-            f"# Slurm sends USR1 {DRAIN_SIGNAL_S} s before the time limit. Then the node finishes its tasks."
-        ]
-        lines += [
-            *filter(None, [self._target.setup]),
-            f"export {TIMES_VARIABLE}=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs=$SLURM_JOB_ID --format='%S %e')",
-            f"set -- {start} --block",
-            '[ "$SLURM_JOB_NUM_NODES" -gt 1 ] || exec "$@"',
-            _ON_EACH_MACHINE,
-        ]
-        return "\n".join(lines)
-
-    def requested_size(self) -> dict[str, float]:
-        return requested_size(self._target.arguments)
-
-    def check(self) -> None:
-        run(["sbatch", "--test-only"], data=self.script().encode())
-
-    def start(self, count: int, present: Collection[str]) -> None:
-        for _ in range(count):
-            run(["sbatch"], data=self.script().encode())
-
-    def nodes(self, joined: Mapping[str, NodeRow]) -> list[LaunchedNode]:
-        states = "--states=PENDING,CONFIGURING,RUNNING"
-        command = ["squeue", "--noheader", f"--user={os.getuid()}", f"--name={self._name}", states]
-        nodes = []
-        for line in run([*command, "--format=%i|%T|%C|%D|%S|%r"]).splitlines():
-            job, state, cpus, count, start, reason = line.strip().split("|", 5)
-            machines = int(count.partition("-")[0])  # a pending job may have a range, such as "2-4"
-            node = LaunchedNode(job, {"CPU": float(int(cpus) // machines)})
-            if job in joined:
-                node = joined_node(job, joined[job])
-            elif state == "PENDING":
-                expected = datetime.fromisoformat(start).timestamp() if start[:1].isdigit() else 0.0
-                node = node._replace(state="pending", reason=reason_text(reason), start=expected)
-            else:
-                node = node._replace(reason=_last_line(self._logs.replace("*", job)))
-            nodes.append(node._replace(machines=machines))
-        return sorted(nodes, key=lambda node: int(node.id))
-
-    def explain_failure(self) -> list[str]:
-        line = _last_line(max(glob.glob(self._logs), key=os.path.getmtime, default=""))
-        texts = [f"The last job printed: {line.rstrip('.')}"] if line else []
-        host = self._target.own_host()
-        heads = self._membership.heads
-        if any(head in line for head in heads) and host not in (split_address(head)[0] for head in heads):
-            texts.append(
-                f"This machine has the address {host} in the network of the jobs. Start the head with --host {host}"
-            )
-        return [*texts, f"See {self._logs}"]
-
-    @property
-    def _logs(self) -> str:
-        """The pattern of the files with the output of the jobs."""
-        return f"{self._membership.folder}/slurm-*.log"
-
-    def stop(self, nodes: Sequence[LaunchedNode], drain: bool) -> None:
-        draining = [node.id for node in nodes if drain and node.leases is not None]
-        others = [node.id for node in nodes if node.id not in draining]
-        if draining:
-            run(["scancel", "--batch", "--signal=USR1", *draining])
-        if others:
-            run(["scancel", *others])
 
 
 # -- SSH ---------------------------------------------------------------------------------------------------

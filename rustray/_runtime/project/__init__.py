@@ -12,4 +12,5 @@ for it.
 2. A worker sends written files to the file server before its result. The notice `FilesWritten` informs the submitters.
 3. The program replaces or deletes a file only if the task has started from exactly this content.
 4. Nothing is sent until a worker needs a copy. A worker uses a folder itself if it can prove that it is shared.
+5. A copy never gets back a version that was written in it. Its own file is at least as new, and may still be open.
 """

@@ -1,4 +1,4 @@
-"""The copy of a project on a node. All workers of the machine share it, and take turns with a lock.
+"""The copy of a project on a node. All workers that see its folder share it, and take turns with a lock.
 
 The file /home/ann/x.csv of the program is `files/home/ann/x.csv` in the copy, so relative paths keep their meaning.
 A file that was not sent is a broken link. So `glob` lists it and `open` fails, instead of a result without this file.
@@ -19,7 +19,7 @@ from importlib.util import cache_from_source
 from pathlib import Path
 
 from rustray._base.runtime_env.listing import is_never_synced
-from rustray._base.system.files import file_lock
+from rustray._base.system.shared_lock import SharedLock
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import files
 from rustray._runtime.project.file_server import Contents, FileServerClient, ProjectFileServer, Version
@@ -30,15 +30,18 @@ MAX_WRITTEN_BYTES = 100 << 20
 """A larger file that a task has written stays on its node."""
 UNUSED_S = 7 * 24 * 3600
 """Seconds after which an unused copy is removed, except the files that exist only there."""
+_UNCHECKED: Stamp = (-1, 0, 0, 0)
+"""A stamp that no file has. The next scan then compares the content."""
 
 
 @dataclass
 class _Record:
-    """What the file server knows about the copy. A stamp is None if the path has no file."""
+    """What the file server knows about the copy. A stamp is None if the path has no file. `id` is for `File.copy`."""
 
     version: Version = field(default_factory=Version)
     files: dict[str, tuple[File, Stamp | None]] = field(default_factory=dict)
     written: int = 0
+    id: str = ""
 
 
 class Copy:
@@ -48,6 +51,7 @@ class Copy:
         self._folder = Path(files.projects_folder(), name)
         self.top = str(self._folder / "files")
         self._server = server
+        self._lock = SharedLock(self._folder / "lock")
         self.record = _Record()
         self._changed: set[str] | None = None
         """The paths on this machine that may differ from the record. None means all."""
@@ -56,13 +60,20 @@ class Copy:
     def _locked(self) -> Iterator[None]:
         for folder in (self._folder.parent, self._folder, self.top, self._folder / "unsent"):
             os.makedirs(folder, 0o700, exist_ok=True)
-        with file_lock(self._folder / "lock"):
+        with self._lock:
             with contextlib.suppress(FileNotFoundError):
                 self.record = pickle.loads((self._folder / "record").read_bytes())
+            if not self.record.id:
+                self.record.id = os.urandom(8).hex()
+                self._save_record()  # before the file server sees the id
             try:
                 yield
             finally:
-                files.write(str(self._folder / "record"), File(""), pickle.dumps(self.record))
+                self._save_record()
+
+    def _save_record(self) -> None:
+        self._lock.confirm()
+        files.write(str(self._folder / "record"), File(""), pickle.dumps(self.record))
 
     def send(self, watch: FolderWatch) -> None:
         """Send the changes of tasks to the file server."""
@@ -93,7 +104,7 @@ class Copy:
             notes = []
             while True:
                 changed = {path: file for path, file in changed.items() if not same(file, self.file(path))}
-                notes += self._apply(changed)
+                notes += self._apply(self._without_own(changed))
                 record.version = version
                 if not changed:
                     return notes
@@ -103,7 +114,20 @@ class Copy:
     def file(self, path: str) -> File | None:
         return self.record.files.get(path, (None, None))[0]
 
+    def _without_own(self, changed: dict[str, File | None]) -> dict[str, File | None]:
+        """Return the versions from elsewhere. The others are only recorded: see rule 5 of this package."""
+        others = {}
+        for path, file in changed.items():
+            if file is not None and file.copy == self.record.id:
+                self.record.files[path] = file, _UNCHECKED
+                self._changed = None
+            else:
+                others[path] = file
+        return others
+
     def _apply(self, changed: dict[str, File | None]) -> list[str]:
+        if changed:
+            self._lock.confirm()
         notes = []
         wanted = dict[str, list[tuple[str, File]]]()
         changed = {  # a task may have created a link to another folder
@@ -203,7 +227,8 @@ class Copy:
             if old is not None and same(file, old):
                 known[path] = old, stamp
                 continue
-            writes.append((Written(path, file._replace(is_written=True), (old,), host), stamp))
+            file = file._replace(is_written=True, copy=self.record.id)
+            writes.append((Written(path, file, (old,), host), stamp))
             contents |= {file.digest: content} if file.digest else {}
             if (size := size + len(content)) > BATCH_BYTES:
                 self._report(writes, contents)
@@ -236,6 +261,7 @@ class Copy:
         return {str(parent).rstrip("/") for path in folders for parent in Path("/", path, "-").parents}
 
     def _report(self, writes: list[tuple[Written, Stamp | None]], contents: Contents) -> None:
+        self._lock.confirm()  # otherwise another machine may have sent later states
         self.record.written = self._server.call(
             ProjectFileServer.add_written, [write for write, _ in writes], contents
         )
@@ -269,7 +295,7 @@ class Copy:
         for folder in self._folder.parent.glob("*"):
             with contextlib.suppress(OSError):  # its file server is running, or another worker is faster
                 if time.time() - folder.stat().st_mtime > UNUSED_S:
-                    with file_lock(folder / "keeper.lock", timeout=0):
+                    with SharedLock(folder / "keeper.lock", timeout=0):
                         Copy(folder.name, self._server)._clear()
 
     def _clear(self) -> None:

@@ -20,12 +20,21 @@ from rustray._base.errors import ActorError, SessionError
 from rustray._base.model.ids import FILE_SERVER_PREFIX
 from rustray._base.model.options import ActorOptions
 from rustray._base.model.strategies import NodeAffinitySchedulingStrategy
-from rustray._base.system.files import take_lock, write_private
+from rustray._base.system.files import write_private
+from rustray._base.system.shared_lock import SharedLock
 from rustray._base.wire.messages.queries import ListJobs
 from rustray._pickling.serialization import serialize_code
 from rustray._runtime.api.actors import ActorClass, ActorHandle, create_actor
 from rustray._runtime.client.session import Session, current
-from rustray._runtime.project.files import BATCH_BYTES, FOLDER, File, Written, projects_folder, same
+from rustray._runtime.project.files import (
+    BATCH_BYTES,
+    FOLDER,
+    File,
+    Written,
+    is_from_same_copy,
+    projects_folder,
+    same,
+)
 from rustray.actor import exit_actor
 
 P = ParamSpec("P")
@@ -92,14 +101,15 @@ class ProjectFileServer:
         for slot in itertools.count():  # another cluster may have a file server for this project
             self._folder = Path(projects_folder(), f"{project}-{slot}")
             self._folder.mkdir(0o700, exist_ok=True)
+            self._claim = SharedLock(self._folder / "keeper.lock", timeout=0)
             try:
-                self._claim = os.fdopen(take_lock(self._folder / "keeper.lock", timeout=0))
+                self._claim.acquire()
             except TimeoutError:
                 continue
             if (index := _take_index(self._folder)) is not None:
                 self._index = index
                 break
-            self._claim.close()
+            self._claim.release()
         self._contents = self._folder / "contents"
         self._contents.mkdir(exist_ok=True)
         self._remove_unused(os.listdir(self._contents))
@@ -171,6 +181,9 @@ class ProjectFileServer:
                 earlier = last.get(written.path)
                 if same(present, written.file):
                     continue
+                if is_from_same_copy(present, written.file) and not same(present, written.before[0]):
+                    # The copy has no record of this earlier state, for example because a worker was killed.
+                    written = written._replace(before=(present, *written.before))
                 # After a conflict, the copy of the writer gets the present file back. The program keeps both.
                 self._set(written.path, written.file if same(present, written.before[0]) else present)
                 if earlier is not None and same(earlier.file, written.before[0]):
@@ -234,6 +247,7 @@ class ProjectFileServer:
     def __ray_shutdown__(self) -> None:
         self._lock.acquire()  # no later call changes the index
         write_private(str(self._folder / "index"), pickle.dumps(self._index))
+        self._claim.release()
 
 
 class FileServerClient:

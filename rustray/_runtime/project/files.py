@@ -24,13 +24,17 @@ Stamp = tuple[int, int, int, int]
 
 
 class File(NamedTuple):
-    """A version of a file. Without a `digest`, its content is not synced, and `note` has the reason."""
+    """A version of a file. Without a `digest`, its content is not synced, and `note` has the reason.
+
+    `is_written`: the file server has got it from a task. `copy`: the id of the copy in which a task has written it.
+    """
 
     digest: str
     size: int = 0
     is_executable: bool = False
     note: str = ""
-    is_written: bool = False  # by a task
+    is_written: bool = False
+    copy: str = ""
 
 
 class Written(NamedTuple):
@@ -44,7 +48,14 @@ class Written(NamedTuple):
 
 def same(file: File | None, other: File | None) -> bool:
     """Return whether two versions are equal, regardless of their authors."""
-    return file is other or (file is not None and other is not None and file[:-1] == other[:-1])
+    if file is None or other is None:
+        return file is other
+    return file[:4] == other[:4]
+
+
+def is_from_same_copy(file: File | None, other: File | None) -> bool:
+    """Return whether tasks have written both versions in one copy. Then they are states of the same file."""
+    return file is not None and other is not None and file.copy == other.copy != ""
 
 
 def stamp_of(status: os.stat_result) -> Stamp:

@@ -66,6 +66,7 @@ class ProgramFiles:
         self._version = Version()
         self._kept = dict[str, File]()
         self._read: dict[str, tuple[Stamp | None, File]] = {}
+        self._of_lost_server = dict[str, File]()  # what `_kept` was, until a new file server has all files
         self._said: set[str] = set()
         self._has_sent = False
         self._link.program = self
@@ -210,6 +211,7 @@ class ProgramFiles:
             try:
                 while not self._send(self._collect()):
                     pass
+                self._of_lost_server = {}
             except Exception as error:  # waiting workers ask again
                 if self._session.ended is None:
                     self._say(
@@ -230,7 +232,10 @@ class ProgramFiles:
             reply = self._server.call(
                 ProjectFileServer.collect, self._session.info["job"], writes, self._version
             )
-            kept = (self._kept if reply.version.id == self._version.id else {}) | reply.changed
+            if reply.version.id != self._version.id:
+                self._of_lost_server |= self._kept
+                self._kept = {}
+            kept = self._kept | reply.changed
             self._version = reply.version
             self._kept = {path: file for path, file in kept.items() if file}
             for written in (writes := reply.writes):
@@ -280,7 +285,7 @@ class ProgramFiles:
                 except OSError as error:
                     file = File("", note=f"was not sent: {error.strerror}")
             if not same(file, kept):
-                changed[path] = file
+                changed[path] = self._with_origin(path, file)
             if size > BATCH_BYTES:
                 if not self._server.call(update, id, delivered, changed, contents, {}):
                     return False
@@ -295,6 +300,13 @@ class ProgramFiles:
                 "%rustray files, or rustray.util.state.list_files()"
             )
         return self._server.call(update, id, delivered, changed, contents, {self._id: number})
+
+    def _with_origin(self, path: str, file: File | None) -> File | None:
+        """Add the copy from which a version has come. A new file server must not send it back there as an edit."""
+        earlier = self._of_lost_server.get(path)
+        if file is not None and earlier is not None and same(file, earlier):
+            return file._replace(copy=earlier.copy)
+        return file
 
     def _is_unchanged(self, path: str, stamp: Stamp | None, kept: File | None) -> bool:
         if kept is None or (stamp is not None and stamp[0] != kept.size):

@@ -21,7 +21,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from rustray._base.system.file_identity import FileIdentity, file_identity
-from rustray._base.system.files import file_lock, write_private
+from rustray._base.system.files import write_private
+from rustray._base.system.shared_lock import SharedLock
 from rustray._storage.durable import store_folder
 
 LOCK_TIMEOUT_S = 10.0
@@ -161,7 +162,7 @@ def _read() -> dict[str, NotebookRecord]:
 def _editing() -> Iterator[dict[str, NotebookRecord]]:
     path = list_file()
     path.parent.mkdir(0o700, parents=True, exist_ok=True)
-    with file_lock(f"{path}.lock", LOCK_TIMEOUT_S):
+    with SharedLock(f"{path}.lock", LOCK_TIMEOUT_S):
         records = _read()
         yield records
         write_private(str(path), json.dumps([record._asdict() for record in records.values()]))

@@ -3,6 +3,7 @@
     index.sqlite    a record for each name, and a row for each value. The row of a small value contains its bytes
     files/KEY       the bytes of a large value. Clients map these files, and nobody changes them
     incoming/KEY    a large value that is being written
+    lock*           the lock of the index. The locks of SQLite may not reach other machines: see `SharedLock`
     reserve         space that is given up to delete values on a full disk
     cache-2/        the cached results of tasks: see `results`
 
@@ -38,6 +39,7 @@ from urllib.parse import quote
 from rustray._base.errors import DurableStoreError, OutcomeUnknownError
 from rustray._base.model.durable import DurableRecord, Write
 from rustray._base.system.files import allocate, sync_file, sync_folder
+from rustray._base.system.shared_lock import SharedLock
 from rustray._base.wire import disk_format
 
 APPLICATION_ID = int.from_bytes(b"RRay")
@@ -66,6 +68,7 @@ CREATE INDEX records_by_revision ON records (revision);
 CREATE TABLE value_rows (key BLOB PRIMARY KEY, size INTEGER, checksum INTEGER, data BLOB);
 """
 _NO_SPACE = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE)  # the second one is an exceeded quota
+_NOT_WRITABLE = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT)
 _NOT_DAMAGE = (
     *(sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR),
     *(sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM),
@@ -142,7 +145,7 @@ class DurableStore:
             self._index = _Index(b"", 0, 0, {})
             self._unreported = {}
             return []
-        with self._errors(), self._transaction("DEFERRED") as database:
+        with self._errors(), self._reading() as database:
             self._refresh(database)
         records, self._unreported = self._unreported, {}
         return list(records.values())
@@ -165,7 +168,7 @@ class DurableStore:
     def read(self, namespace: str, name: str, key: bytes) -> bytes | int | None:
         """Return the checked bytes of a small value, or a file descriptor for a large one. None if it was removed."""
         with self._errors():
-            with self._transaction("DEFERRED") as database:
+            with self._reading() as database:
                 if key not in self._keys(database, namespace, name):
                     return None
                 query = "SELECT size, checksum, data FROM value_rows WHERE key = ?"
@@ -235,8 +238,8 @@ class DurableStore:
                 return self._commit(write, values)
             try:
                 return self._commit(write, ())
-            except sqlite3.Error as error:
-                if _code(error) not in _NO_SPACE:
+            except (sqlite3.Error, OSError) as error:
+                if not _is_full(error):
                     raise
             _remove(self._path("reserve"))
             try:
@@ -246,7 +249,7 @@ class DurableStore:
                     self._allocate_reserve()
 
     def _commit(self, write: Write, values: Sequence[StagedValue]) -> bool:
-        with self._transaction("IMMEDIATE") as database, contextlib.ExitStack() as undo:
+        with self._lock() as lock, self._transaction("IMMEDIATE") as database, contextlib.ExitStack() as undo:
             self._refresh(database)
             if self._is_stale(write):
                 return False
@@ -275,6 +278,7 @@ class DurableStore:
                     undo.callback(_remove, path)
             if any(value.data is None for value in values):
                 sync_folder(self._path("files"))
+            lock.confirm()
             try:
                 database.execute("COMMIT")
             except sqlite3.Error as error:
@@ -359,13 +363,32 @@ class DurableStore:
     def _path(self, *names: str) -> str:
         return os.path.join(self.folder, *names)
 
-    @contextlib.contextmanager
-    def _transaction(self, kind: str) -> Iterator[sqlite3.Connection]:
-        """Open the index and begin a transaction. The end of the block drops all changes that are not committed."""
-        path = self._path("index.sqlite")
-        if not os.stat(path).st_size:
+    def _lock(self) -> SharedLock:
+        # A folder without an index may belong to the user, so it must not get the files of a lock.
+        if not os.stat(self._path("index.sqlite")).st_size:
             raise ValueError("index.sqlite is empty")
-        with contextlib.closing(_connect(path)) as database:
+        return SharedLock(self._path("lock"), LOCK_TIMEOUT_S)
+
+    @contextlib.contextmanager
+    def _reading(self) -> Iterator[sqlite3.Connection]:
+        """Begin a transaction that only reads.
+
+        Readers need the lock too. SQLite would take the commit of another machine for a crashed one, and undo it.
+        """
+        with contextlib.ExitStack() as stack:
+            is_read_only = False
+            try:
+                stack.enter_context(self._lock())
+            except OSError as error:
+                if error.errno not in _NOT_WRITABLE:
+                    raise
+                is_read_only = True  # such a connection cannot undo anything
+            yield stack.enter_context(self._transaction("DEFERRED", is_read_only))
+
+    @contextlib.contextmanager
+    def _transaction(self, kind: str, is_read_only: bool = False) -> Iterator[sqlite3.Connection]:
+        """Open the index and begin a transaction. The end of the block drops all changes that are not committed."""
+        with contextlib.closing(_connect(self._path("index.sqlite"), is_read_only)) as database:
             database.execute(f"BEGIN {kind}")
             if database.execute("PRAGMA application_id").fetchone() != (APPLICATION_ID,):
                 raise ValueError("index.sqlite is not an index of RustRay")
@@ -397,13 +420,16 @@ class DurableStore:
         advice = "Set RUSTRAY_DATA_DIR to a folder that you can read and write, before you start the cluster."
         if _code(error) == sqlite3.SQLITE_BUSY:
             advice = f"Find the process that holds the lock with: fuser {self._path('index.sqlite')}"
-        elif _code(error) in _NO_SPACE or getattr(error, "errno", 0) in (errno.ENOSPC, errno.EDQUOT):
+        elif isinstance(error, TimeoutError):
+            advice = f"Find that process with this command on each machine: fuser {self._path('lock')}"
+        elif _is_full(error):
             advice = "Free space on this disk, for example with rustray.delete(), or set RUSTRAY_DATA_DIR."
         return DurableStoreError(f"The durable store in {self.folder} cannot be used: {error}. {advice}")
 
 
-def _connect(path: str) -> sqlite3.Connection:
-    address = f"file://{quote(os.fsencode(path))}?mode=rw"  # never create a missing index
+def _connect(path: str, is_read_only: bool = False) -> sqlite3.Connection:
+    mode = "ro" if is_read_only else "rw"  # never create a missing index
+    address = f"file://{quote(os.fsencode(path))}?mode={mode}"
     database = sqlite3.connect(address, timeout=LOCK_TIMEOUT_S, isolation_level=None, uri=True)
     try:
         # A journal that persists keeps its space, and needs no sync of the folder. `secure_delete` needs more space.
@@ -419,6 +445,10 @@ def _connect(path: str) -> sqlite3.Connection:
 
 def _code(error: Exception) -> int:
     return getattr(error, "sqlite_errorcode", 0)
+
+
+def _is_full(error: Exception) -> bool:
+    return _code(error) in _NO_SPACE or getattr(error, "errno", 0) in (errno.ENOSPC, errno.EDQUOT)
 
 
 def _row_name(namespace: str, name: str) -> bytes:

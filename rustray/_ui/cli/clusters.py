@@ -86,6 +86,9 @@ def add_commands(parser: Parser) -> None:
     scale.add_argument("--min", type=int, metavar="N", help="with --on: keep at least N nodes (default 0)")
     scale.add_argument("--max", type=int, metavar="N", help="with --on: start up to N nodes while tasks wait")
     scale.add_argument(
+        "--node-idle", metavar="TIME", help="with --on: release a node after this idle time (default 5m)"
+    )
+    scale.add_argument(
         "--show-script", action="store_true", help="with --on: print the job script and start nothing"
     )
 
@@ -130,8 +133,9 @@ def run_logs(options: argparse.Namespace) -> int:
 def run_scale(options: argparse.Namespace) -> int:
     cluster = named_clusters.find(options.name)
     limits = (options.min, options.max)
-    if not options.on and (limits != (None, None) or options.show_script or options.passed_on):
-        raise OptionError("--min, --max, --show-script and arguments after '--' need --on.")
+    needs_launcher = limits != (None, None) or options.node_idle or options.show_script or options.passed_on
+    if needs_launcher and not options.on:
+        raise OptionError("--min, --max, --node-idle, --show-script and arguments after '--' need --on.")
     if options.show_script:
         print(cluster.script(options.on, options.passed_on))
         return 0
@@ -144,7 +148,9 @@ def run_scale(options: argparse.Namespace) -> int:
         print(f"The cluster {cluster.name!r} has {counted(cluster.nodes, 'node')} on this machine.")
         return 0
     nodes = (options.min or 0) if options.nodes is None else options.nodes
-    cluster.scale(nodes, on=options.on, max_nodes=options.max, arguments=options.passed_on)
+    cluster.scale(
+        nodes, on=options.on, max_nodes=options.max, arguments=options.passed_on, node_idle=options.node_idle
+    )
     count = counted(nodes, "node") if options.max is None else f"{nodes} to {counted(options.max, 'node')}"
     print(f"The cluster {cluster.name!r} now uses {count} on {options.on}. Run 'rustray status' to see them.")
     return 0

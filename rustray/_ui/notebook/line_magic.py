@@ -73,6 +73,9 @@ init.add_argument(
 init.add_argument(
     "--idle", metavar="TIME", help="with ssh://: stop the cluster after this idle time, such as 2h"
 )
+init.add_argument(
+    "--node-idle", metavar="TIME", help="for each --on: release a node after this idle time (default 5m)"
+)
 init.rest = "argument"
 
 RUSTRAY.add_command(

@@ -17,7 +17,9 @@ def with_options(address: str, options: dict[str, object]) -> str:
     if not options:
         return address
     if not address.startswith(SSH):
-        raise OptionError("%rustray init: --python, --on, --max, --idle and '--' need an address ssh://HOST.")
+        raise OptionError(
+            "%rustray init: --python, --on, --max, --idle, --node-idle and '--' need an address ssh://HOST."
+        )
     separator = "&" if "?" in address else "?"
     return address + separator + urlencode(options, doseq=True, safe="/~=:,", quote_via=quote)
 

@@ -1,6 +1,7 @@
 """The first step on the server: install RustRay and the laptop's packages, and then become the remote agent.
 
-The laptop sends this file to any Python of the server. So it uses only the standard library, and only Python 3.6.
+The laptop sends this file to any Python of the server. So it uses only Python 3.6, its standard library, and
+`shared_lock`, which the laptop sends too.
 
 Messages are lines of JSON. Those of the server begin with `MARK`, because start files of the shell may print text.
 The laptop sends a request: see `login.Login`. The server sends "note" for the user, "needs" for data that the laptop
@@ -14,7 +15,6 @@ Python with these files. Results and copies of projects are in `DATA`. So one li
 import base64
 import configparser
 import contextlib
-import fcntl
 import glob
 import hashlib
 import io
@@ -28,6 +28,8 @@ import subprocess
 import sys
 import tempfile
 from typing import Any, Dict, Iterator, List, Tuple
+
+from rustray._base.system.shared_lock import SharedLock
 
 MARK = "@rustray "
 ROOT = os.path.expanduser(f"~/.rustray/ssh-{platform.machine()}")  # machines can share the home folder
@@ -156,13 +158,13 @@ def prepare(request: Message, script: str) -> None:
 def locked() -> Iterator[None]:
     for folder in (os.path.dirname(ROOT), ROOT):
         os.makedirs(folder, 0o700, exist_ok=True)
-    with open(os.path.join(ROOT, "lock"), "w") as lock:
-        with contextlib.suppress(OSError):  # some network file systems have no locks
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                send(note="waiting for the installation of another program")
-                fcntl.flock(lock, fcntl.LOCK_EX)
+    path = os.path.join(ROOT, "lock")  # the login nodes of a site share this folder
+    with contextlib.ExitStack() as stack:
+        try:
+            stack.enter_context(SharedLock(path, timeout=0))
+        except TimeoutError:
+            send(note="waiting for the installation of another program")
+            stack.enter_context(SharedLock(path))
         yield
 
 

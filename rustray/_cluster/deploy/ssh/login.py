@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Literal
 
 from rustray._base.errors import AuthenticationError, ClusterStartError, RustRayError, VersionMismatchError
+from rustray._base.system import shared_lock
 from rustray._base.wire import builds
 from rustray._cluster.deploy import processes
 from rustray._cluster.deploy.ssh import bootstrap, packages
@@ -37,7 +38,15 @@ SSH_OPTIONS = (
     "ForwardAgent=no",
     "ForwardX11=no",
 )
-_SOURCE = Path(bootstrap.__file__).read_bytes()
+
+
+def _bootstrap_source() -> bytes:
+    """Return `bootstrap` as one program. The server has no RustRay yet, so the lock's source replaces its import."""
+    lock_import = f"from {shared_lock.__name__} import SharedLock\n".encode()
+    return Path(bootstrap.__file__).read_bytes().replace(lock_import, Path(shared_lock.__file__).read_bytes())
+
+
+_SOURCE = _bootstrap_source()
 
 
 class ClusterStoppedError(ClusterStartError):

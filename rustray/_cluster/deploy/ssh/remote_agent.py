@@ -78,7 +78,11 @@ def find_or_start(request: Message) -> Process:
             )
         for place in on:
             named_clusters.find(name).scale(
-                0, on=place, max_nodes=request["max"], arguments=request["arguments"]
+                0,
+                on=place,
+                max_nodes=request["max"],
+                arguments=request["arguments"],
+                node_idle=request["node_idle_s"],
             )
     if request["idle_s"] is not None:
         with named_clusters.contact(name) as contact:

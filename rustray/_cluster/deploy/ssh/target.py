@@ -16,7 +16,7 @@ from rustray._base.model.option_checks import time_span, unknown_name
 from rustray._base.system.processes import this_machine
 from rustray._base.wire.builds import BUILD, PYTHON
 
-OPTIONS = ("python", "on", "max", "argument", "idle", "num_cpus")
+OPTIONS = ("python", "on", "max", "argument", "idle", "node_idle", "num_cpus")
 _ADDRESS = re.compile(
     r"ssh://(?P<user>\w[\w.@+\\-]*@)?(?:(?P<host>\w[\w.+-]*)|\[(?P<ipv6>[\w:.%]+)\])(?::(?P<port>\d+))?/?"
     r"(?:\?(?P<query>.*))?"
@@ -35,6 +35,7 @@ class SshTarget:
     max: int = 1
     arguments: Sequence[str] = ()
     idle_s: float | None = None
+    node_idle_s: float | None = None
     num_cpus: int | None = None
 
     @classmethod
@@ -46,9 +47,9 @@ class SshTarget:
         lists = parse_qs((match["query"] or "").replace("+", "%2B"), keep_blank_values=True)
         for name in lists.keys() - OPTIONS:
             raise unknown_name("option of an ssh:// address", name, OPTIONS)
-        if "on" not in lists and lists.keys() & {"max", "argument"}:
+        if "on" not in lists and lists.keys() & {"max", "argument", "node_idle"}:
             raise OptionError(
-                "A maximum of nodes and their arguments need a launcher. Add --on slurm, or on=slurm."
+                "A maximum of nodes, their idle time and their arguments need a launcher. Add --on slurm, or on=slurm."
             )
         given = {name: values[-1] for name, values in lists.items()}
         for name in given.keys() & {"max", "num_cpus"}:
@@ -62,6 +63,7 @@ class SshTarget:
             max=int(given.get("max", 1)),
             arguments=lists.get("argument", ()),
             idle_s=time_span("idle", given["idle"]) if "idle" in given else None,
+            node_idle_s=time_span("node_idle", given["node_idle"]) if "node_idle" in given else None,
             num_cpus=int(given["num_cpus"]) if "num_cpus" in given else None,
         )
 

@@ -25,6 +25,7 @@ class Queue:
 
     kind, output = "slurm", ""
     hosts: frozenset[str] = frozenset()
+    node_idle = 300.0
 
     def __init__(self) -> None:
         self.jobs: list[str] = []
@@ -75,12 +76,13 @@ def test_the_launcher_process_continues_from_the_files(
     monkeypatch.setattr(
         launcher_process, "_start_process", lambda *args: processes.append(LauncherProcess(*args))
     )
-    scale("work", group, "slurm", 1, 1, ["--partition=gpu"])
+    scale("work", group, "slurm", 1, 1, ["--partition=gpu"], node_idle=1800.0)
     scale("work", group, "slurm", 2, 2, [])
     assert lines == ["slurm: job 0, 1: 1 CPU, pending"]
 
     queue.arguments = ()
     assert processes[0]._step() and queue.arguments == ["--partition=gpu"]
+    assert processes[0]._places["slurm"].autoscaler.idle_s == 1800.0
     queue.is_down = True
     processes[0]._step()
     assert lines == ["slurm: job 0, 1: 1 CPU, pending", "slurm: squeue failed"]

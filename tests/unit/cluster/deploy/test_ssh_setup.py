@@ -94,7 +94,8 @@ def test_a_failure_of_ssh_has_a_way_out(
 
 
 def test_the_first_step_has_the_syntax_of_old_pythons() -> None:
-    ast.parse(Path(bootstrap.__file__).read_text(), feature_version=(3, 6))
+    ast.parse(login._SOURCE, feature_version=(3, 6))
+    assert b"from rustray" not in login._SOURCE
 
 
 def test_the_requirements_are_the_dependencies_of_the_project() -> None:
@@ -259,4 +260,4 @@ def test_clean_removes_only_an_unused_installation(tmp_path: Path, monkeypatch: 
             bootstrap.clean()
     bootstrap.write(script, b"#!/bin/sh\necho []", 0o700)
     assert len(bootstrap.clean()) == len(ours)
-    assert sorted(os.listdir(tmp_path)) == ["env-00000000", "env-mine", "lock"]
+    assert sorted(os.listdir(tmp_path)) == ["env-00000000", "env-mine", "lock", "lock.holder"]

@@ -21,13 +21,12 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     first = ProjectFileServer("project")
     first.add_written([WRITTEN], {"digest": b"1,2"})
     first.__ray_shutdown__()
-    first._claim.close()
     return tmp_path / "project-0"
 
 
 def test_the_next_file_server_delivers_the_file(folder: Path) -> None:
     second = ProjectFileServer("project")
-    second._claim.close()
+    second._claim.release()
     assert second.collect(1, [], Version())[:2] == ([WRITTEN], {"digest": b"1,2"})
 
 
@@ -35,6 +34,6 @@ def test_a_folder_with_a_damaged_index_stays_as_it_is(folder: Path) -> None:
     (folder / "index").write_bytes((folder / "index").read_bytes()[:40])
     with pytest.warns(UserWarning, match=f"Copy what you need from {folder},"):
         second = ProjectFileServer("project")
-    second._claim.close()
+    second._claim.release()
     assert second.collect(1, [], Version()).writes == []
     assert (folder / "contents" / "digest").read_bytes() == b"1,2"

@@ -1,0 +1,158 @@
+"""The Slurm jobs that the launchers of one cluster have submitted, and when to ask Slurm about them. It does no I/O.
+
+All users of a site share Slurm's controller, so RustRay asks it as rarely as possible.
+
+1. A job is known by the id and the Slurm cluster that `sbatch` has returned. Only a query by this id removes it.
+2. While its node is in the RustRay cluster, a job needs no query.
+3. A job whose node has left no longer counts. It is still queried, because Slurm may put it into the queue again.
+4. One query covers the jobs of all launchers. The pause between two queries grows while nothing happens.
+5. After a failed query, no job starts until a query succeeds. The controller may be overloaded.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import NamedTuple
+
+MIN_PAUSE_S = 10.5
+"""So no minute has more than six calls."""
+MAX_PAUSE_S = 120.0
+PAUSE_SHARE = 0.25
+"""The pause is this share of the time since the last job was submitted, or the last node has left."""
+FORMAT = "%i|%T|%C|%D|%S|%r"
+"""The columns of `squeue` that `read_rows` expects."""
+_ENDED = frozenset(
+    "BOOT_FAIL CANCELLED COMPLETED DEADLINE FAILED NODE_FAIL OUT_OF_MEMORY PREEMPTED REVOKED TIMEOUT".split()
+)
+
+
+class QueueRow(NamedTuple):
+    """What `squeue` has reported about a job. `cpus` is for one machine. `start` is the expected start, or 0."""
+
+    state: str
+    cpus: int
+    machines: int
+    start: float
+    reason: str
+
+
+@dataclass
+class SlurmJob:
+    """A job of the launcher with the name `launcher`.
+
+    Attributes
+    ----------
+    cluster
+        The Slurm cluster, or "" for the default one.
+    row
+        None until the first query.
+    has_node
+        Whether its node is in the RustRay cluster now.
+    has_left
+        Whether its node has left, and Slurm has not put the job into the queue again.
+    """
+
+    launcher: str
+    id: str
+    cluster: str = ""
+    row: QueueRow | None = None
+    has_node: bool = False
+    has_left: bool = False
+
+    @property
+    def needs_query(self) -> bool:
+        # Only Slurm knows how many machines a job has.
+        return not self.has_node or self.row is None
+
+
+@dataclass
+class SlurmJobs:
+    """The jobs in the order of their submission. Times are in seconds since the epoch.
+
+    Attributes
+    ----------
+    changed_at, queried_at
+        The last submission or the last loss of a node, and the last query.
+    calls
+        The number of calls in the last query. It has one for each Slurm cluster.
+    problem
+        The error of the last query, or "".
+    """
+
+    jobs: list[SlurmJob] = field(default_factory=list)
+    changed_at: float = 0.0
+    queried_at: float = 0.0
+    calls: int = 1
+    problem: str = ""
+
+    def of(self, launcher: str) -> list[SlurmJob]:
+        return [job for job in self.jobs if job.launcher == launcher]
+
+    def add(self, job: SlurmJob, now: float) -> None:
+        self.jobs.append(job)
+        self.changed_at = now
+
+    def remove(self, jobs: Collection[SlurmJob]) -> None:
+        self.jobs = [job for job in self.jobs if job not in jobs]
+
+    def on_nodes(self, launcher: str, joined: Collection[str], now: float) -> None:
+        """Take the ids of the launcher's jobs that have a node now."""
+        for job in self.of(launcher):
+            if job.id in joined:
+                job.has_left = False
+            elif job.has_node:
+                job.has_left = True
+                self.changed_at = now
+            job.has_node = job.id in joined
+        if not any(job.needs_query for job in self.jobs):
+            self.problem = ""  # no further query would end it
+
+    def begin_query(self, now: float) -> dict[str, list[SlurmJob]]:
+        """Return the jobs to ask about now, by their Slurm cluster. Most of the time, there are none."""
+        pause = min(max(PAUSE_SHARE * (now - self.changed_at), MIN_PAUSE_S), MAX_PAUSE_S)
+        due = by_cluster(job for job in self.jobs if job.needs_query)
+        # The clock may have been set back.
+        if not due or abs(now - self.queried_at) < pause * max(self.calls, len(due)):
+            return {}
+        self.queried_at = now
+        self.calls = len(due)
+        self.problem = ""
+        return due
+
+    def on_answer(self, asked: Iterable[SlurmJob], rows: dict[str, QueueRow]) -> None:
+        for job in asked:
+            row = rows.get(job.id)
+            if row is None or row.state in _ENDED:
+                self.remove([job])
+                continue
+            job.row = row
+            if row.state == "PENDING":
+                job.has_left = False
+
+
+def by_cluster(jobs: Iterable[SlurmJob]) -> dict[str, list[SlurmJob]]:
+    groups: dict[str, list[SlurmJob]] = {}
+    for job in jobs:
+        groups.setdefault(job.cluster, []).append(job)
+    return groups
+
+
+def read_submission(output: str) -> tuple[str, str] | None:
+    """Return the id and the cluster from the output of `sbatch --parsable`. Sites may print further lines."""
+    matches = re.findall(r"^(\d+)(?:;(\S+))?\s*$", output, re.MULTILINE)
+    return matches[-1] if matches else None
+
+
+def read_rows(output: str) -> dict[str, QueueRow]:
+    """Return the rows of `squeue` by the id of their job. Other lines, such as "CLUSTER: two", are left out."""
+    rows = {}
+    # The parts of a job have ids such as "12_3" or "12+0". A pending job may have a range of machines, such as "2-4".
+    pattern = r"^ *(\d+)[^|\n]*\|(\w+)\|(\d+)\|(\d+)[^|\n]*\|([^|\n]*)\|(.*)$"
+    for job, state, cpus, machines, start, reason in re.findall(pattern, output, re.MULTILINE):
+        count = max(1, int(machines))
+        expected = datetime.fromisoformat(start).timestamp() if start[:1].isdigit() else 0.0
+        rows[job] = QueueRow(state, int(cpus) // count, count, expected, reason.strip())
+    return rows

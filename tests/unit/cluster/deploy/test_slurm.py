@@ -1,0 +1,188 @@
+"""The launcher for Slurm follows its jobs by id and cluster, and calls the controller rarely."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from rustray._cluster.deploy import launchers, slurm
+from rustray._cluster.deploy.launcher_process import POLL_S
+from rustray._cluster.deploy.launchers import ClusterAccess, LaunchTarget
+from rustray._cluster.deploy.slurm import Slurm, reason_text
+from rustray.errors import ClusterStartError
+
+ROW = {"resources": {"CPU": 2.0}, "leases": 0, "pid": 1, "draining": False}
+
+
+class Site:
+    """Stands for the commands of Slurm, and for the clock. `states` has the jobs by their cluster and id."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.now = 1e9
+        self.states: dict[tuple[str, str], str] = {}
+        self.queries: list[float] = []
+        self.is_down = False
+        self._ids = map(str, itertools.count(1))
+
+    def launcher(self, name: str, *arguments: str) -> Slurm:
+        access = ClusterAccess("id", ["198.51.100.1:6380"], str(self.folder), tls=True)
+        return Slurm(LaunchTarget("slurm", name, arguments), access, str(self.folder / "jobs.json"))
+
+    def run(self, command: Sequence[str], **_options: object) -> str:
+        options = dict(word.split("=", 1) for word in command if "=" in word)
+        cluster = options.get("--clusters", "")
+        if command[0] == "sbatch":
+            job = next(self._ids)
+            self.states[cluster, job] = "PENDING"
+            return f"Your account has 12 hours left\n{job};{cluster}".rstrip(";")
+        if command[0] == "scancel":
+            self.states |= {(cluster, job): "CANCELLED" for job in command if (cluster, job) in self.states}
+            return ""
+        self.queries.append(self.now)
+        jobs = [job for job in options["--jobs"].split(",") if (cluster, job) in self.states]
+        if self.is_down or not jobs:
+            raise ClusterStartError("Socket timed out" if self.is_down else "Invalid job id specified")
+        return "CLUSTER: x\n" + "".join(f"{job}|{self.states[cluster, job]}|4|2-3|N/A|None\n" for job in jobs)
+
+    def step(self, launcher: Slurm, joined: Sequence[str] = ()) -> list[str]:
+        """Let enough time pass for a query. Return the ids of the launcher's nodes."""
+        self.now += 1000
+        return [node.id for node in launcher.nodes(dict.fromkeys(joined, ROW))]
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    site = Site(tmp_path)
+    monkeypatch.setattr(slurm, "run", site.run)
+    monkeypatch.setattr(slurm, "time", SimpleNamespace(time=lambda: site.now))
+    return site
+
+
+@pytest.mark.parametrize("third", [[], ["--clusters=two"]])
+def test_calls_of_squeue(site: Site, third: list[str]) -> None:
+    places = [site.launcher("cpu"), site.launcher("bigmem"), site.launcher("gpu", *third)]
+
+    def calls_in(minutes: int, *, have_joined: bool = False) -> int:
+        before = len(site.queries)
+        for _ in range(int(minutes * 60 / POLL_S)):
+            site.now += POLL_S
+            for job, launcher in enumerate(places, 1):
+                launcher.nodes({str(job): ROW} if have_joined else {})
+        return len(site.queries) - before
+
+    assert calls_in(10) == 0
+    for launcher in places:
+        launcher.start(1, [])
+    assert 3 <= calls_in(1) <= 6
+    assert all(calls_in(1) <= 6 for _ in range(9))
+    assert 1 <= calls_in(10) <= 6
+    assert calls_in(10, have_joined=True) == 0
+
+
+def test_a_job_on_another_cluster_is_found_and_cancelled(site: Site) -> None:
+    site.launcher("cpu", "--clusters=two").start(1, [])
+    site.states["", "1"] = "RUNNING"  # another job of the user
+    with_other_options = site.launcher("cpu")
+    assert site.step(with_other_options) == ["1"]
+    with_other_options.close()
+    assert site.states == {("two", "1"): "CANCELLED", ("", "1"): "RUNNING"}
+
+
+def test_a_failed_query_forgets_nothing_and_starts_nothing(site: Site) -> None:
+    launcher = site.launcher("cpu")
+    launcher.start(1, [])
+    site.is_down = True
+    with pytest.raises(ClusterStartError, match="timed out"):
+        site.step(launcher)
+    assert len(launcher.nodes({})) == 1
+    with pytest.raises(ClusterStartError, match="timed out"):
+        site.launcher("gpu").start(1, [])
+    site.is_down = False
+    assert site.step(launcher) == ["1"]
+    launcher.start(1, [])
+    assert len(site.states) == 2
+
+
+def test_a_job_counts_until_its_node_leaves_and_again_after_a_requeue(site: Site) -> None:
+    launcher = site.launcher("cpu")
+    launcher.start(1, [])
+    (node,) = launcher.nodes({"1": ROW})
+    assert (node.leases, node.machines) == (0, 2)
+    site.states["", "1"] = "COMPLETING"
+    assert site.step(launcher) == []
+    site.states["", "1"] = "PENDING"
+    assert site.step(launcher) == ["1"]
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+def test_a_job_that_ends_before_it_joins_is_gone(site: Site, is_forgotten: bool) -> None:
+    launcher = site.launcher("cpu")
+    launcher.start(1, [])
+    site.states = {} if is_forgotten else {("", "1"): "FAILED"}
+    assert site.step(launcher) == site.step(launcher) == []
+    assert len(site.queries) == 1
+
+
+def test_a_job_whose_id_was_lost_is_adopted_when_it_joins(site: Site) -> None:
+    launcher = site.launcher("cpu", "--clusters=two")
+    site.states["two", "7"] = "RUNNING"
+    assert site.step(launcher, joined=["7"]) == ["7"]
+    launcher.close()
+    assert site.states == {("two", "7"): "CANCELLED"}
+
+
+def test_failed_jobs_are_explained_with_the_address_in_their_network(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(launchers, "run", lambda _command, keep: "10.1.0.7\n")
+    monkeypatch.setattr(launchers, "reachable_host", {"10.1.0.7:9": "10.1.0.1"}.get)
+    (site.folder / "slurm-1.log").write_text("loading\nNo head answers at 198.51.100.1:6380.\n")
+    launcher = site.launcher("cpu")
+    launcher.start(1, [])
+    site.states["", "1"] = "RUNNING"
+    assert launcher.nodes({})[0].reason == "No head answers at 198.51.100.1:6380."
+    printed, advice, _log = launcher.explain_failure()
+    assert "No head answers" in printed and advice.endswith("--host 10.1.0.1")
+
+
+def test_job_script() -> None:
+    target = LaunchTarget("slurm", "gpu", ["--comment=two words"], "module load python", "/env/bin/python")
+    access = ClusterAccess("work-1234", ["head:6380"], "/home/me/.rustray/work-1234", tls=True)
+    assert (
+        Slurm(target, access, "jobs.json").script().partition("# srun")[0]
+        == """\
+sbatch --parsable --job-name=rustray-work-1234-gpu --signal=B:USR1@90 \
+--output=/home/me/.rustray/work-1234/slurm-%j.log '--comment=two words' <<'END_OF_JOB'
+#!/bin/bash
+# Slurm sends USR1 90 s before the time limit. Then the node finishes its tasks.
+module load python
+unset SLURM_CLUSTERS
+export RUSTRAY_JOB_TIMES=$(SLURM_TIME_FORMAT=%s squeue --noheader --jobs=$SLURM_JOB_ID --format='%S %e')
+set -- /env/bin/python -m rustray start --address head:6380 \
+--token-file /home/me/.rustray/work-1234/token \
+--tls-dir /home/me/.rustray/work-1234/tls --labels launched=slurm-$SLURM_JOB_ID,launcher=gpu --block
+[ "$SLURM_JOB_NUM_NODES" -gt 1 ] || exec "$@"
+"""
+    )
+
+
+@pytest.mark.parametrize(
+    ("reason", "text"),
+    [
+        ("Resources", "waiting for free machines (Resources)"),
+        (
+            "(ReqNodeNotAvail, UnavailableNodes:n1)",
+            "the requested machines are not available (ReqNodeNotAvail)",
+        ),
+        ("AssocGrpCpuLimit", "you have reached a limit of your account or partition (AssocGrpCpuLimit)"),
+        ("SomethingNew", "SomethingNew"),
+        ("None", ""),
+    ],
+)
+def test_reasons_of_slurm_in_words(reason: str, text: str) -> None:
+    assert reason_text(reason) == text
