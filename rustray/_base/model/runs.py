@@ -16,6 +16,43 @@ MAX_FAILURES = 10
 """The most failures that the details of a run describe."""
 
 
+class RunUsage(NamedTuple):
+    """What the ended tasks of a cell or a map have used. Users choose the size of their Slurm jobs by it.
+
+    Attributes
+    ----------
+    cpu_seconds
+        The CPU time of the workers, and of the programs that they have started and waited for.
+    reserved_seconds
+        The run time of each task, multiplied by its reserved CPUs.
+    peak_memory
+        The most bytes that one of these processes has had.
+    peak_input
+        The input that has caused this peak, if it was alone in its task. Otherwise "".
+    """
+
+    cpu_seconds: Number = 0.0
+    reserved_seconds: Number = 0.0
+    peak_memory: Count = 0
+    peak_input: str = ""
+
+    @property
+    def busy(self) -> float | None:
+        """The share of the reserved CPUs that was busy, or None if no CPU was reserved."""
+        if not self.reserved_seconds:
+            return None
+        return self.cpu_seconds / self.reserved_seconds
+
+    def plus(self, other: "RunUsage") -> "RunUsage":
+        larger = other if other.peak_memory > self.peak_memory else self
+        return RunUsage(
+            cpu_seconds=self.cpu_seconds + other.cpu_seconds,
+            reserved_seconds=self.reserved_seconds + other.reserved_seconds,
+            peak_memory=larger.peak_memory,
+            peak_input=larger.peak_input,
+        )
+
+
 class Run(NamedTuple):
     """A cell, a map, a workspace or an actor.
 
@@ -52,6 +89,7 @@ class Run(NamedTuple):
     remaining_s: float | None = None
     error: str = ""
     workspace: str = ""
+    usage: RunUsage = RunUsage()
 
     @property
     def is_active(self) -> bool:

@@ -267,9 +267,36 @@ def own_memory() -> int:
         return 0
 
 
+_MAXRSS_BYTES = 1 if sys.platform == "darwin" else 1024
+_peak_before_reset = 0
+
+
 def peak_memory() -> int:
     """Return the largest value of `own_memory` since the start of this process."""
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+    return max(_peak_before_reset, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _MAXRSS_BYTES)
+
+
+class ProcessCounters(NamedTuple):
+    """What this process and its ended children have used. `own_peak` counts from the last `reset_own_peak`."""
+
+    cpu_seconds: float
+    own_peak: int
+    largest_child: int
+
+
+def process_counters() -> ProcessCounters:
+    own = resource.getrusage(resource.RUSAGE_SELF)
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    cpu_seconds = own.ru_utime + own.ru_stime + children.ru_utime + children.ru_stime
+    return ProcessCounters(cpu_seconds, own.ru_maxrss * _MAXRSS_BYTES, children.ru_maxrss * _MAXRSS_BYTES)
+
+
+def reset_own_peak() -> None:
+    """Let `ProcessCounters.own_peak` begin again at the present memory. Only Linux can do this."""
+    global _peak_before_reset
+    _peak_before_reset = peak_memory()
+    with contextlib.suppress(OSError), open("/proc/self/clear_refs", "wb", buffering=0) as file:
+        file.write(b"5")
 
 
 def cpu_time(pid: int) -> float:

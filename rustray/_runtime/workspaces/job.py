@@ -272,11 +272,14 @@ class RanksJob:
             report = Report(self._stop_as or Status.STOPPED, stopped=stopped)
         for position, entry in enumerate(entries_of(self.refs), 1):
             self._settle(entry, position, error)
+        for outcome in self._outcomes():
+            if outcome.usage is not None:
+                self._tracker.add_usage(outcome.usage, source=lambda: "")
         self._results = []
         self._track_end(report.status, error)
         for piece in report.pieces:
             self.saver.add(piece, decode(piece.outcome))
-        report = replace(report, uses_disk=self.saver.end())
+        report = replace(report, uses_disk=self.saver.end(), usage=self._tracker.usage)
         with self._changed:
             self.state = report
             self._changed.notify_all()
@@ -358,9 +361,12 @@ class RanksJob:
             )
             self._wait(is_over, None)
 
+    def _outcomes(self) -> list[Outcome]:
+        """Return the outcomes of the ranks that have answered."""
+        return [decode(refs[0]) for refs in self._results if is_inline(refs[0])]
+
     def _piece(self, error: bytes | None, seconds: float) -> Piece:
-        outcomes = (decode(refs[0]) for refs in self._results if is_inline(refs[0]))
-        drawn = [number for outcome in outcomes for number in outcome.drawn.get(0, ())]
+        drawn = [number for outcome in self._outcomes() for number in outcome.drawn.get(0, ())]
         errors = {0: error} if error else {}
         value = tuple(range(len(self.layout.outputs)))  # see `PlainCell.__call__`
         return Piece([0], Outcome([value], array("d", [seconds]), errors, drawn={0: drawn}), 0, errors)

@@ -13,10 +13,12 @@ from functools import partial
 from typing import assert_never
 
 from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.inputs import outline
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps import paces
+from rustray._runtime.maps.failures import label
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.job import events
@@ -26,7 +28,7 @@ from rustray._runtime.maps.job.reports import CacheWriter, ElementCounter, Outbo
 from rustray._runtime.maps.job.tasks import Activity, BatchTasks, PendingEvent
 from rustray._runtime.maps.job.tracker import Conclusion, RunTracker
 from rustray._runtime.maps.plan import Plan
-from rustray._runtime.maps.records import Chunk, MapRequest, Piece, Report, Rows, Status, decode
+from rustray._runtime.maps.records import Chunk, Item, MapRequest, Piece, Report, Rows, Status, decode
 from rustray._runtime.maps.worker.batch import STALL_S
 
 TICK_S = 0.1
@@ -243,6 +245,8 @@ class MapJob:
                 pending = self._events.get_nowait()
 
     def _step(self, event: events.Event) -> None:
+        if isinstance(event, events.BatchAnswered) and event.outcome.usage is not None:
+            self._tracker.add_usage(event.outcome.usage, source=partial(self._only_input, event))
         for action in self._core.step(event, time.monotonic()):
             try:
                 self._carry_out(action)
@@ -288,6 +292,18 @@ class MapJob:
             return f"{self.layout.inputs[0]}={text}"
         return text
 
+    def _only_input(self, answer: events.BatchAnswered) -> str:
+        """Return the name of the input if a task has run only one, and no other task has shared its worker."""
+        if len(answer.outcome.values) != 1 or self._core.plan.overlap:
+            return ""
+        chunk = answer.batch.chunk
+        item = chunk.items[answer.batch.first]
+        if type(item) is Item:
+            item = outline(item.pickle)
+        if isinstance(item, str | os.PathLike):
+            return label(item)
+        return self._input_text(chunk, chunk.indices[answer.batch.first])
+
     def _progress(self, activity: Activity) -> Report:
         plan = self._core.plan
         window = plan.window(activity.workers)
@@ -332,4 +348,4 @@ class MapJob:
             self.saver.tick()
         if self.saver.problem:
             self._outbox.notes[self.saver.problem] = None
-        self._outbox.publish(report)
+        self._outbox.publish(dataclasses.replace(report, usage=self._tracker.usage))

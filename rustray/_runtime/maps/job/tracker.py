@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from rustray._base.errors.file_names import with_cell_names
 from rustray._base.model.rows import MapRow
-from rustray._base.model.runs import MAX_FAILURES, Failure, Run, RunDetails, RunReport, RunState
+from rustray._base.model.runs import MAX_FAILURES, Failure, Run, RunDetails, RunReport, RunState, RunUsage
 from rustray._base.text.code import Kind, kind_of, short_traceback
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._runtime.client.records import Sink, Task
@@ -70,12 +70,15 @@ class RunTracker:
     ----------
     progress, needs_inputs
         The job sets them. See `RunReport`.
+    usage
+        The sum of all calls of `add_usage`.
     """
 
     def __init__(self, session: Session, request: MapRequest, stop: Callable[[], None]) -> None:
         self.id = request.id
         self.progress = _NO_PROGRESS
         self.needs_inputs = False
+        self.usage = RunUsage()
         self._session = session
         self._layout = request.layout
         self._program = request.program
@@ -116,6 +119,12 @@ class RunTracker:
         self._kinds[kind] += 1
         if self._kinds[kind] <= MAX_NAMED:
             self._failures.append(Failure(source(), describe(error), traceback_text(error)))
+
+    def add_usage(self, usage: RunUsage, source: Callable[[], str]) -> None:
+        """Add what a task has used. `source` returns the name of its only input, or ""."""
+        if usage.peak_memory > self.usage.peak_memory:
+            usage = usage._replace(peak_input=source()[:LINE_CHARS])
+        self.usage = self.usage.plus(usage)
 
     def count(self, *, done: int, failed: int, running: int) -> None:
         self.progress = self.progress | {"done": done, "failed": failed, "running": running}
@@ -193,6 +202,7 @@ class RunTracker:
             remaining_s=progress["remaining_s"] if is_active else None,
             error=error,
             workspace=self._workspace,
+            usage=self.usage,
         )
         return run, details
 

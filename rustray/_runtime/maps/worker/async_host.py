@@ -34,6 +34,7 @@ from rustray._runtime.maps.worker.async_loop import (
 )
 from rustray._runtime.maps.worker.batch import BatchRunner, has_failed_to_load
 from rustray._runtime.maps.worker.groups import rows_of, wrong_result
+from rustray._runtime.maps.worker.usage import UsageMeter
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.coroutines import time_limit
 from rustray._runtime.worker.executor import PartialFailure
@@ -56,6 +57,7 @@ class AsyncHost:
         self._calls: set[asyncio.Task[Any]] = set()
         self._lingering: dict[int, AsyncElement] = {}
         self._cpu = CpuMeter()
+        self._usage = UsageMeter(is_new_run=True)
         self._send_s = WARM_UP_S
         self._next_search = 0.0
         self._load_error: Exception | None = None
@@ -84,6 +86,9 @@ class AsyncHost:
             outcome, error = await run_in(self._loop, self._run(task, elements, source))
         finally:
             self._calls.remove(call)
+        outcome.usage = (
+            self._usage.take()
+        )  # calls overlap, so each reports what has happened since the last one
         if task.is_cancelled:  # the code has caught the cancellation, so its value is not a result
             raise asyncio.CancelledError
         if error is not None:

@@ -49,6 +49,7 @@ from rustray._runtime.maps.records import (
 )
 from rustray._runtime.maps.worker.groups import HAS_DRAWN, rows_of, wrong_result
 from rustray._runtime.maps.worker.shared import Build, Loads, SharedCopy
+from rustray._runtime.maps.worker.usage import UsageMeter
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.executor import PartialFailure
 from rustray._runtime.worker.failures import kept_failures
@@ -162,6 +163,7 @@ class BatchRunner:
             run_alone()  # all threads share the global random generators
         send_s = SEND_S
         loaded = self._copies.pop(threading.get_ident(), None)
+        meter = UsageMeter(is_new_run=loaded is None or loaded.map != elements.map)
         if loaded is None or loaded.map != elements.map or not loaded.copy.copy.enter():
             del loaded  # free the old variables before the new ones need memory
             loaded = self.load(elements.map, elements.shared)
@@ -196,6 +198,7 @@ class BatchRunner:
         if error is not None and self.kind.has_several_tasks:
             run.outcome.has_failed_to_load = has_failed_to_load(error)
         results = {0: run.outcome, **self.kind.further_results(copy.call, has_failed=error is not None)}
+        run.outcome.usage = meter.take()
         if error is not None:
             raise PartialFailure(error, results)
         return tuple(results.values())

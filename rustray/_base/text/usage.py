@@ -1,0 +1,28 @@
+"""The line about what a run has used."""
+
+from rustray._base.model.runs import RunUsage
+from rustray._base.text import byte_size
+
+_UNITS = (("hours", 3600), ("minutes", 60), ("seconds", 1))
+
+
+def usage_text(usage: RunUsage) -> str:
+    """Return a line such as "41 CPU hours, 96 % busy, at most 3.1 GiB (run_077.csv)", or "" if nothing was measured."""
+    if not (usage.cpu_seconds or usage.peak_memory):
+        return ""
+    parts = [_cpu_time(usage.cpu_seconds)]
+    if usage.busy is not None:
+        parts.append(f"{100 * usage.busy:,.0f} % busy")
+    if usage.peak_memory:
+        source = f" ({usage.peak_input})" if usage.peak_input else ""
+        parts.append(f"at most {byte_size(usage.peak_memory)}{source}")
+    return ", ".join(parts)
+
+
+def _cpu_time(seconds: float) -> str:
+    """Sites bill CPU hours, so larger units would not help."""
+    unit, size = next((entry for entry in _UNITS if seconds >= entry[1]), _UNITS[-1])
+    amount = seconds / size
+    if amount < 9.95:
+        return f"{amount:.1f} CPU {unit}"
+    return f"{amount:,.0f} CPU {unit}"

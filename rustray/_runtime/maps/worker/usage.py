@@ -1,0 +1,42 @@
+"""Measures the CPU time and the memory that the tasks of a run use in a worker."""
+
+from __future__ import annotations
+
+import threading
+from time import perf_counter
+
+from rustray._base.model.resources import CPU
+from rustray._base.model.runs import RunUsage
+from rustray._base.system.processes import own_memory, process_counters, reset_own_peak
+from rustray.runtime_context import RuntimeContext
+
+
+class UsageMeter:
+    """Measures this process from now on.
+
+    The system keeps one peak of memory for a process. With `is_new_run`, the peaks of earlier runs are forgotten.
+    """
+
+    def __init__(self, *, is_new_run: bool) -> None:
+        # A Dask worker runs tasks in threads, beside other work that would be measured too.
+        self._has_own_process = threading.current_thread() is threading.main_thread()
+        if is_new_run and self._has_own_process:
+            reset_own_peak()
+        self._counters = process_counters()
+        self._since = perf_counter()
+
+    def take(self) -> RunUsage | None:
+        """Return the usage since the last call, or since the start. A running task must call this."""
+        if not self._has_own_process:
+            return None
+        before = self._counters
+        after = self._counters = process_counters()
+        now = perf_counter()
+        seconds = now - self._since
+        self._since = now
+        # A peak that has not grown belongs to earlier tasks.
+        peak = after.own_peak if after.own_peak > before.own_peak else own_memory()
+        if after.largest_child > before.largest_child:
+            peak = max(peak, after.largest_child)
+        cpus = RuntimeContext().get_assigned_resources().get(CPU, 0.0)
+        return RunUsage(max(0.0, after.cpu_seconds - before.cpu_seconds), cpus * seconds, peak)
