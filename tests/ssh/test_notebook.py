@@ -293,3 +293,56 @@ def test_a_program_in_a_job_uses_both_machines(hosts: Hosts, start: str) -> None
     lines = [line for line in (folder / "output").read_text().splitlines() if not line.startswith("salloc:")]
     assert lines == ["RustRay uses the 2 machines of this job, with 2 CPUs.", "[('c1', 10), ('c2', 10)]"]
     eventually(lambda: "rustray" not in hosts.processes("c1") + hosts.processes("c2"), pause=0.2)
+
+
+def test_large_background_results_cross_the_link_only_when_they_are_needed(hosts: Hosts) -> None:
+    megabyte = 1 << 20
+
+    def downloaded(cell: str) -> int:
+        """Run a cell, and return the whole megabytes that the laptop has received meanwhile."""
+        command = "sed -n 's/ *eth0: *\\([0-9]*\\).*/\\1/p' /proc/net/dev"
+        before = int(hosts("run", "laptop", command))
+        notebook.ok(cell)
+        return (int(hosts("run", "laptop", command)) - before) // megabyte
+
+    notebook = open_notebook(hosts, "large")
+    try:
+        notebook.ok("%rustray init ssh://srv1")
+        # Random bytes, because the link compresses.
+        notebook.ok(f"import os, rustray\ndef noise(n): return bytes([n]) + os.urandom({2 * megabyte})")
+        assert downloaded("running = rustray.map(noise, range(10), block=False).wait()") == 0
+        assert downloaded("assert running[3][0] == 3") == 2
+        assert downloaded("assert [value[0] for value in running] == list(range(10))") == 18
+
+        cell = "%%remote -b --map 'n in range(10)' -o {}\nnoise(n)"
+        start = "get_ipython().run_cell({!r})\n{}.wait();"
+        assert downloaded(start.format(cell.format("asked"), "asked")) == 0
+        assert downloaded("%rustray get asked") == 20
+        assert downloaded("assert asked[9][0] == 9") == 0
+
+        plain = "%%remote -b --name big\nnoise(7)"
+        ended = "while rustray.runs('big')[0].state != 'done': time.sleep(0.1)"
+        assert downloaded(f"import time\nget_ipython().run_cell({plain!r})\n{ended}") == 0
+        assert downloaded("assert rustray.get(rustray_cells['big'])[0] == 7") == 2
+
+        # The values outlive the kernel and the cluster.
+        notebook.ok(start.format(cell.format("later"), "later"))
+        notebook.ok("%rustray stop")
+        assert "The server has saved the values" in str(notebook.run("later[0]"))
+        notebook.restart()
+        notebook.ok("%load_ext rustray\n%rustray init ssh://srv1")
+        assert downloaded("%rustray attach") == 0
+        assert downloaded("assert later[5][0] == 5") == 2
+
+        # The server cannot save these values.
+        hosts("run", "srv1", "chmod 500 .rustray/data/runs")
+        try:
+            unsaved = (
+                f"rustray.map(lambda n: os.urandom({2 * megabyte}), range(5), block=False, name='unsaved')"
+            )
+            assert downloaded(f"import os, rustray\nrunning = {unsaved}.wait()") == 10
+        finally:
+            hosts("run", "srv1", "chmod 700 .rustray/data/runs")
+        notebook.ok("%rustray stop")
+    finally:
+        notebook.close()

@@ -32,6 +32,7 @@ from rustray._base.wire.messages.tasks import Printed
 from rustray._pickling.serialization import Packed
 from rustray._runtime.api.progress import RunTimeQuery
 from rustray._runtime.cells.cell_records import CellState, EndedMap, Record, RestoredRecord
+from rustray._runtime.cells.server_values import without_large_values
 from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS
 from rustray._runtime.client import clock
 from rustray._runtime.client.cancellation import Stopped
@@ -230,6 +231,13 @@ class CellServer:
             )
         return report
 
+    async def report_with_refs(self, cell: str, received: int, timeout: float, received_bytes: int) -> Report:
+        """Like `report`, but large values stay here: see `server_values`."""
+        report = await self.report(cell, received, timeout)
+        return await self._loop.run_in_executor(
+            self._threads, without_large_values, self._session, report, received_bytes
+        )
+
     async def conclude(self, cell: str, conclusion: Conclusion) -> None:
         if (record := self._cells.get(cell)) and not isinstance(record.job, EndedMap):
             record.job.conclude(conclusion)
@@ -321,6 +329,21 @@ class CellServer:
         if record.is_background:
             self._trim_soon()
         return saved
+
+    async def settle_and_save(self, cell: str, is_success: bool) -> tuple[Saved, bool]:
+        """Like `settle`, for a kernel that has only refs. Also return whether all values are on the disk."""
+        record = self._cells.get(cell)
+        if record is None or not record.has_results:
+            return await self.settle(cell, is_success), False
+        job = record.job
+        if isinstance(job, EndedMap):
+            return await self.settle(cell, is_success), True
+        results = job.labels, job.pieces, job.refs, record.log()
+        # The job settles first, because that removes the saved values of a quick run.
+        saved = await self._loop.run_in_executor(self._threads, job.settle, is_success)
+        is_kept = await self._loop.run_in_executor(self._threads, job.saver.keep, *results)
+        await self.settle(cell, is_success)
+        return saved, is_kept
 
     async def delivered(self, cell: str) -> None:
         """Drop the results of a cell, because the kernel has received them."""

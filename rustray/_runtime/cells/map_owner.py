@@ -36,6 +36,8 @@ class ServerOwner:
         self._id = id
         self._request = request
         self.is_attached = False
+        is_background_map = state.keeps_stored and state.layout.kind.shows_elements
+        self._leaves_values = is_background_map and bool(client.session.info.get("on_gateway"))
         self._output: list[ObjectRef] = []
 
     def show_output(self) -> None:
@@ -54,7 +56,12 @@ class ServerOwner:
     def report(self, received: int, timeout: float) -> Report:
         if self._request is not None:
             return Report()
-        report: Report = result_of(self._client.server.report.remote(self._id, received, timeout))
+        server = self._client.server
+        if self._leaves_values:
+            answer = server.report_with_refs.remote(self._id, received, timeout, self._state.result_bytes)
+        else:
+            answer = server.report.remote(self._id, received, timeout)
+        report: Report = result_of(answer)
         if report.status is not Status.RUNNING:
             core.wait(self._output, timeout=OUTPUT_S)
             CellOutput.show_due(math.inf)  # report suppressed output above the value
@@ -74,11 +81,23 @@ class ServerOwner:
     def settle(self, is_success: bool) -> Saved:
         if self._request is not None or not self._is_connected:
             return Saved()
+        if self._state.is_on_server:
+            return self._save_or_download(is_success)
         is_quick = is_success and not self._state.report.uses_disk
         # `drop_results` follows for a blocking run, and one call is enough.
         if is_quick and not (self._state.keeps_stored or self.is_attached):
             return Saved()
         saved: Saved = result_of(self._client.server.settle.remote(self._id, is_success))
+        return saved
+
+    def _save_or_download(self, is_success: bool) -> Saved:
+        """The values on the server must not end with its cluster: see `server_values`."""
+        saved: Saved
+        saved, is_kept = result_of(self._client.server.settle_and_save.remote(self._id, is_success))
+        if is_kept:
+            self._state.saved_id = self._id
+        else:
+            self._state.download()
         return saved
 
     def drop_results(self) -> None:

@@ -204,6 +204,7 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     """Follow the cell or the map of an earlier kernel."""
     layout, chunks = result_of(client.server.take_over.remote(cell.cell))
     state = MapState(layout, cell.started, cell.ended)
+    state.keeps_stored = cell.mapped and bool(client.session.info.get("on_gateway"))
     state.add_inputs([decode(item) for chunk in chunks for item in chunk])
     state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
     if cell.mapped:

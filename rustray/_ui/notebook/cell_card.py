@@ -13,7 +13,8 @@ from rustray._base.text import clock, short_duration, time_left
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables.records import BACKGROUND_OUTPUTS, OUTPUTS
 from rustray._runtime.client.losses import error_line
-from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.objects import ObjectRef, is_ready
+from rustray._runtime.client.session import current
 from rustray._runtime.console.bars import laid_out
 from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.records import Status
@@ -28,6 +29,12 @@ CELL_END_S = 0.3
 """How long the end of a notebook cell waits for the last report of a background cell whose value is ready."""
 MAX_ERROR = 80
 """The maximum length of an error message on a card."""
+
+
+def _has_arrived(value: ObjectRef) -> bool:
+    if current().info.get("on_gateway"):
+        return is_ready(value)  # `wait` would download a large value that nobody has asked for
+    return bool(core.wait([value], timeout=0)[0])
 
 
 class CellCard(MapCard):
@@ -73,7 +80,7 @@ class CellCard(MapCard):
     def _on_cell_end(self, *result: object) -> None:
         # A notebook may end with a cell that has waited for the value.
         with contextlib.suppress(RustRayError, KeyboardInterrupt):
-            if self.value is not None and not self.state.has_ended and core.wait([self.value], timeout=0)[0]:
+            if self.value is not None and not self.state.has_ended and _has_arrived(self.value):
                 with self.state.changed:
                     self.state.changed.wait_for(lambda: self.state.has_ended, CELL_END_S)
         super()._on_cell_end(*result)

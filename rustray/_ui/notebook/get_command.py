@@ -97,6 +97,7 @@ def _wait(state: MapState) -> None:
 def _wait_for_map(state: MapState) -> None:
     _wait(state)
     background_maps.discard(state)
+    state.download()
     MapResults[object](state).wait()
 
 
