@@ -38,6 +38,8 @@ class ServerOwner:
         self.is_attached = False
         is_background_map = state.keeps_stored and state.layout.kind.shows_elements
         self._leaves_values = is_background_map and bool(client.session.info.get("on_gateway"))
+        if request is not None and request.options.cache:
+            self._leaves_values = False  # the kernel writes the values to its cache
         self._output: list[ObjectRef] = []
 
     def show_output(self) -> None:

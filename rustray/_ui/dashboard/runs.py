@@ -7,6 +7,7 @@ from html import escape
 
 from rustray._base.model.runs import Failure, Run, RunDetails, RunState
 from rustray._base.text import clock, colours, counted, short_duration, time_left
+from rustray._base.text.usage import usage_text
 from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier
 from rustray._runtime.console.bars import colour_bar, laid_out, task_counts
 
@@ -70,6 +71,8 @@ class RunView:
         failures = self.details.failures
         origin = f" from {run.notebook}" if run.notebook else ""
         sentences = [f"{run.kind.capitalize()}{origin}, started {clock(run.started)}."]
+        if usage := usage_text(run.usage):
+            sentences.append(usage)
         if run.error and all(run.error != failure.error for failure in failures):
             sentences.append(run.error)
         if run.kind == "map" and run.failed > len(failures):

@@ -133,7 +133,7 @@ class CellCard(MapCard):
         return f"failed {after}: {error}"
 
     def _notes(self) -> list[str]:
-        notes = self._starting()
+        notes = [*self._starting(), *self._usage()]
         if self.has_one_cpu:
             notes.append("A background cell uses 1 CPU. For more, add --num-cpus N.")
         if names := waiting_names(self.state, self.expected):

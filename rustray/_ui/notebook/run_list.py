@@ -48,6 +48,14 @@ class RunInfo:
         The numbers of elements. `total` is None while an iterator is read.
     size : int
         The bytes of its saved values.
+    cpu_seconds : float
+        The CPU time of its ended tasks.
+    busy : float or None
+        The share of their reserved CPUs that was busy, such as 0.96. None if they have reserved no CPU.
+    peak_memory : int
+        The most bytes that one process has had; 0 if unknown.
+    peak_input : str
+        The input that has caused this peak, or "" if it has not run alone.
 
     Examples
     --------
@@ -67,6 +75,10 @@ class RunInfo:
         self.total = run.total
         self.done = run.done
         self.failed = run.failed
+        self.cpu_seconds = run.usage.cpu_seconds
+        self.busy = run.usage.busy
+        self.peak_memory = run.usage.peak_memory
+        self.peak_input = run.usage.peak_input
         self.size = 0
         if on_disk is not None:
             self.size = on_disk.stored.size

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
+import re
+import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -10,7 +14,9 @@ from pathlib import Path
 import pytest
 
 import rustray
+from rustray._storage.durable.runs import RunStore
 from rustray.errors import ActorDiedError, MapError
+from tests.integration.tasks.functions import CPUS
 from tests.support import Gate, eventually
 from tests.support.runs import all_runs, details_of, run_named, stop_run
 
@@ -123,3 +129,43 @@ def test_surrogates_arrive_and_long_names_are_shortened():
     rustray.map(read, ["bad\udcff.csv"], name="n" * 4000, errors="keep")
     (failure,) = details_of(run_named("n" * 200, "failed")).failures
     assert failure.source == "bad\udcff.csv" and "OSError: bad" in failure.error
+
+
+def burn(seconds):
+    end = time.process_time() + seconds
+    while time.process_time() < end:
+        pass
+
+
+@pytest.mark.linux
+def test_a_run_is_saved_with_its_cpu_time_and_the_input_that_needs_the_most_memory():
+    def analyse(path):
+        burn(0.05)
+        if path.stem == "large":
+            return len(b"x" * (300 << 20))
+        return 1 / (path.stem != "bad")  # a failure, so that this quick run is saved
+
+    # Without retries, each element has its own task. With all CPUs, one worker runs both maps.
+    options = {"max_retries": 0, "num_cpus": CPUS, "errors": "keep"}
+    rustray.map(analyse, [Path("small.csv"), Path("large.csv"), Path("bad.csv")], name="measured", **options)
+    rustray.map(analyse, [Path("bad.csv")], name="measured later", **options)
+    run_named("measured later", "failed")
+    (run,) = rustray.runs("measured")
+    assert run.cpu_seconds >= 0.15 and 0 < run.busy < 1.5 / CPUS
+    assert run.peak_memory > 300 << 20 and run.peak_input == "large.csv"
+    assert rustray.runs("measured later")[0].peak_memory < run.peak_memory - (200 << 20)
+    assert RunStore.here().find(run.id).run.usage.peak_memory == run.peak_memory
+    assert re.search(r"CPU seconds, \d+ % busy, at most \d+ MiB \(large.csv\)", run._repr_html_())
+
+
+def test_programs_and_async_elements_count_for_the_cpu_time():
+    async def overlapping(_number):
+        burn(0.02)
+        await asyncio.sleep(0.01)
+
+    code = "import time\nwhile time.process_time() < 0.2: pass"
+    rustray.map(lambda _n: subprocess.call([sys.executable, "-S", "-c", code]), [0], name="with program")
+    assert run_named("with program", "done").usage.cpu_seconds >= 0.19
+    rustray.map(overlapping, range(10), name="with overlap")
+    usage = run_named("with overlap", "done").usage
+    assert usage.cpu_seconds >= 0.2 and usage.peak_memory and not usage.peak_input

@@ -13,6 +13,7 @@ from typing import Any
 from rustray._base.model.launches import Launch
 from rustray._base.system.modules import imported
 from rustray._base.text import clock, colours, launch_lines
+from rustray._base.text.usage import usage_text
 from rustray._base.wire.messages.queries import ListLaunches
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.api.progress import EVERY_S, Screen
@@ -27,6 +28,7 @@ log = logging.getLogger(__name__)
 
 MAX_WATCHED = 200
 MAX_INPUTS_WIDTH = 40
+USAGE_AFTER_S = 60.0
 
 
 class MapCard:
@@ -64,6 +66,13 @@ class MapCard:
             return self.state.summary()
         return f"{self.state.summary()} (as of {clock(time.time())})"
 
+    def _usage(self) -> list[str]:
+        """Return the line about CPU time and memory. Only a long run is worth the tuning of its jobs."""
+        usage = self.state.report.usage
+        if usage is None or self.state.elapsed_s < USAGE_AFTER_S:
+            return []
+        return list(filter(None, [usage_text(usage)]))
+
     def _starting(self) -> list[str]:
         """Return why the nodes that could run this work have not started, such as Slurm's reason for a pending job."""
         return [f"Starting on {line}" for line in launch_lines(self._launches) if not self.state.has_ended]
@@ -84,6 +93,7 @@ class MapCard:
                 *self.state.details(),
                 *self._missing_output(),
                 *self._starting(),
+                *self._usage(),
             ]
         )
 
@@ -143,7 +153,12 @@ class MapCard:
             *(self._row(row, width) for row in rows),
             *(
                 f"<small>{escape(sentence)}</small>"
-                for sentence in (*state.sentences(), *self._missing_output(), *self._starting())
+                for sentence in (
+                    *state.sentences(),
+                    *self._missing_output(),
+                    *self._starting(),
+                    *self._usage(),
+                )
             ),
             self._watched_files(),
         )

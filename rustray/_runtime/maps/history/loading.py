@@ -79,7 +79,7 @@ def load_run(stored: StoredRun) -> LoadedRun:
         status = Status.STOPPED
     if status is Status.RUNNING:
         status = Status.STOPPED
-    report = Report(status, pieces, notes=notes)
+    report = Report(status, pieces, notes=notes, usage=run.usage)
     return LoadedRun(_layout(stored), _chunks(labels, rows), report, results, output, missing_note)
 
 
