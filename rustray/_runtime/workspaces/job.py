@@ -368,8 +368,7 @@ class RanksJob:
     def _piece(self, error: bytes | None, seconds: float) -> Piece:
         drawn = [number for outcome in self._outcomes() for number in outcome.drawn.get(0, ())]
         errors = {0: error} if error else {}
-        value = tuple(range(len(self.layout.outputs)))  # see `PlainCell.__call__`
-        return Piece([0], Outcome([value], array("d", [seconds]), errors, drawn={0: drawn}), 0, errors)
+        return Piece([0], Outcome([None], array("d", [seconds]), errors, drawn={0: drawn}), 0, errors)
 
     def _settle(self, entry: Entry, position: int, error: bytes | None) -> None:
         """Give one result the values of all ranks. They are not unpickled here, and large ones are not copied."""
