@@ -291,12 +291,19 @@ def process_counters() -> ProcessCounters:
     return ProcessCounters(cpu_seconds, own.ru_maxrss * _MAXRSS_BYTES, children.ru_maxrss * _MAXRSS_BYTES)
 
 
-def reset_own_peak() -> None:
-    """Let `ProcessCounters.own_peak` begin again at the present memory. Only Linux can do this."""
+def reset_own_peak() -> bool:
+    """Let `ProcessCounters.own_peak` begin again at the present memory. Return False if it cannot. Linux can."""
     global _peak_before_reset
     _peak_before_reset = peak_memory()
-    with contextlib.suppress(OSError), open("/proc/self/clear_refs", "wb", buffering=0) as file:
-        file.write(b"5")
+    try:
+        file = os.open("/proc/self/clear_refs", os.O_WRONLY)
+        try:
+            os.write(file, b"5")
+        finally:
+            os.close(file)
+    except OSError:
+        return False
+    return True
 
 
 def cpu_time(pid: int) -> float:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import contextlib
 import glob
 import os
+import re
 import shlex
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
 
 import msgspec
@@ -27,6 +29,8 @@ LAUNCHER_LABEL = "launcher"
 """The label of a node with the name of its launcher. Jobs on two Slurm clusters can have the same id."""
 CLUSTERS_VARIABLE = "SLURM_CLUSTERS"
 """It chooses where `sbatch` submits a job. All other commands name the cluster of their job instead."""
+_COLUMNS = "%i|%T|%C|%D|%S|%r"
+"""The format of `squeue` that `_read_rows` expects."""
 DRAIN_SIGNAL_S = 90
 """A Slurm job drains its node this many seconds before its time limit."""
 SRUN = (
@@ -86,6 +90,24 @@ def _last_line(path: str) -> str:
         return ""
 
 
+def _read_submission(output: str) -> tuple[str, str] | None:
+    """Return the id and the cluster from the output of `sbatch --parsable`. Sites may print further lines."""
+    matches = re.findall(r"^(\d+)(?:;(\S+))?\s*$", output, re.MULTILINE)
+    return matches[-1] if matches else None
+
+
+def _read_rows(output: str) -> dict[str, QueueRow]:
+    """Return the rows of `squeue` by the id of their job. Other lines, such as "CLUSTER: two", are left out."""
+    rows = {}
+    # The parts of a job have ids such as "12_3" or "12+0". A pending job may have a range of machines, such as "2-4".
+    pattern = r"^ *(\d+)[^|\n]*\|(\w+)\|(\d+)\|(\d+)[^|\n]*\|([^|\n]*)\|(.*)$"
+    for job, state, cpus, machines, start, reason in re.findall(pattern, output, re.MULTILINE):
+        count = max(1, int(machines))
+        expected = datetime.fromisoformat(start).timestamp() if start[:1].isdigit() else 0.0
+        rows[job] = QueueRow(state, int(cpus) // count, count, expected, reason.strip())
+    return rows
+
+
 def _call(program: str, cluster: str, *arguments: str) -> str:
     """Run `squeue` or `scancel` for jobs of a Slurm cluster. Raises ClusterStartError."""
     options = [f"--clusters={cluster}"] if cluster else []
@@ -97,12 +119,12 @@ def _query(cluster: str, jobs: Sequence[SlurmJob]) -> dict[str, QueueRow]:
     # With --user, the controller does not send the jobs of all other users.
     selection = [f"--user={os.getuid()}", f"--jobs={','.join(job.id for job in jobs)}", "--states=all"]
     try:
-        output = _call("squeue", cluster, "--noheader", *selection, f"--format={slurm_jobs.FORMAT}")
+        output = _call("squeue", cluster, "--noheader", *selection, f"--format={_COLUMNS}")
     except ClusterStartError as error:
         if "Invalid job id" in str(error):  # the answer for a single job that Slurm has forgotten
             return {}
         raise
-    return slurm_jobs.read_rows(output)
+    return _read_rows(output)
 
 
 class Slurm(Launcher):
@@ -177,7 +199,7 @@ class Slurm(Launcher):
                 if known.problem:
                     raise ClusterStartError(known.problem)
                 output = self._submit()
-                submission = slurm_jobs.read_submission(output)
+                submission = _read_submission(output)
                 if submission is None:
                     raise ClusterStartError(
                         f"sbatch has printed no job id, but {output.strip()!r}. If it has submitted a job, cancel it."

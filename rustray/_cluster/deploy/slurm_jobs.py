@@ -11,10 +11,8 @@ All users of a site share Slurm's controller, so RustRay asks it as rarely as po
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
-from datetime import datetime
 from typing import NamedTuple
 
 MIN_PAUSE_S = 10.5
@@ -22,8 +20,6 @@ MIN_PAUSE_S = 10.5
 MAX_PAUSE_S = 120.0
 PAUSE_SHARE = 0.25
 """The pause is this share of the time since the last job was submitted, or the last node has left."""
-FORMAT = "%i|%T|%C|%D|%S|%r"
-"""The columns of `squeue` that `read_rows` expects."""
 _ENDED = frozenset(
     "BOOT_FAIL CANCELLED COMPLETED DEADLINE FAILED NODE_FAIL OUT_OF_MEMORY PREEMPTED REVOKED TIMEOUT".split()
 )
@@ -138,21 +134,3 @@ def by_cluster(jobs: Iterable[SlurmJob]) -> dict[str, list[SlurmJob]]:
     for job in jobs:
         groups.setdefault(job.cluster, []).append(job)
     return groups
-
-
-def read_submission(output: str) -> tuple[str, str] | None:
-    """Return the id and the cluster from the output of `sbatch --parsable`. Sites may print further lines."""
-    matches = re.findall(r"^(\d+)(?:;(\S+))?\s*$", output, re.MULTILINE)
-    return matches[-1] if matches else None
-
-
-def read_rows(output: str) -> dict[str, QueueRow]:
-    """Return the rows of `squeue` by the id of their job. Other lines, such as "CLUSTER: two", are left out."""
-    rows = {}
-    # The parts of a job have ids such as "12_3" or "12+0". A pending job may have a range of machines, such as "2-4".
-    pattern = r"^ *(\d+)[^|\n]*\|(\w+)\|(\d+)\|(\d+)[^|\n]*\|([^|\n]*)\|(.*)$"
-    for job, state, cpus, machines, start, reason in re.findall(pattern, output, re.MULTILINE):
-        count = max(1, int(machines))
-        expected = datetime.fromisoformat(start).timestamp() if start[:1].isdigit() else 0.0
-        rows[job] = QueueRow(state, int(cpus) // count, count, expected, reason.strip())
-    return rows

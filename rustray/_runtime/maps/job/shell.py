@@ -325,6 +325,7 @@ class MapJob:
             retries=self._core.retries + self._tasks.retries,
             held=plan.held,
             space=plan.space(activity.workers),
+            usage=self._tracker.usage,
         )
 
     def _last_report(self) -> Report:
@@ -337,6 +338,7 @@ class MapJob:
             self._core.status,
             running=interrupted,
             stopped=self._at_stop.stopped,
+            usage=self._tracker.usage,
             retries=self._core.retries + self._tasks.retries,
         )
 
@@ -356,4 +358,4 @@ class MapJob:
             self.saver.tick()
         if self.saver.problem:
             self._outbox.notes[self.saver.problem] = None
-        self._outbox.publish(dataclasses.replace(report, usage=self._tracker.usage))
+        self._outbox.publish(report)

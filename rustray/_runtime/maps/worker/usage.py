@@ -10,6 +10,9 @@ from rustray._base.model.runs import RunUsage
 from rustray._base.system.processes import own_memory, process_counters, reset_own_peak
 from rustray.runtime_context import RuntimeContext
 
+MEASURED_AFTER_S = 0.01
+"""Reading the present memory would slow down a quicker task."""
+
 
 class UsageMeter:
     """Measures this process from now on.
@@ -20,9 +23,10 @@ class UsageMeter:
     def __init__(self, *, is_new_run: bool) -> None:
         # A Dask worker runs tasks in threads, beside other work that would be measured too.
         self._has_own_process = threading.current_thread() is threading.main_thread()
-        if is_new_run and self._has_own_process:
-            reset_own_peak()
+        has_reset = is_new_run and self._has_own_process and reset_own_peak()
         self._counters = process_counters()
+        if has_reset:
+            self._counters = self._counters._replace(own_peak=0)
         self._since = perf_counter()
 
     def take(self) -> RunUsage | None:
@@ -34,8 +38,11 @@ class UsageMeter:
         now = perf_counter()
         seconds = now - self._since
         self._since = now
-        # A peak that has not grown belongs to earlier tasks.
-        peak = after.own_peak if after.own_peak > before.own_peak else own_memory()
+        peak = 0  # a peak that has not grown belongs to an earlier task
+        if after.own_peak > before.own_peak:
+            peak = after.own_peak
+        elif seconds > MEASURED_AFTER_S:
+            peak = own_memory()  # that task may belong to another run
         if after.largest_child > before.largest_child:
             peak = max(peak, after.largest_child)
         cpus = RuntimeContext().get_assigned_resources().get(CPU, 0.0)
