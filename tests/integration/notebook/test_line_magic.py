@@ -56,7 +56,7 @@ def completed(notebook: Notebook, code: str) -> list[str]:
 @pytest.mark.usefixtures("busy")
 def test_names_and_options_are_completed(notebook: Notebook) -> None:
     assert completed(notebook, "%rustray sta") == ["status"]
-    assert completed(notebook, "%rustray init --n") == ["--name", "--num-cpus", "--new"]
+    assert completed(notebook, "%rustray init --n") == ["--name", "--num-cpus", "--new", "--node-idle"]
     assert completed(notebook, "%rustray stop my") == ["my-data"]
     assert completed(notebook, "%rustray dashboard tasks cl") == ["cluster"]
     assert completed(notebook, "%rustray explain the-") == ["the-counter"]
