@@ -87,6 +87,8 @@ def test_a_model_stays_until_its_file_changes(hosts: Hosts, notebook: LaptopNote
     assert first.startswith("(2, 'srv1', ")
     assert notebook.ok("%%remote --num-cpus 1\nmodel()") == first == notebook.ok("run(cache=True)")
     assert "4 from the cache" in notebook.run("run(cache=True)").card
+    assert "<lambda>" in notebook.ok("%rustray cache")
+    assert "<lambda>" not in hosts("run", "laptop", f"{RUSTRAY} cache")
     hosts.write(notebook.folder / "weights.txt", "3")
     assert notebook.ok("run(cache=True)").startswith("(3, 'srv1', ")
 
@@ -356,7 +358,7 @@ def test_large_background_results_cross_the_link_only_when_they_are_needed(hosts
         assert downloaded("assert running[3][0] == 3") == 2
         assert downloaded("assert [value[0] for value in running] == list(range(10))") == 18
 
-        cell = "%%remote -b --map 'n in range(10)' -o {}\nnoise(n)"
+        cell = "%%remote -b --cache --map 'n in range(10)' -o {}\nnoise(n)"
         start = "get_ipython().run_cell({!r})\n{}.wait();"
         assert downloaded(start.format(cell.format("asked"), "asked")) == 0
         assert downloaded("%rustray get asked") == 20
@@ -375,6 +377,7 @@ def test_large_background_results_cross_the_link_only_when_they_are_needed(hosts
         notebook.ok("%load_ext rustray\n%rustray init ssh://srv1")
         assert downloaded("%rustray attach") == 0
         assert downloaded("assert later[5][0] == 5") == 2
+        assert downloaded("%rustray get later") == 18
 
         # The server cannot save these values.
         hosts("run", "srv1", "chmod 500 .rustray/data/runs")

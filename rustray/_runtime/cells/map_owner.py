@@ -14,9 +14,9 @@ from rustray._runtime.console.cells import CellOutput
 from rustray._runtime.maps.driver.run import Owner
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
-from rustray._runtime.maps.job.tracker import Conclusion
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Status
 from rustray._runtime.maps.state import MapState
+from rustray._runtime.maps.tracker import Conclusion
 
 OUTPUT_S = 2.0
 """Maximum number of seconds to wait for the last output of a map."""
@@ -38,8 +38,6 @@ class ServerOwner:
         self.is_attached = False
         is_background_map = state.keeps_stored and state.layout.kind.shows_elements
         self._leaves_values = is_background_map and bool(client.session.info.get("on_gateway"))
-        if request is not None and request.options.cache:
-            self._leaves_values = False  # the kernel writes the values to its cache
         self._output: list[ObjectRef] = []
 
     def show_output(self) -> None:
