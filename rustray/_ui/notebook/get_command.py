@@ -87,6 +87,8 @@ def _get_maps(names: Sequence[str], table: LeftBehind, session: Session) -> tupl
             others.append(name)
         elif (state := saved_maps.assign_followed(name, space)) is not None:
             followed.append(state)
+            if state not in background_maps:  # otherwise the caller waits for it first
+                state.download()
             if state not in background_maps and not state.is_success:
                 print(f"{state.layout.name}: {state.summary()}", *state.details(), sep="\n")
         elif _is_known_here(name, table) or not saved_maps.assign_saved(name, space, session):
@@ -142,6 +144,7 @@ def _wait(state: MapState) -> None:
 def _wait_for_map(state: MapState) -> None:
     _wait(state)
     background_maps.discard(state)
+    state.download()
     MapResults[object](state).wait()
 
 
