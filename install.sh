@@ -210,7 +210,7 @@ case "$*" in
         say "RustRay is installed. Next: $venv/bin/jupyter rustray start --lab"
         ;;
     demo)
-        install notebook
+        install notebook,examples
         "$venv/bin/python" examples/demo.py
         say "To use RustRay in JupyterLab: ./install.sh && $venv/bin/jupyter rustray start --lab"
         ;;

@@ -34,25 +34,22 @@ MARK = "RUSTRAY_DEMO"
 class PrintingClient(NotebookClient):
     """A notebook client that prints each output when it arrives, not when the cell has ended.
 
-    Outputs that change, such as progress bars, are printed twice: when they appear, and when their cell has ended.
+    Outputs that change, such as progress bars, are printed in their last form, when their cell has ended.
     """
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._shown: dict[str, str] = {}
         self._now: dict[str, str] = {}
 
     def process_message(self, msg: dict[str, Any], cell: Any, cell_index: int) -> Any:
         display_id = (msg["content"].get("transient") or {}).get("display_id")
         if display_id and msg["msg_type"] in ("display_data", "update_display_data"):
             self._now[display_id] = as_text(msg["content"]["data"])
-            if msg["msg_type"] == "display_data":
-                self._shown[display_id] = self._now[display_id]
         return super().process_message(msg, cell, cell_index)
 
     def show_final_displays(self, cell: Any, cell_index: int, execute_reply: Any) -> None:
-        for display_id, text in self._now.items():
-            if text and text != self._shown.get(display_id):
+        for text in self._now.values():
+            if text:
                 write(text + "\n")
         self._now = {}
 
@@ -61,7 +58,7 @@ class PrintingClient(NotebookClient):
         content = msg["content"]
         if msg["msg_type"] == "stream":
             write(content["text"])
-        elif "data" in content:
+        elif "data" in content and not display_id:
             write(as_text(content["data"]) + "\n")
         return out
 
@@ -118,6 +115,7 @@ def main() -> int:
     # In an empty runtime folder, no cluster is running. So the notebook starts its own cluster.
     runtime = tempfile.TemporaryDirectory(prefix="rustray-demo-")
     os.environ["RUSTRAY_RUNTIME_DIR"] = runtime.name
+    os.environ["JPY_SESSION_NAME"] = str(args.notebook.resolve())  # as Jupyter tells a kernel its notebook
     client = PrintingClient(
         notebook,
         timeout=args.timeout,

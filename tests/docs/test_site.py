@@ -98,7 +98,7 @@ def test_the_site_shows_each_public_name_and_loads_nothing_from_other_servers(
     assert built.returncode == 0, built.stderr
     html = "".join(page.read_text(encoding="utf-8") for page in tmp_path.rglob("*.html"))
     quickstart = (tmp_path / "notebooks/quickstart.ipynb.html").read_text(encoding="utf-8")
-    assert "32 of 32 done" in quickstart and 'src="data:image/jpeg' in quickstart
+    assert "40 of 40 done" in quickstart and 'src="data:image/jpeg' in quickstart
     anchors = set(re.findall(r'<h\d id="(rustray[\w.]*)"', html))
     assert not missing_from(anchors, public), "names without a docstring are left out"
     assert not re.findall(r'<(?:script|link|img|iframe)\b[^>]*"(?:https?:)?//[^>]*>', html)

@@ -1,25 +1,32 @@
-"""notebooks/quickstart.ipynb runs on Ray and Dask. Only its first cell is changed."""
+"""The first two notebooks run on Ray and Dask. Only their first cell is changed."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import nbformat
+import pytest
 from nbclient import NotebookClient
 
 from tests.engines.conftest import START_S
 from tests.support import ROOT
 
+EXPECTED = {
+    "quickstart": ["40 of 40 done", "The mean rate is between"],
+    "tour": ["[0, 1, 4, 9]", "5,000,050,000", "'to'", "32 of 32 done", "step 2", "[0, 1, 8, 27, 64]"],
+}
 
-def test_the_quickstart_notebook(address: str) -> None:
-    notebook = nbformat.read(ROOT / "notebooks" / "quickstart.ipynb", as_version=4)
+
+@pytest.mark.parametrize("name", EXPECTED)
+def test_the_first_notebooks(address: str, name: str) -> None:
+    notebook = nbformat.read(ROOT / "notebooks" / f"{name}.ipynb", as_version=4)
     first = next(cell for cell in notebook.cells if cell.cell_type == "code")
     assert "%rustray init" in first.source
     first.source = first.source.replace("%rustray init", f"%rustray init {address}")
     resources = {"metadata": {"path": str(ROOT / "notebooks")}}
     NotebookClient(notebook, timeout=START_S, kernel_name="python3", resources=resources).execute()
     text = "\n".join(_texts(notebook))
-    for expected in ("[0, 1, 4, 9]", "5,000,050,000", "'to'", "32 of 32 done", "step 2", "[0, 1, 8, 27, 64]"):
+    for expected in EXPECTED[name]:
         assert expected in text
 
 

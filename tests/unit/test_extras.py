@@ -44,10 +44,9 @@ def python_of(notebook: Path) -> str:
 
 @pytest.mark.parametrize("path", sorted((ROOT / "notebooks").glob("*.ipynb")), ids=lambda path: path.stem)
 def test_extras_contain_the_imports_of_notebooks(path: Path) -> None:
-    extras = ["notebook"] if path.stem == "quickstart" else ["notebook", "examples"]
     # PyTorch has several builds, so users choose one themselves. The first cell of this notebook says so.
     own_choice = {"torch"} if path.stem == "models" else set()
-    assert imported(python_of(path)) <= provided(*extras) | own_choice
+    assert imported(python_of(path)) <= provided("notebook", "examples") | own_choice
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.py")), ids=lambda path: path.stem)

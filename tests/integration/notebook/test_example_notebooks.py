@@ -21,7 +21,8 @@ EXPECTED = {
     "named_values": "restored: {'first': 0.9, 'second': 0.4} 499999500000",
     "objects": "the node is dead, but the value is available",
     "sweep": "39 from the cache, 1 computed",
-    "quickstart": "32 of 32 done",  # the final text of the progress bar
+    "quickstart": "The mean rate is between",
+    "tour": "32 of 32 done",  # the final text of the progress bar
     "tasks_and_actors": "100 waits of 0.3 s took",
 }
 """Output near the end of each notebook, which shows that the notebook ran completely."""
