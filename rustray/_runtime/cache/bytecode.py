@@ -1,4 +1,7 @@
-"""Describes compiled code without its file name, its line numbers and its comments."""
+"""Describes compiled code without its file name, its line numbers and its comments.
+
+The cache hashes this description, so a new comment or a moved function does not make the elements run again.
+"""
 
 from __future__ import annotations
 

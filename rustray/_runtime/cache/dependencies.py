@@ -1,4 +1,4 @@
-"""The option `depends_on` of a map."""
+"""The option `depends_on` of a map, with which the user names the files that RustRay cannot observe or infer."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DependsOn = _Source | Iterable[_Source]
 
 @dataclass(frozen=True)
 class Dependencies:
-    """`paths` count for all elements. Each of the `functions` gives the paths of one input."""
+    """The parsed option. `paths` count for all elements. Each of the `functions` returns the paths for one input."""
 
     paths: list[str]
     functions: list[Callable[[Any], object]]

@@ -1,7 +1,9 @@
-"""What one element does with files.
+"""Records what one element of a map does with files, as a stamp (a file signature) for each use of a path.
 
-1. An input gets its stamp before it is opened. So a change during the element causes a miss later.
-2. An output gets its stamp after the element. A temporary file is forgotten.
+1. An input gets its stamp before it is opened. If the file changes while the element runs, the stamp is outdated, and
+   the next map computes the element again.
+2. An output gets its stamp after the element. So the element runs again if the user deletes or edits its output.
+3. A temporary file, which the element creates and removes, does not count.
 """
 
 from __future__ import annotations
@@ -29,17 +31,18 @@ from rustray._runtime.cache.stamps import (
 )
 
 _OF_TOOL = re.compile(r"(^|/)(\.\w|__pycache__/)|\.lock$")
+"""Matches hidden files, `__pycache__` and locks."""
 
 
 class ElementFiles:
-    """Collects the uses of paths. `since` is the time at which the worker has begun the map.
+    """The files that one element has used so far. `since` is the time at which the worker has begun the map.
 
     Attributes
     ----------
     created
         The written paths that did not exist before.
     has_program
-        Whether the element has started a program.
+        Whether the element has started another program, whose use of files Python cannot observe.
     """
 
     def __init__(self, paths: Paths, since: float) -> None:
@@ -71,12 +74,14 @@ class ElementFiles:
         return {entry: self._inputs[entry]}
 
     def _stamp_input(self, entry: Entry) -> bytes:
+        """Return the stamp of an input. If the file has only just changed, wait until a new write would be visible."""
         stamp = self._paths.stamp(entry)
         # Two writes within one tick of the clock get the same time.
         left = stamp.changed + FINE_TICK_S - time.time()
+        # The time of the file is in the future, or its clock is too coarse to wait for.
         if left > FINE_TICK_S:
             return UNKNOWN
-        # A file that each element writes would make each element wait.
+        # Do not wait for a file that has changed during the map: if each element writes it, each element would wait.
         if left > 0 and stamp.changed <= self._since:
             time.sleep(left)
         return stamp.value
@@ -90,12 +95,14 @@ class ElementFiles:
             self._sizes_of_logs.setdefault(path, self._size(path))
 
     def remove(self, name: str) -> None:
+        """Record that a file is about to be removed. An input then becomes an output of the element."""
         path = self._paths.short(name)
         self._removed.add(path)
         if any((use, path) in self._inputs for use in (Use.READ, Use.STAT, Use.PASSED)):
             self._add_output(Use.WRITTEN, path)
 
     def rename(self, source: str, target: str) -> None:
+        """Record a rename. Programs often write a temporary file or folder, and then give it its final name."""
         self.remove(source)
         self.add(Use.WRITTEN, target)
         if os.path.isdir(source):
@@ -119,7 +126,10 @@ class ElementFiles:
         return sum(self._size(path) for read, path in self._inputs.copy() if read is use)
 
     def replaced(self) -> list[str]:
-        """Return the files that have got a whole new content, without empty files and the hidden caches of tools."""
+        """Return the files that the element has overwritten or created, except empty files and those of tools.
+
+        If two workers write the same file, the user gets a note.
+        """
         written = [path for path, use in self._outputs.copy().items() if use is Use.WRITTEN]
         return [path for path in written if not _OF_TOOL.search(path) and self._size(path)]
 
@@ -133,6 +143,7 @@ class ElementFiles:
         )
 
     def growth_of_logs(self) -> dict[str, int]:
+        """Return the bytes by which each file has grown since the element first opened it for appending."""
         return {path: self._size(path) - before for path, before in self._sizes_of_logs.copy().items()}
 
     def _size(self, path: str) -> int:
@@ -143,7 +154,11 @@ class ElementFiles:
         return status.st_size if stat.S_ISREG(status.st_mode) else 0
 
     def stamps(self, has_unseen_writes: bool) -> Stamps:
-        """Return the files of the finished element. With `has_unseen_writes`, compiled code may have written some."""
+        """Return the stamps of the finished element.
+
+        With `has_unseen_writes`, compiled code or a program may have written files. A path that the element has only
+        passed on or tested then counts as an output if it has changed.
+        """
         # A thread of the element may still run.
         inputs = self._inputs.copy()
         outputs = self._outputs.copy()
@@ -178,6 +193,7 @@ class ElementFiles:
                 stamps[use, path] = after
             if after == FOLDER and (Use.PASSED, path) in inputs:
                 stamps[Use.PASSED, path] = FOLDER
+        # The element's own outputs have changed these folders, which must not make its value outdated.
         if folders := set(map(parent, outputs)):
             for use, path in stamps:
                 if use in (Use.LISTED, Use.MATCHED, Use.TREE) and path.partition(MATCHING)[0] in folders:

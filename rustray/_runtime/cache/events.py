@@ -1,7 +1,10 @@
-"""Turns Python's audit events into uses of paths, and gives them to the element that runs.
+"""Turns Python's audit events, such as `open`, into uses of paths, and passes them to the running element.
 
-A `ContextVar` has that element, so coroutines and the threads of a Dask worker stay apart. A plain thread inherits no
-context. Its events count for all running elements of the process, because any of them may have started the thread.
+A `ContextVar` identifies that element, so coroutines and the threads of a Dask worker stay apart. A plain thread
+inherits no context. Its events count for all running elements of the process, because any of them may have started the
+thread.
+
+Python has no audit event for some functions, such as `os.stat` and `os.fspath`. `_integrations.file_events` adds these.
 """
 
 from __future__ import annotations
@@ -58,16 +61,23 @@ _CALLERS_OF_USER_CODE = (
     "rustray._runtime.maps.",
     "rustray._runtime.worker.time_limits",
 )
-"""The user's function may be one of Python's own, such as `os.path.getsize`. Then no frame is the user's."""
+"""The modules of RustRay whose events count, because they call the user's function.
+
+That function may be one of Python's own, as in `rustray.map(os.path.getsize, paths)`. Then no frame is the user's.
+"""
 
 _current: ContextVar[Observation | None] = ContextVar("observation", default=None)
 _running: set[Observation] = set()
 connections = 0
-"""Counts the network connections of elements. The system counts the bytes of TLS like those of a file."""
+"""Counts the network connections that elements have opened.
+
+The system counts the bytes of TLS like those of a file. So a download must not cause the note about unseen files.
+"""
 
 
 @contextlib.contextmanager
 def observing(observation: Observation) -> Iterator[None]:
+    """Send the file events of this thread or coroutine to `observation` during this block."""
     _install()
     token = _current.set(observation)
     _running.add(observation)
@@ -93,7 +103,7 @@ def observations() -> list[Observation]:
 
 @patches.once
 def _install() -> None:
-    """A hook cannot be removed, and it slows some libraries down. So it is installed at its first use."""
+    """Install the audit hook. It cannot be removed and slows some libraries down, so this waits for its first use."""
     patches.listen(_EVENTS, _on_event)
     report_file_events(_on_event)
 
@@ -134,6 +144,7 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
 
 
 def _uses(event: str, args: tuple[Any, ...]) -> Iterator[tuple[Use, Any]]:
+    """Yield each path in the arguments of an event, with its use."""
     if event == "open":
         yield _opened(_string(args[0]), flags=args[2])
     elif event in _USES:
@@ -159,7 +170,11 @@ def _uses(event: str, args: tuple[Any, ...]) -> Iterator[tuple[Use, Any]]:
 
 
 def _glob_expression(frame: FrameType | None) -> str:
-    """Return the regular expression for which `glob` or `Path.glob` lists a folder. With "", all names count."""
+    """Return the regular expression for which `glob` or `Path.glob` lists a folder, or "" if all names count.
+
+    The event shows only the folder. With the pattern, a new `s1.csv` does not affect an element that searches
+    `s0*.csv`.
+    """
     while frame is not None and frame.f_globals.get("__name__") in ("glob", "pathlib"):
         function = frame.f_code.co_qualname
         variables = frame.f_locals
@@ -177,6 +192,7 @@ def _glob_expression(frame: FrameType | None) -> str:
 
 
 def _opened(path: str, flags: int) -> tuple[Use, str]:
+    """Return the use that the flags of `open` mean. Reading a compiled module counts as reading its source."""
     mode = flags & os.O_ACCMODE
     if mode == os.O_RDONLY:
         if path.endswith(".pyc") and "__pycache__" in path:
@@ -190,6 +206,7 @@ def _opened(path: str, flags: int) -> tuple[Use, str]:
 
 
 def _arguments(arguments: Any, folder: str) -> Iterator[tuple[Use, str]]:
+    """Yield the words in a program's arguments that may be paths. Python cannot observe what the program opens."""
     arguments = list(map(_string, arguments))
     for module in re.findall(r"(?:^| )-m ([A-Za-z_][\w.]*)", " ".join(arguments)):  # as in `python -m train`
         for ending in ".py", "/__main__.py":

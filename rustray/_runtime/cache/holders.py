@@ -22,7 +22,11 @@ _CONTAINERS = dict, list, tuple
 
 
 class Holder:
-    """Watches a value. `files` has the files that it may have kept, also in earlier maps."""
+    """Watches a value that may keep the content of files, such as a `per_worker` model that loads weights lazily.
+
+    `files` contains the files that it may have kept, also in earlier maps. Later elements depend on them without
+    opening them.
+    """
 
     def __init__(self, value: object) -> None:
         self._value = value
@@ -69,7 +73,7 @@ _memos: WeakKeyDictionary[Any, Memo] = WeakKeyDictionary()
 
 
 def memo_of(function: Any) -> Memo:
-    """Return the same object in each map, because a function in a local module keeps its results."""
+    """Return the same `Memo` in each map, because a function in a local module keeps its results."""
     if function not in _memos or not function.cache_info().currsize:
         _memos[function] = Memo(function)
     return _memos[function]

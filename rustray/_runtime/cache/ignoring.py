@@ -1,4 +1,7 @@
-"""Checks the names in the option `ignore`, and chooses the names that a message suggests. It chooses no value."""
+"""Checks the names in the option `ignore`, and chooses the names that a message suggests for it.
+
+The heuristics here only choose advice. They never decide whether a saved value is used.
+"""
 
 from __future__ import annotations
 

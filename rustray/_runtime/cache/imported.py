@@ -1,7 +1,7 @@
 """The local modules of a worker, and the files that their imports have read.
 
 An element may reach any imported module without an event, for example through `pickle.load`. So all of them count,
-also if an earlier task has imported them. The fingerprint has the sources of those that the driver has sent.
+also if an earlier task has imported them. The fingerprint already covers the sources that the driver has sent.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _reads: WeakKeyDictionary[ModuleType, Stamps] = WeakKeyDictionary()
 
 
 class _ImportObservation(Observation):
-    """The element that has caused an import gets its events too."""
+    """Observes one import. The element that has caused the import gets its events too."""
 
     def __init__(self, batch: BatchFiles) -> None:
         super().__init__(batch, position=lambda: 0)
@@ -39,6 +39,7 @@ class _ImportObservation(Observation):
 
 @contextlib.contextmanager
 def observing_import(module: ModuleType) -> Iterator[None]:
+    """Record the files that the import of a module reads in this block, such as a `params.yaml`."""
     observer = Observer(is_copy=False, waits=False)
     batch = BatchFiles(observer)
     try:
@@ -55,7 +56,10 @@ def observing_import(module: ModuleType) -> Iterator[None]:
 
 
 class WorkerModules:
-    """Describes the modules for one copy of a map. Only the cache needs them `with_sources`."""
+    """The local modules of a worker, as `ImportedFiles` for the reports of one map.
+
+    `with_sources` adds the hashes of their source code. Only the cache needs these, because `resume` ignores code.
+    """
 
     def __init__(self, paths: Paths, *, with_sources: bool) -> None:
         self._paths = paths
@@ -65,7 +69,10 @@ class WorkerModules:
         self._files = ImportedFiles(sources={}, data={})
 
     def prepare(self) -> None:
-        """Call this when the snapshots of a batch are active. Other modules must not be older than their files."""
+        """Forget the modules of earlier tasks whose files have changed, so that elements import them again.
+
+        Call this when the snapshots of a batch are active. The modules that the driver has sent stay as they are.
+        """
         sent = copies.sent_modules()
         if self._version >= 0 and sent <= self._sent:
             return

@@ -1,4 +1,9 @@
-"""Decides which files in the folders of a run count, although no element is known to use them. It does no I/O."""
+"""Decides which files in the folders of a run count, although no element is known to use them. It does no I/O.
+
+Compiled code opens files that Python never sees: the reader of `towns.shp` also opens `towns.dbf`. So the other data
+files in such a folder count, unless they are outputs of the run, or their access times prove that nothing has read
+them.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +14,7 @@ from rustray._runtime.cache.stamps import FINE_TICK_S, IGNORED, UNKNOWN, Folder,
 from rustray._runtime.cache.verdicts import Listing, suffix_of
 
 Survey = dict[str, Stamp]
-"""The data files in a folder."""
+"""The stamps of the data files in a folder, by their paths."""
 
 
 def listings_of(
@@ -22,9 +27,22 @@ def listings_of(
     has_unseen_writes: bool,
     is_last: bool,
 ) -> dict[Folder, Listing | None]:
-    """Return `Manifest.listings`, without the folders in which nothing counts.
+    """Return the files that count in each folder, for `Manifest.listings`. A folder without any is left out.
 
-    Code may read the folders in `whole` as one dataset. With `is_last`, the surveys are from the end of the run.
+    Parameters
+    ----------
+    surveys
+        The files in each folder, or None for a folder with too many files.
+    whole
+        The folders that code may read as one dataset, such as a folder of Parquet files. There, new files count too.
+    common
+        The folders that count for all elements.
+    since
+        The time at which the first worker has begun the map.
+    has_unseen_writes
+        Whether compiled code or a program may have written files during the run.
+    is_last
+        Whether the surveys are from the end of the run.
     """
 
     def value_of(path: str, stamp: Stamp) -> bytes:

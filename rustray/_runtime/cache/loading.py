@@ -20,9 +20,10 @@ T = TypeVar("T")
 
 
 class LoadedValue(Generic[T]):
-    """Calls `load`, and keeps its `value`. `strings` are the possible paths in the recipe.
+    """The `value` that `load` returns, with the files on which it depends.
 
-    `entries` has the files that the loading has used, or that the recipe names.
+    `strings` are the possible paths in the code and variables of `load`. `entries` contains the files that the loading
+    has used, or that these strings name.
     """
 
     def __init__(self, load: Callable[[], T], strings: Collection[str]) -> None:
@@ -48,6 +49,7 @@ class LoadedValue(Generic[T]):
         self._holder = Holder(self.value)
 
     def is_valid(self) -> bool:
+        """Return whether all files of the value are unchanged, so that it need not be loaded again."""
         entries = self._manifest.entries() | self._evidence.stamps.keys()
         present = present_state(Paths(), entries, self._manifest.growing_folders())
         if Judge(self._manifest, present).verdict(self._evidence, present.stamps) is not SAME:
@@ -66,6 +68,7 @@ class LoadedValue(Generic[T]):
 
 
 def _as_inputs(stamps: Stamps, created: set[str]) -> Stamps:
+    """Turn the outputs of a loading into inputs, such as a download. A file that it has only overwritten is ignored."""
     inputs: Stamps = {}
     for (use, path), stamp in stamps.items():
         if use is Use.UPDATED:

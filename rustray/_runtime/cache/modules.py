@@ -74,7 +74,10 @@ def _is_outside_python(place: str) -> bool:
 
 @functools.lru_cache(1024)
 def _versions(top: str, folder: str, changed: int) -> dict[str, bytes] | None:
-    """An installation changes the time `changed` of the folder."""
+    """Return the hashes for `package_versions` from one folder.
+
+    `changed` is the modification time of the folder. It is in the key of the cache, because an installation changes it.
+    """
     waiting = list(_providers(folder, changed).get(top, ()))
     versions = {}
     for package in waiting:

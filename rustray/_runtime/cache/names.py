@@ -12,6 +12,7 @@ from rustray._base.system.files import is_virtual
 from rustray._runtime.cache.stamps import FOLDER, MISSING, Entry, Folder, Paths, Stamp, Use, is_data
 
 _FEW_STRINGS = 100
+"""With more strings than this, missing files do not count, and one listing replaces most calls of `stat`."""
 _LIKE_PATH = re.compile(r"(?!/[*?\[])\S*(/|\.[A-Za-z])\S*")
 _FIELD = re.compile(r"[{%*?\[]")
 """The start of the part that varies in a template or a pattern."""
@@ -23,14 +24,15 @@ _QUOTE = re.compile("['\"]")
 
 @dataclass
 class Names:
-    """What some strings name.
+    """The files and folders that some strings name.
 
     Attributes
     ----------
     files
-        Files and patterns. A file may be missing.
+        The stamps of files and patterns. A file may be missing, because it may appear later.
     folders
-        For each folder, whether code may read it as a whole. The folder of a template is not read in this way.
+        For each folder, whether code may read it as one dataset, as in `read_parquet("data")`. This is False for the
+        folder of a template such as `f"data/{year}.nc"`.
     """
 
     files: dict[Entry, Stamp] = field(default_factory=dict)
@@ -73,10 +75,11 @@ def code_names(paths: Paths, groups: Iterable[Collection[str]]) -> list[Names]:
 
 
 def _find(paths: Paths, strings: Collection[str], is_input: bool) -> Names:
+    """Return what some strings name. `is_input` means that they are from an input of the map, and not from code."""
     names = Names()
     is_few = len(strings) <= _FEW_STRINGS
     for string in _candidates(paths, strings):
-        if is_input and string == ".":  # it is more often a token
+        if is_input and string == ".":  # in an input, this is more often a token of a text than a folder
             continue
         expanded = os.path.expanduser(string) if string.startswith("~") else string
         path = paths.short(expanded)

@@ -1,7 +1,11 @@
-"""Observes the files of a map's elements in a worker. The stamps return to the driver with the results.
+"""Observes the files that a map's elements use in a worker. Their stamps (file signatures) return with the results.
+
+A worker has one `Observer` for each map, and one `BatchFiles` for each batch, which ends with a `FileReport`. Each
+thread or coroutine that runs elements has an `Observation`, which passes the events to the element's `ElementFiles`.
 
 An element may load a file into a variable, a memoised function or a `per_worker` value. Later elements then use the
-content without opening the file. Such a file is *kept*, and counts for all elements of the run.
+content without opening the file. Such a file is *kept*, and counts for all elements of the run. To find kept files, the
+observer searches these places for changes after a batch has read files.
 """
 
 from __future__ import annotations
@@ -25,16 +29,28 @@ from rustray._runtime.cache.stamps import FINE_TICK_S, FOLDER, UNKNOWN, WRITES, 
 from rustray._runtime.client.clock import SLOW_SHARE
 
 QUICK_S = 0.05
-"""A quick search for kept files follows each batch. A slower one takes at most one part in `SLOW_SHARE` of the time."""
+"""A search for kept files that is faster than this follows each batch. Slower ones take at most 5 % of the time."""
 _REPEATED = 200
-"""A report repeats this many kept files, because the driver gets no report from a task that is retried."""
+"""A report repeats this many kept files from earlier reports, because the report of a task that is retried is lost."""
 _WRITE_SLACK = 64
-"""The threads of a worker wake each other with a few bytes."""
+"""This many written bytes need no file to explain them: the threads of a worker wake each other with a few bytes."""
 _READ_SLACK = 512
 
 
 class KeptFiles(NamedTuple):
-    """The kept files of one `observer`: the `newest` ones of `total`, and the files that are still `undecided`."""
+    """The files that one worker may have kept in memory for later elements.
+
+    Attributes
+    ----------
+    observer
+        The random identity of the `Observer`.
+    total
+        The number of all its kept files. If the owner of the map has received fewer, a report was lost.
+    newest
+        The files that were not reported yet, and up to `_REPEATED` earlier ones.
+    undecided
+        The files that were read since the last search. They count as kept until a search clears them.
+    """
 
     observer: bytes
     total: int
@@ -43,7 +59,15 @@ class KeptFiles(NamedTuple):
 
 
 class ImportedFiles(NamedTuple):
-    """`sources` is described at `Manifest`. `data` has the files that the imports of local modules have read."""
+    """The files of a worker's local modules.
+
+    Attributes
+    ----------
+    sources
+        The source files of the modules that the driver has not sent, such as one that `pickle.load` has imported.
+    data
+        The files that the imports of local modules have read.
+    """
 
     sources: Stamps
     data: Stamps
@@ -64,10 +88,14 @@ class FileReport(NamedTuple):
         The files from which the worker has loaded variables and `per_worker` values.
     refused
         The reasons why the values at some positions must not be saved.
+    kept
+        The files that the worker may have kept in memory for later elements.
     has_unseen_reads, has_unseen_writes
-        Whether the process has read or written bytes that the files from Python's `open` do not explain.
+        Whether the process has read or written bytes that the files from Python's `open` do not explain. Then
+        compiled code or a program may have used other files.
     replaced, worker
-        See `ElementFiles.replaced`, and the identity of the thread that has written them. They are only for a note.
+        The files that the elements have overwritten or created, and the identity of the thread that has written them.
+        They are only for the note that two workers write the same file.
     imported
         The files of the worker's local modules.
     """
@@ -86,9 +114,20 @@ class FileReport(NamedTuple):
 
 
 class Observer:
-    """Observes one worker's copy of a map. `is_copy` is described at `Paths`.
+    """Observes the files of one map in one worker, across all its batches.
 
-    With `waits`, it lets the clock of files move on. Then the time of a file shows whether it is from before `since`.
+    `is_copy` means that the worker runs in a copy of the driver's folder, so the content of a file counts instead of
+    its times. With `waits`, the observer sleeps for one tick of the file system's clock before and after it sets
+    `since`. The time of a file then shows whether it has changed before the map or during it.
+
+    Attributes
+    ----------
+    since
+        The time at which the worker has begun the map.
+    loaded
+        The files from which the worker has loaded variables and `per_worker` values.
+    memos
+        The memoised functions that the map uses, by their code.
     """
 
     def __init__(self, *, is_copy: bool, waits: bool) -> None:
@@ -111,7 +150,7 @@ class Observer:
 
     @contextlib.contextmanager
     def loading(self) -> Iterator[None]:
-        """Observe the loading of variables."""
+        """Observe the unpickling of the map's variables, which may open files. These count for all elements."""
         batch = BatchFiles(self)
         with batch.element(lambda: 0):
             yield
@@ -126,7 +165,8 @@ class Observer:
         if isinstance(holder, Memo):
             self.memos[holder.code] = holder
         self.keep(holder.files)
-        # In a copy of the folder, this observer has other stamps than the loading. It checks those after its own.
+        # In a copy of the folder, this observer has other stamps than the loading. So it takes its own stamps first,
+        # and then checks that the files are still as they were loaded.
         stamps = self.paths.stamps(loaded)
         for entry, stamp in Paths().stamps(loaded).items():
             if entry[0] is Use.APPENDED:
@@ -136,13 +176,18 @@ class Observer:
         self.loaded = stamps | self.loaded
 
     def keep(self, stamps: Stamps, holder: Holder | None = None) -> None:
+        """Let these files count for all elements. A `holder` also remembers them for later maps."""
         for entry, stamp in stamps.items():
             self._kept.setdefault(entry, stamp)
             if holder is not None:
                 holder.files.setdefault(entry, stamp)
 
     def kept_files(self, read: Stamps, has_changed: Callable[[], bool] | None) -> KeptFiles | None:
-        """Decide whether the files that were `read` are kept. `has_changed` is described at `BatchFiles.report`."""
+        """Decide whether the files that a batch has `read` are kept, and return the kept files for its report.
+
+        `has_changed` returns whether the map's variables have changed since its last call. Without it, no search runs,
+        and the files are reported as undecided.
+        """
         undecided = read | self._undecided
         if has_changed is not None:
             if undecided and time.perf_counter() >= self._next_search:
@@ -158,6 +203,7 @@ class Observer:
         return KeptFiles(self._id, len(kept), newest, undecided)
 
     def _search(self, read: Stamps, has_changed: Callable[[], bool]) -> None:
+        """Keep the files that were `read` if a variable or a holder has changed, because it may contain their data."""
         began = time.thread_time()
         # Async elements overlap, so an element that still runs may have made the change.
         running = [
@@ -174,7 +220,10 @@ class Observer:
 
 
 class BatchFiles:
-    """The files of one batch. `elements` has them by position. With `overlaps`, other batches run meanwhile."""
+    """The files that the elements of one batch use. `elements` contains them by the position in the batch.
+
+    `overlaps` means that other batches run in this process at the same time, as in an async map.
+    """
 
     def __init__(self, observer: Observer, *, overlaps: bool = False) -> None:
         self._overlaps = overlaps
@@ -193,13 +242,16 @@ class BatchFiles:
         return events.observing(Observation(self, position))
 
     def share(self) -> None:
-        """Another element may have got the content of the files that were read so far. So they are kept."""
+        """Keep all files that were read so far. An async element has woken another one, and may have passed it data."""
         self.observer.keep(
             _inputs(files.stamps(has_unseen_writes=False) for files in list(self.elements.values()))
         )
 
     def end_group(self, positions: range, reason: str) -> None:
-        """One call has computed these elements, so all have the files of the first. With a `reason`, none is saved."""
+        """Give all elements of a group the files of the first, because with `batch_size=` one call computes them all.
+
+        With a `reason`, none of their values is saved.
+        """
         if reason:
             self._refused |= dict.fromkeys(positions, reason)
         if positions.start in self.elements:
@@ -208,7 +260,7 @@ class BatchFiles:
     def report(self, positions: Collection[int], has_changed: Callable[[], bool] | None = None) -> FileReport:
         """Return the files of these finished elements.
 
-        `has_changed` tells whether the variables have changed since its last call. Without it, another thread may
+        `has_changed` returns whether the variables have changed since its last call. Without it, another thread may
         call this method while an element runs.
         """
         elements = self.elements.copy()
@@ -230,7 +282,11 @@ class BatchFiles:
         )
 
     def _unseen(self, elements: set[ElementFiles]) -> tuple[bool, bool]:
-        """Return `has_unseen_reads`, which only decides about a note, and `has_unseen_writes`."""
+        """Return whether compiled code or a program may have read files, and whether it may have written some.
+
+        This compares the bytes that the system has counted for the process with the sizes of the observed files. Unseen
+        reads only cause the note that suggests `depends_on`. Unseen writes decide whether a changed file is an output.
+        """
         if any(files.has_program for files in elements):
             return True, True
         counters = io_counters()
@@ -264,7 +320,10 @@ class BatchFiles:
 
 
 def _readable_bytes(path: str) -> int:
-    """Files in /proc have no size. A worker reads some of them regularly, to measure its memory."""
+    """Return the most bytes that one read of a file can explain.
+
+    Files in /proc have no size. A worker reads some of them regularly, to measure its memory.
+    """
     if not is_virtual(path):
         return os.path.getsize(path)
     with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as file:
@@ -287,6 +346,7 @@ class Observation:
         return self._elements[position]
 
     def add(self, use: Use, path: str, caller: FrameType | None) -> None:
+        """Record a use for the running element. A file that is read inside a memoised function is also kept."""
         stamps = self.files().add(use, path)
         if use is Use.READ and FOLDER in stamps.values():
             # An event does not show `dir_fd`. So with the descriptor of a folder, any file in it may be read.
@@ -304,6 +364,7 @@ class Observation:
 
 
 def _inputs(elements: Iterable[Stamps]) -> Stamps:
+    """Merge the stamps of the files that elements may have read. For each entry, the first stamp counts."""
     inputs: Stamps = {}
     for stamps in elements:
         for entry, stamp in stamps.items():

@@ -1,4 +1,7 @@
-"""Which elements of a run use which files. Adding an element twice changes nothing, so an interrupt does no harm."""
+"""Records which elements of a run use which files. Here, the *owner* of a file is the first element that has used it.
+
+Adding an element twice changes nothing, so an interrupt does no harm.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ def kind_of(path: str) -> tuple[str, str]:
 
 
 class Ownership:
-    """The files of the elements so far.
+    """The files that the elements of one run have used so far.
 
     Attributes
     ----------
@@ -40,7 +43,9 @@ class Ownership:
     writers
         For each path that this run has written, the first writer. Elements with saved values write nothing.
     watched
-        The files on which values depend, for the card.
+        The files on which values depend. The card lists them as "Watched files".
+    output_kinds
+        The folder and the suffix of each file that this run has written.
     """
 
     def __init__(self) -> None:
@@ -53,6 +58,7 @@ class Ownership:
         self._overwritten: set[str] = set()
 
     def add(self, owner: Hashable, stamps: Stamps, *, has_run: bool) -> None:
+        """Add the files of an element. `has_run` is False for a saved value, whose outputs are from an earlier run."""
         for (use, path), stamp in stamps.items():
             self.paths[use].add(path)
             if self.owners.setdefault(path, owner) != owner:
@@ -85,7 +91,11 @@ class Ownership:
         return any(fnmatchcase(path, tree) or fnmatchcase(path, pattern) for path in self.writers)
 
     def outdated(self) -> Stamps:
-        """Return the entries whose stamps the run itself has made outdated. See `Manifest.final`."""
+        """Return the shared entries whose stamps the run itself has made outdated, for `Manifest.final`.
+
+        If all elements write to one database, each stamp is outdated by the next element. Only the state at the end of
+        the run can be compared. Such an entry is `UNKNOWN` until then.
+        """
         final: Stamps = {}
         for path in self._shared & self.writers.keys():
             # Nobody relies on the content of a lock, or of a progress file that each element overwrites.

@@ -55,7 +55,7 @@ def _files_of(package: str) -> dict[str, Path]:
 
 
 class Imported(NamedTuple):
-    """What the import of a package has given.
+    """The hashes and dependencies of a large package, as its import has left it.
 
     Attributes
     ----------

@@ -1,12 +1,16 @@
-"""Builds the evidence of each element and the manifest of a run, from the workers' reports and from names.
+"""Collects the files on which the values of a run depend, from the workers' reports and from the paths in strings.
 
-1. A file that an element has used, or that its input names, belongs to this element.
-2. Compiled code opens more than it is given. So the other data files count too: in each named folder, and beside each
-   named file that Python has not opened. `depends_on` replaces this rule.
-3. What the run writes is not a change.
+The results are the `Evidence` of each element (its recorded dependencies) and the `Manifest` of the whole run.
 
-Nothing here does I/O. The methods that need stamps are generators: they yield a `Look`, and are sent its result. So a
-driver on another machine need not wait for it.
+1. A file that an element has used, or that its input names, belongs to this element. So after an edit of one input
+   file, only one element runs again.
+2. Compiled code opens more than it is given: the reader of `towns.shp` also opens `towns.dbf`. So the other data files
+   count too: in each named folder, and beside each named file that Python has not opened. `depends_on` replaces this
+   rule.
+3. What the run writes is not a change. Otherwise a map that saves figures would make its own values outdated.
+
+Nothing here does I/O, because the files may be on another machine. The methods that need stamps are generators: they
+yield a file scan (a `Look`), and are sent its result. So the map continues while a task runs the scan.
 """
 
 from __future__ import annotations
@@ -39,16 +43,17 @@ from rustray._runtime.cache.stamps import (
 from rustray._runtime.cache.verdicts import Evidence, Manifest, Present
 
 MAX_CONTENTS = 20
+"""This many shared inputs are also compared by content. A script may write the same `config.json` at each start."""
 T = TypeVar("T")
 Look = Callable[[Paths], Any]
-"""A function that must run on a machine that runs tasks."""
+"""A file scan. It must run on a machine that runs tasks, because only there are the files as the tasks see them."""
 Steps = Generator[Look, Any, T]
 
 
 class Element(NamedTuple):
     """An element that has ended: the files that its worker has observed, and the strings in its input.
 
-    `owner` is different for each call of the user's code.
+    `owner` identifies the call of the user's function. With `batch_size=`, the elements of a group share it.
     """
 
     owner: Hashable
@@ -57,7 +62,7 @@ class Element(NamedTuple):
 
 
 def look_now(steps: Steps[T], paths: Paths) -> T:
-    """Run steps with the files of this machine."""
+    """Run the file scans of `steps` on this machine, and return the result of the generator."""
     result = None
     try:
         while True:
@@ -67,11 +72,16 @@ def look_now(steps: Steps[T], paths: Paths) -> T:
 
 
 def present_state(paths: Paths, entries: Iterable[Entry], folders: Iterable[Folder]) -> Present:
+    """Scan the files and folders that a `Judge` needs."""
     return Present(paths.stamps(entries), {folder: paths.data_files(folder) for folder in folders})
 
 
 class RunFiles:
-    """The files of one run. `strings` are from its code and variables, or from `depends_on` if `is_declared`."""
+    """The files of one run, and the `manifest` that is built from them.
+
+    `strings` are the possible paths in its code and variables. With `is_declared`, they are the paths of `depends_on`
+    instead, and no files are inferred. `folder` is the working directory.
+    """
 
     def __init__(self, strings: Collection[str], *, is_declared: bool, folder: str = "") -> None:
         self.key = os.urandom(20)
@@ -91,6 +101,7 @@ class RunFiles:
         self._surveys: dict[Folder, Survey | None] = {}
 
     def add_report(self, report: FileReport) -> None:
+        """Add the parts of a batch's report that concern all elements."""
         self._since = min(self._since, report.since)
         self._has_unseen_reads |= report.has_unseen_reads
         self._has_unseen_writes |= report.has_unseen_writes
@@ -133,6 +144,7 @@ class RunFiles:
         return evidence
 
     def _unobserved(self, element: Element) -> Collection[str]:
+        """Return the strings of an element's input that need a file scan, because its worker has not stamped them."""
         if self._is_declared or not element.stamps:
             return element.strings
         files = _files_in(element.stamps)
@@ -172,7 +184,11 @@ class RunFiles:
         return self._has_unseen_writes and stamp.changed > self._since
 
     def _settled(self, path: str, stamp: Stamp) -> bytes:
-        """This stamp was taken after the elements. It is valid unless something else has changed the file."""
+        """Return the value to save for a stamp that was taken after the elements.
+
+        It is `UNKNOWN` if the file has changed during the run, and the run cannot have written it. The user may have
+        edited an input, and the elements may have read either version.
+        """
         # The files of `depends_on` are inputs, so only an observed write explains a change.
         may_be_output = self._has_unseen_writes and not self._is_declared
         if stamp.changed <= self._since or may_be_output or self.ownership.has_written(path):
@@ -214,6 +230,7 @@ class RunFiles:
             self.manifest = dataclasses.replace(manifest, version=manifest.version + 1)
 
     def _contents(self, manifest: Manifest) -> Steps[dict[str, tuple[bytes, bytes]]]:
+        """Return the stamp and the hash of up to `MAX_CONTENTS` inputs that elements share and that none writes."""
         ownership = self.ownership
         contents = self.manifest.contents.copy()
         shared = manifest.named | manifest.certain | self._imported.data
@@ -227,6 +244,7 @@ class RunFiles:
         return contents
 
     def _renewed(self, before: Survey | None, now: Survey | None) -> Survey | None:
+        """Return the survey of a folder that replaces an earlier one."""
         if before is None or now is None:
             return now
         if not self._has_unseen_writes:
@@ -243,6 +261,7 @@ class RunFiles:
         }
 
     def _shared_files(self, names: Names) -> Manifest:
+        """Return a new manifest with the single files that count for all elements. It has no folders yet."""
         self.ownership.add(ALL, self._loaded | self._imported.data, has_run=False)
         logs = self.ownership.paths[Use.APPENDED]
         manifest = Manifest(self.manifest.version, sources=self._imported.sources.copy())
@@ -250,6 +269,7 @@ class RunFiles:
         manifest.certain = {entry: stamp for entry, stamp in self._loaded.items() if entry[1] not in logs}
         for kept in self._kept.values():
             _merge(manifest.kept, kept.undecided | kept.newest)
+            # A lost report has listed some kept files. This entry never matches, so all values are in doubt.
             if len(kept.newest) < kept.total:
                 manifest.kept[Use.READ, "a file of a retried task"] = UNKNOWN
         if self._is_declared:
@@ -261,6 +281,7 @@ class RunFiles:
         return manifest
 
     def _named_by_code(self, names: Names) -> Stamps:
+        """Return the files and patterns in the code that count for all elements."""
         ownership = self.ownership
         readers: dict[tuple[str, str], set[Hashable]] = defaultdict(set)
         for _use, path in names.files:
@@ -282,6 +303,7 @@ class RunFiles:
         return stamps
 
     def _common_folders(self, names: Names, manifest: Manifest) -> dict[Folder, bool]:
+        """Return the folders that count for all elements, and for each whether code may read it as one dataset."""
         ownership = self.ownership
         unopened = {
             (use, path): stamp
@@ -299,6 +321,7 @@ class RunFiles:
         return folders
 
     def _outdated(self, manifest: Manifest) -> Stamps:
+        """Return the entries that the run itself may have written, so that only their state at its end counts."""
         final = self.ownership.outdated()
         for (use, path), stamp in (manifest.certain | manifest.kept).items():
             is_written = (
@@ -311,7 +334,11 @@ class RunFiles:
         return final
 
     def carried_over(self, earlier: Manifest, folders: Collection[Folder]) -> Manifest:
-        """Return the manifest of an earlier run with the writes of this run. It was valid for these `folders`."""
+        """Return the manifest of an earlier run with the writes of this run. It was valid for these `folders`.
+
+        This run has reused values of the earlier run. What its other elements write must not make those values
+        outdated.
+        """
         final = self.manifest.final | {
             entry: IGNORED for entry, stamp in earlier.final.items() if stamp == IGNORED
         }
@@ -332,6 +359,7 @@ class RunFiles:
         return dataclasses.replace(earlier, named=named, listings=listings, final=earlier.final | final)
 
     def _may_miss_files(self, manifest: Manifest) -> bool:
+        """Return whether there were unseen reads that no watched file explains. A note then suggests `depends_on`."""
         if self._is_declared or not self._has_unseen_reads:
             return False
         if None in self._surveys.values():
@@ -343,13 +371,13 @@ class RunFiles:
 
 
 def _files_in(stamps: Stamps) -> set[str]:
-    """Return the files that need no further look. After a `stat` alone, compiled code may have opened the file."""
+    """Return the files that need no further scan. After a `stat` alone, compiled code may have opened the file."""
     unopened = Use.STAT, Use.LISTED, Use.LINK
     return {path for (use, path), stamp in stamps.items() if use not in unopened and stamp != FOLDER}
 
 
 def _merge(stamps: Stamps, more: Stamps) -> None:
-    """Two workers may have seen different versions of a file."""
+    """Add `more` to `stamps`. If two workers have seen different versions of a file, its stamp becomes `UNKNOWN`."""
     for entry, stamp in more.items():
         if stamps.setdefault(entry, stamp) != stamp:
             stamps[entry] = UNKNOWN

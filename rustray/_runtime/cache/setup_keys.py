@@ -41,6 +41,7 @@ def run_and_hash(name: str, function: object, run: Callable[[], object]) -> Step
 
 
 def _hash(function: object) -> PartHasher:
+    """Hash the code and the present variables of a step."""
     hasher = PartHasher(with_versions=False, streams={})
     hasher.add("the setup", function)
     hasher.finish()

@@ -1,7 +1,10 @@
 """Decides whether the files of a saved value are the same, have changed, or are in doubt. Nothing here does I/O.
 
-A value has `Evidence`: the files of its own element. All values of a run share a `Manifest`: the files that count for
-all of them, and the state in which the run has left the files that several elements use.
+A value has `Evidence`, its recorded dependencies: the files of its own element. All values of a run share a `Manifest`:
+the files that count for all of them, and the state in which the run has left the files that several elements use.
+
+A change of a file that the element has certainly used is `CHANGED`. If it only may have used the file, the change is
+`IN_DOUBT`. The cache computes the value again in both cases, but `resume` lets the user decide about a doubt.
 """
 
 from __future__ import annotations
@@ -30,14 +33,21 @@ from rustray._runtime.cache.stamps import (
 class State(Enum):
     SAME = "same"
     IN_DOUBT = "in doubt"
-    """The cache computes the value again. Resume stops, and lets the user decide."""
+    """The value may be outdated. The cache computes it again. `resume` stops, and lets the user decide."""
     CHANGED = "changed"
 
 
 class Verdict(NamedTuple):
-    """`cause` is a part of a sentence. `is_inferred`: whether only a name suggests that the file is an input.
+    """The freshness of a saved value: whether it can be used, and why not.
 
-    With `names` in the option `ignore`, the verdict would be `SAME`.
+    Attributes
+    ----------
+    cause
+        The reason as a part of a sentence, such as "data/0 has changed".
+    is_inferred
+        Whether only a name suggests that the file is an input. The message then suggests `depends_on`.
+    names
+        The names with which the option `ignore` would make the verdict `SAME`.
     """
 
     state: State
@@ -50,9 +60,10 @@ SAME = Verdict(State.SAME)
 
 
 class Evidence(NamedTuple):
-    """The files of one element, and the folders in which it may have read more.
+    """The recorded dependencies of one element: its files, and the folders in which it may have read more.
 
-    `manifest` is the key of the run's `Manifest`, which must have at least this `version`. Version 0 is empty.
+    `manifest` is the key of the run's `Manifest`, which grows during the run. It must have at least this `version`, or
+    it may lack files on which the value depends. Version 0 is the empty manifest.
     """
 
     stamps: Stamps
@@ -62,9 +73,11 @@ class Evidence(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """The files in a folder that belong to no element.
+    """The files in a folder that belong to no element, but that compiled code may have read.
 
-    A new file counts if it has one of the `suffixes`, where "" matches all. Only then, `files` has all other names.
+    A new file counts if it has one of the `suffixes`, as a new part of a Parquet dataset does. The suffix "" matches
+    all files. With suffixes, `files` also contains the names that do not count, as `IGNORED`, so that new names can be
+    found.
     """
 
     files: dict[str, bytes]
@@ -92,7 +105,7 @@ class Manifest:
     final
         These stamps replace all others, because the run itself has written the files. They are `UNKNOWN` until its end.
     sources
-        The local modules that workers have imported, and that the fingerprint does not have. They are code.
+        The local modules that workers have imported, and that the fingerprint does not cover. They are code.
     may_miss_files
         Whether compiled code or a program has read something, and no watched file can explain it.
     """
@@ -139,9 +152,11 @@ class Present(NamedTuple):
 
 
 class Judge:
-    """Judges the values of one run. A file among the `inputs` of the new map counts only for its own element.
+    """Compares the files of one run's saved values with their present state.
 
-    It keeps the `present` state of the shared files, because the new map may write them before its last look-up.
+    `inputs` are the paths in the inputs of the new map. Such a file counts only for its own element, also if it is in a
+    watched folder. The judge keeps the `present` state of the shared files, because the new map may write them before
+    its last look-up.
     """
 
     def __init__(self, manifest: Manifest, present: Present, inputs: Collection[str] = ()) -> None:
@@ -161,7 +176,11 @@ class Judge:
         self._code = self._compare(manifest.sources, present.stamps)
 
     def verdict(self, evidence: Evidence, present: Stamps, *, with_code: bool = False) -> Verdict:
-        """The cache judges `with_code`. For `resume`, code may have changed."""
+        """Return the freshness of one value. `present` contains the present stamps of its own files.
+
+        With `with_code`, the modules that workers have imported count too. The cache needs this, but `resume` allows
+        edited code.
+        """
         if with_code and self._code is not SAME:
             return self._code
         if evidence.version > self.manifest.version:
@@ -236,6 +255,7 @@ def _of_file(path: str, before: bytes, now: bytes) -> Verdict:
 
 
 def _possibly(verdict: Verdict, is_inferred: bool) -> Verdict:
+    """Weaken a change to a doubt, for a file that the elements only may have read."""
     if verdict is SAME:
         return SAME
     return Verdict(State.IN_DOUBT, f"{verdict.cause}, and elements may have read it", is_inferred)

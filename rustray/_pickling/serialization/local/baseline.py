@@ -1,6 +1,8 @@
 """The state of the local modules at the end of their imports. Each later difference is an edit.
 
-The baseline keeps its objects alive, so their ids stay unique. `large_data` has the exceptions.
+The baseline is a graph with one `Node` for each object that an import has created. Nodes are found by the ids of their
+objects, so the baseline keeps these objects alive: Python reuses the id of a freed object. The exceptions are the
+driver's arrays and large variables, which users must be able to free (`large_data`).
 """
 
 from __future__ import annotations
@@ -50,17 +52,22 @@ _MUTABLE_KINDS = frozenset({Kind.MODULE, Kind.CLASS, Kind.FUNCTION, Kind.CELL, K
 
 lock = threading.RLock()
 groups: list[NodeGroup] = []
+"""The nodes of all mutable objects, in groups of at most `GROUP_NODES`."""
 version = 0
-"""Increases with each change of the baseline."""
+"""Increases with each change of the baseline. Caches of paths and scopes have it in their keys."""
 clearings = 0
-"""Counts the calls of `cache_clear()` in local modules. They are edits that no state shows."""
+"""Counts the calls of `cache_clear()` in local modules. Workers must repeat them, but no `State` shows them."""
 
 
 os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock._at_fork_reinit)  # type: ignore[attr-defined]
 
 
 class NodeGroup:
-    """Some nodes that are checked together. Only after a change are they compared one by one."""
+    """Some nodes that are checked for edits together.
+
+    The driver looks for edits at each call of a task, so the usual case without a change must be fast. One `Identities`
+    check covers the whole group. Only after a change are the nodes compared one by one.
+    """
 
     def __init__(self, members: Sequence[Node]) -> None:
         self.nodes = members
@@ -85,9 +92,11 @@ class NodeGroup:
         return bool(self._changed)
 
     def expire(self) -> None:
+        """Let the next call of `changed` compare each node, because the baseline of some nodes has changed."""
         self._identities = None
 
     def record(self) -> None:
+        """Record what the objects refer to now, for the fast check in `changed`."""
         objects = []
         for node in self.nodes:
             if node.kind is Kind.CLASS:
@@ -100,6 +109,8 @@ class NodeGroup:
 
 
 class _DataModuleGroup(NodeGroup):
+    """The group of one module with large data. An `Identities` check would keep that data alive."""
+
     def __init__(self, node: DataModuleNode) -> None:
         super().__init__([node])
         self._node = node
@@ -117,6 +128,7 @@ class _DataModuleGroup(NodeGroup):
 
 
 def changed_states() -> dict[Node, State]:
+    """Return the present state of each node that differs from the baseline, in all local modules."""
     return {node: state for group in groups for node, state in group.changed().items()}
 
 
@@ -142,7 +154,11 @@ def _changing() -> Iterator[None]:
 
 
 def add_modules(added: Sequence[LocalModule], leftovers: Mapping[str, Iterable[str]]) -> None:
-    """Record modules as they are now. `leftovers` has, for a reloaded module, the names from before the reload."""
+    """Record the present state of modules as their baseline.
+
+    For each reloaded module, `leftovers` contains the variables that remain from before the reload. A worker's import
+    does not create them, so they are left out of the baseline, and become edits.
+    """
     with _changing():
         new: list[Node] = []
         for local in added:
@@ -192,14 +208,17 @@ def record_deferred(local: LocalModule) -> list[str]:
 
 
 def _on_freed(key: int) -> None:
-    """The garbage collector may call this at any moment, so it must not wait for the lock."""
+    """Remove the node of a freed array. The garbage collector may call this at any moment, so it takes no lock."""
     global version
     if nodes.pop(key, None) is not None:
         version += 1
 
 
 def adopt_unseen() -> None:
-    """Record the modules whose imports RustRay has not seen to their ends. They may already have edits."""
+    """Record the modules without a baseline, such as those that were imported before RustRay.
+
+    They may already have edits, so they are marked as in doubt, and `fresh_import` corrects them later.
+    """
     with lock:
         unseen = [local for local in modules.all_local() if not local.has_baseline]
         for local in unseen:
@@ -209,7 +228,14 @@ def adopt_unseen() -> None:
 
 
 def absorb(before: Mapping[Node, State], author: str | None, *, is_in_doubt: bool = False) -> None:
-    """Make the changes since `changed_states` a part of the baseline. The import of `author` has made them."""
+    """Add to the baseline what has changed since `changed_states` returned `before`.
+
+    An import may change an earlier module, for example to register a plugin with `core.PLUGINS.append(...)`. A worker
+    repeats that import, so the change need not be sent, and the plugin need not be picklable.
+
+    `author` is the imported module, or None for a step of `rustray.setup`. With `is_in_doubt`, that import may itself
+    have read an edit.
+    """
     with lock:
         now = changed_states()
         touched = {}
@@ -269,6 +295,7 @@ def _on_cleared(function: object) -> None:
 
 
 def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> Node:
+    """Record one object. `is_picklable` means that it is a part of an object which was already pickled as a test."""
     cls = type(value)
     if cls is MEMOISED:
         report_clearing(value, _on_cleared)

@@ -73,6 +73,7 @@ def _text_of(value: Any, edited: Collection[Node] = ()) -> str | None:
 
 
 def _imported_variables(module: str) -> dict[str, object]:
+    """Return the variables of a module as its import has left them."""
     local = modules.find(module)
     if local is None or (node := origins.nodes.get(id(local.module))) is None:
         return {}
@@ -102,11 +103,13 @@ def _describe(names: tuple[str, ...], _version: int) -> bytes:
 
 @functools.lru_cache(maxsize=16)
 def _differing(described: bytes, _version: int) -> tuple[_Variable, ...]:
+    """In a worker, return the variables whose checksums differ from the result of the driver's `describe`."""
     variables = []
     for module, location, checksums in marshal.loads(zlib.decompress(described)):
         for name, value in _imported_variables(module).items():
             if name not in checksums or (text := _text_of(value)) is None:
                 continue
+            # On another machine or in another folder, paths are expected to differ.
             is_other_path = "/" in text and location != _location(module)
             if zlib.crc32(text.encode()) != checksums[name] and not is_other_path:
                 variables.append((module, name))
@@ -114,7 +117,7 @@ def _differing(described: bytes, _version: int) -> tuple[_Variable, ...]:
 
 
 _searched: set[int] = set()
-"""The hashes of the differences and the code for which the slow search was made."""
+"""The hashes of the differences and code that were already searched. `Reach` is too slow to run for each task."""
 
 
 def report_differences(described: bytes, value: Any, cell: CodeType | None) -> None:

@@ -19,7 +19,19 @@ from rustray._pickling.serialization.random_generators import GeneratorSearch
 
 
 class Contents(NamedTuple):
-    """See `Node`. The hash leaves out the state of the `generators`, because each call gets a new stream."""
+    """What the pickle of an object shows.
+
+    Attributes
+    ----------
+    digest
+        The hash of the pickle, or None if the object cannot be pickled.
+    generators
+        The random generators in the object. The hash leaves out their state, because each call gets a new stream.
+    is_unique
+        Whether it contains a ref, an actor handle or a `per_worker` value. Another import would create other ones.
+    has_memory_map
+        Whether it contains a read-only memory map. The hash covers the place in the file, and not the data.
+    """
 
     digest: bytes | None
     generators: Sequence[object] = ()
@@ -56,7 +68,7 @@ class _ContentPickler(DigestPickler):
 
 
 def read_contents(value: object, new_hash: Callable[[], Hash] = fast_hash) -> Contents:
-    """The `digest` of the result is None if the value cannot be pickled."""
+    """Hash a value by pickling it. The `digest` of the result is None if the value cannot be pickled."""
     digest = new_hash()
     pickler = _ContentPickler(digest)
     try:
@@ -92,7 +104,7 @@ class _PlainPickler(pickle.Pickler):
 
 
 def is_plain_data(value: object) -> bool:
-    """Return whether a value has only numbers, strings, dates, records and built-in containers."""
+    """Return whether a value contains only numbers, strings, dates, records and built-in containers."""
     try:
         _PlainPickler(SimpleNamespace(write=len), 5).dump(value)
     except Exception:  # pickle has several errors for a class that has no name

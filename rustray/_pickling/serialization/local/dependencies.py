@@ -27,7 +27,7 @@ _QUOTED_NAME = re.compile(rb"""["']([\w.]+)["']""")
 
 @functools.lru_cache(maxsize=10_000)
 def _imported_names(text: bytes, package: str) -> frozenset[str]:
-    """Return all that the `import` statements name. Some of these names are not modules."""
+    """Return the absolute names in the `import` statements of a source. Some of these names are not modules."""
     names = set()
     text = text.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\\\n", b" ")
     for match in _IMPORT.finditer(text):
@@ -93,6 +93,7 @@ def unimported(name: str) -> Source | None:
 
 
 def used_by(name: str, source: Source) -> set[str]:
+    """Return the names that a module imports, and the modules that have supplied or changed its objects."""
     used = set(_imported_names(source.text, name if source.is_package else name.rpartition(".")[0]))
     if (local := modules.find(name)) is not None:
         used |= local.uses | local.changed_by
@@ -100,7 +101,11 @@ def used_by(name: str, source: Source) -> set[str]:
 
 
 def closure(roots: Iterable[str], *, with_unimported: bool = True) -> dict[str, Source]:
-    """Return the local modules among `roots`, and all local modules that they may use."""
+    """Return the local modules among `roots`, and all local modules that they may use.
+
+    The search errs on the side of more modules, because a task would silently miss the edits of an omitted module.
+    `with_unimported` adds the modules that this process has not imported, but that a task may import.
+    """
     present = {local.name: local for local in modules.all_local()}
     found: dict[str, Source] = {}
     seen = {""}

@@ -1,5 +1,6 @@
-"""The changes of one object. They are applied in place, and bypass methods such as `__setattr__`.
+"""Edits: the changes of one object of a local module, such as an assigned attribute or a deleted item.
 
+The `owner` of an edit is the changed object. An edit is applied in place, and bypasses methods such as `__setattr__`.
 These methods have already run in the driver, and their effects are edits too.
 """
 
@@ -15,7 +16,7 @@ from typing import Any
 from rustray._pickling.serialization.local.nodes import UNKNOWN, State, dict_of, layout_of
 
 MAX_SINGLE_ITEMS = 100
-"""A dict with more changes gets all its items at once."""
+"""A dict with more changed items gets one `ReplaceItems` instead of an edit for each item."""
 
 
 @dataclass(slots=True, eq=False)
@@ -84,6 +85,8 @@ class DeleteItem:
 
 @dataclass(slots=True, eq=False)
 class ReplaceItems:
+    """Replaces all items of a container. Lists and sets have no finer edits, and neither has a reordered dict."""
+
     owner: Any
     value: Any
     key = None
@@ -110,7 +113,11 @@ def target_of(edit: Edit) -> tuple[int, bool, object]:
 
 
 def difference(owner: object, old: State, new: State, replaced: Collection[int] = ()) -> list[Edit]:
-    """Return the edits that lead from one state to another. The objects with the ids `replaced` count as new."""
+    """Return the edits that lead from one state of `owner` to another.
+
+    `replaced` contains the ids of objects that cannot be edited in place, such as a changed DataFrame. An entry with
+    such an object counts as changed, so that the worker gets a copy.
+    """
 
     def is_same(before: object, now: object) -> bool:
         if before is now:
@@ -156,7 +163,10 @@ def is_identical(old: State, new: State) -> bool:
 
 
 def merged(base: State, before: State, now: State) -> State:
-    """Return `base` with the changes from `before` to `now`, but without the changes from `base` to `before`."""
+    """Return `base` with the changes from `before` to `now`, but without the changes from `base` to `before`.
+
+    An import may add a plugin to a registry that the driver has already edited. Only the plugin joins the baseline.
+    """
     attributes = _merged_entries(base.attributes, before.attributes, now.attributes)
     if is_identical(State({}, base.items), State({}, before.items)):
         return State(attributes, now.items)

@@ -6,7 +6,7 @@ This is needed in five cases:
 2. Its import may have read an edit, as `from config import RATE` does after `config.RATE = 10`.
 3. It still has objects from the old version of a reloaded module.
 4. Its `inputs` have changed since the import.
-5. It has deferred variables: see `large_data`. Only these variables are corrected.
+5. It has deferred variables, which were too large to record at the import. Only these variables are corrected.
 
 Each entry that differs becomes `UNKNOWN` in the baseline, so it is an edit from then on.
 """
@@ -39,6 +39,7 @@ Token = int | str | None
 """Stands for a value: the id of a node in the new process, or the description of a leaf. None matches nothing."""
 
 NOTABLE_S = 10.0
+"""If the new process takes longer than this, the user gets a note that explains the wait."""
 SLOW_IMPORT = (
     "A new process is importing {}, to find what your program has changed in it. To avoid this, import rustray first, "
     "and change your modules only after all imports."
@@ -55,7 +56,7 @@ describe_import(*request)
 
 
 class _Description(NamedTuple):
-    """A node of the new process. Its `state` has tokens."""
+    """One node of the new process, without its object. In `state`, a `Token` replaces each part."""
 
     label: str
     cls: str
@@ -66,7 +67,21 @@ class _Description(NamedTuple):
 
 
 class _Answer(NamedTuple):
-    """The new process. `roots` has the ids of its modules, and `opened` the files that their imports have read."""
+    """The result of the imports in the new process.
+
+    Attributes
+    ----------
+    roots
+        The id of each module, by its name.
+    descriptions
+        All nodes, by the ids of their objects.
+    errors
+        The message for each module whose import has failed.
+    opened
+        The files that the imports have read.
+    changed_by
+        For each module, the modules whose imports may have changed it.
+    """
 
     roots: dict[str, int]
     descriptions: dict[int, _Description]
@@ -94,7 +109,7 @@ def _digest(node: Node) -> bytes | None:
 
 
 def describe_import(names: Sequence[str], sources: bytes) -> None:
-    """Run in the new process, and write the answer to its standard output."""
+    """Import modules, and write an `_Answer` to the standard output. This is the main function of the new process."""
     importer.protect_logs_of_driver()
     host.is_worker = True  # the baseline must be complete
     opened = set()
@@ -168,7 +183,7 @@ def complete(incomplete: Sequence[LocalModule], names: Sequence[str], sources: b
     answer = _ask_new_process(incomplete[0], names, sources, SLOW_DATA.format(incomplete[0].name))
     with baseline.lock:
         for local in incomplete:
-            local.is_in_doubt = True  # it stays after an interrupt
+            local.is_in_doubt = True  # after an interrupt, the next call then corrects the whole module
         recorded = {local: baseline.record_deferred(local) for local in incomplete}
         pairs = _pair(answer.roots, answer.descriptions)
         edited = []
@@ -215,6 +230,7 @@ def _token(value: object, pairs: dict[Node, int]) -> Token:
 
 
 def _ask_new_process(subject: LocalModule, names: Sequence[str], sources: bytes, notice: str) -> _Answer:
+    """Run `describe_import` in a new process. `subject` is the module that an error names."""
     import tempfile
 
     request = pickle.dumps((sys.path, (names, sources)))
@@ -268,6 +284,8 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[
 
 
 def _correct_node(node: Node, fresh: _Description, pairs: dict[Node, int]) -> None:
+    """Put `UNKNOWN` into each entry of a node's baseline that differs from the `fresh` import."""
+
     def token(value: object) -> Token:
         return _token(value, pairs)
 

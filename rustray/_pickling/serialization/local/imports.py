@@ -51,7 +51,11 @@ def _pack(sources: frozenset[tuple[str, Source]]) -> bytes:
 
 
 def imports_for(roots: Iterable[str]) -> Imports:
-    """Return what code needs that uses these modules. Their baseline is then the state after a new import."""
+    """Return the imports for code that uses the modules `roots`.
+
+    This also corrects their baselines, so that these match a worker's import. That may need a new process, and raises
+    SerializationError if the import fails there.
+    """
     roots = frozenset(roots)
     if not roots:
         return Imports()

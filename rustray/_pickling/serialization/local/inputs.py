@@ -38,7 +38,7 @@ _recorded: WeakKeyDictionary[LocalModule, _Inputs] = WeakKeyDictionary()
 
 
 def record(local: LocalModule, opened: Collection[str] | None = None) -> None:
-    """Record the inputs as they are now. `opened` has all files that an import has read, if these are known."""
+    """Record the inputs as they are now. `opened` contains all files that an import has read, if these are known."""
     files = _named_files(local)
     if opened is not None:
         files.intersection_update(opened)
@@ -50,6 +50,7 @@ def record(local: LocalModule, opened: Collection[str] | None = None) -> None:
 
 
 def _named_files(local: LocalModule) -> set[str]:
+    """Return the existing files that a string in the module's source, or a `Path` in its variables, may name."""
     source = local.source
     names = {name.decode() for name in _FILE_NAME.findall(source.text)}
     values = modules.variables_of(local.module).copy().values()
@@ -61,5 +62,6 @@ def _named_files(local: LocalModule) -> set[str]:
 
 
 def have_changed(local: LocalModule) -> bool:
+    """Return whether a file or an environment variable of the module has changed since `record`."""
     before = _recorded.get(local)
     return before is not None and before != _Inputs.read(before.files, before.variables)

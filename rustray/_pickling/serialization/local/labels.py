@@ -1,4 +1,8 @@
-"""Names for the objects of an import that are the same in each process."""
+"""Names for the objects of an import that are the same in each process.
+
+The driver and a worker have each run the import, so their objects have different ids. An edit finds its object in the
+worker by a path of `Step`s from the module, and checks it with the label of the object.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +22,14 @@ from rustray.stable import stable_name
 
 @stable_name("PathVia")
 class Via(enum.IntEnum):
+    """The way in which an object contains a part."""
+
     ATTRIBUTE = enum.auto()
     KEY = enum.auto()
     MEMBER = enum.auto()
     """An item of a list or a set, or a key of a dict."""
     VALUE_OF_MEMBER = enum.auto()
+    """The value in a dict under a key that is not a number or a string, as in `BY_CLASS[Town]`."""
 
 
 @stable_name("PathStep")
@@ -62,7 +69,7 @@ def describe_leaf(value: Any) -> str:
 
 
 def label_of(node: Node) -> str:
-    """Return what an object is. Two imports must agree on this before an edit of one applies to the other."""
+    """Return what an object is, such as "class Town". An edit applies only if both imports give the same label."""
     if node.kind is Kind.FUNCTION:
         code = node.state.attributes["__code__"]
         if type(code) is not CodeType:
@@ -95,6 +102,7 @@ def _describe_member(value: object, nodes: Mapping[int, Node], depth: int = 2) -
 
 
 def named_parts(node: Node, nodes: Mapping[int, Node]) -> dict[Step, Node]:
+    """Return the parts that are attributes, or that a dict contains under a simple key such as a string."""
     attributes, items = node.state
     parts = {
         Step(Via.ATTRIBUTE, name): nodes[id(part)] for name, part in attributes.items() if id(part) in nodes
@@ -107,7 +115,7 @@ def named_parts(node: Node, nodes: Mapping[int, Node]) -> dict[Step, Node]:
 
 
 def members(node: Node, nodes: Mapping[int, Node]) -> dict[Step, Node]:
-    """Return the parts that have no name."""
+    """Return the parts that have no name, such as the items of a list. Their steps describe their content."""
     items = node.state.items or ()
     pairs = [(Via.MEMBER, member, member) for member in items if id(member) in nodes]
     if isinstance(items, dict):

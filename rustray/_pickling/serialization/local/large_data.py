@@ -1,6 +1,7 @@
 """Keeps the driver's import of a module with much data as cheap as it is without RustRay.
 
-1. The baseline refers only weakly to an array or a table in a module's variable. A freed one becomes `UNKNOWN`.
+1. The baseline refers only weakly to an array or a table in a module's variable, so that `data.TABLE = None`
+   frees its memory. In the baseline, a freed value becomes `UNKNOWN`.
 2. A variable beyond the budget is *deferred*: the baseline knows only its name. When code that uses the module is first
    sent, `fresh_import` records the variable, and finds the edits that the driver has made in the meantime.
 
@@ -22,11 +23,18 @@ from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, Node, Sta
 
 MAX_OBJECTS = 5_000
 MAX_ENTRIES = 100_000
-"""The budget of a variable: its containers and instances, and all their items and attributes."""
+"""The budget of a variable: its containers and instances, and all their items and attributes.
+
+Recording a larger variable would slow down the import, even if no task ever uses the module.
+"""
 
 
 def exceeds_budget(value: object, counted: set[int]) -> bool:
-    """`counted` has the ids of the objects in earlier variables. It gets those of this variable if they fit."""
+    """Return whether a variable is too large to be recorded at the import.
+
+    `counted` contains the ids of the objects in earlier variables, which cost nothing more. If this variable fits, its
+    objects are added.
+    """
     found: set[int] = set()
     entries: list[Any] = [value]
     for part in entries:  # the list grows during the loop
@@ -52,7 +60,7 @@ def is_held_weakly(value: object) -> bool:
 
 
 class _Weak(weakref.ref[Any]):
-    """Has its own class, because a variable of the user may also be a weak reference."""
+    """A weak reference of the baseline. It has its own class, because a user's variable may be a weak reference too."""
 
     def read(self) -> object:
         value = self()
@@ -73,7 +81,7 @@ class _WeakState:
 
 
 class ArrayNode(Node):
-    """Does not keep its object alive. `on_freed` gets the object's id, in any thread."""
+    """The node of an array, which does not keep the array alive. `on_freed` is called with its id, in any thread."""
 
     def __init__(self, value: object, module: str, on_freed: Callable[[int], None]) -> None:
         self._on_freed = on_freed
@@ -97,7 +105,7 @@ class ArrayNode(Node):
 
 
 class DataModuleNode(Node):
-    """A module with arrays, or with `deferred` variables. Its states leave out the deferred variables."""
+    """The node of a module with arrays or with `deferred` variables. Its states leave out the deferred variables."""
 
     def __init__(self, plain: Node, deferred: list[str]) -> None:
         self.deferred = deferred
@@ -116,7 +124,10 @@ class DataModuleNode(Node):
         return State({name: part for name, part in state.attributes.items() if name not in self.deferred})
 
     def changed(self) -> Mapping[Node, State]:
-        """Do the same as `baseline.NodeGroup.changed`, which would keep the values of all variables alive."""
+        """Return the present state if it differs from the baseline. The result is a new object only after a change.
+
+        This replaces `baseline.NodeGroup.changed`, which would keep the values of all variables alive.
+        """
         present = self._without_deferred(read_state(self.value, Kind.MODULE))
         if is_identical(self.state, present):
             if self.last_changed:

@@ -45,6 +45,8 @@ class PackedModules:
 
     Attributes
     ----------
+    imports, sources
+        The modules to import, and the driver's source code for them.
     pieces, buffers
         The pickle of the edits.
     digest
@@ -52,17 +54,17 @@ class PackedModules:
     cleared_at
         Increases when the driver calls `cache_clear()` of a function in these modules.
     constants
-        The result of `constants.describe`.
+        The checksums of the small public variables, from which a worker notices that its import gave other values.
     uses_store
         Whether the edits keep objects in the object store.
     task_names
-        See `SettingsWatch`.
+        The names that the code assigns outside of local modules, such as "TAX" for `prices.TAX = 0`.
     is_exclusive
         Whether the code changes the modules, so that no other task may use them at the same time.
     driver
         On engines, the `process_name` of the driver. A Dask worker may be a thread of this process.
     inherited
-        For a nested task on Dask, the snapshots whose modules it has unchanged. See `turns.inherited`.
+        For a nested task on Dask, the snapshots of the outer tasks that have the same edits. It can run beside them.
     """
 
     imports: Imports
@@ -80,6 +82,7 @@ class PackedModules:
 
 
 def process_name() -> str:
+    """Return a name that identifies this process among all machines."""
     return f"{os.uname().nodename} {os.getpid()} {id(_layers)}"
 
 
@@ -88,9 +91,13 @@ def _process_context() -> object:
 
 
 class ReferenceUnpickler(pickle.Unpickler):
-    """Reads a pickle with `references`. A number refers to an object in `shared`, the memo of the edits.
+    """Reads a pickle in which `references` stand for the objects of local modules.
 
-    Bytes refer to an interned string. If `unplaced` is a list, it gets the references that this process cannot find.
+    A persistent id is a reference, a number or bytes. A number is an object in `shared`, the memo of the edits. So
+    after `rows = lab.ROWS = []`, both names have the same list in the worker. Bytes are a string that is interned,
+    because code may compare a module's constant with `is`.
+
+    A reference that this process cannot find raises an error. If `unplaced` is a list, it collects them instead.
     """
 
     def __init__(self, pieces: Sequence[Any], buffers: Iterable[Any], shared: Mapping[int, object]) -> None:
@@ -115,7 +122,7 @@ class ReferenceUnpickler(pickle.Unpickler):
         return self._loaded[id(reference)]
 
     def read(self) -> Any:
-        """Raises DeserializationError."""
+        """Return the unpickled value. Raises DeserializationError."""
         # With many small containers, the garbage collector would double the time. It can free none of them.
         try:
             with without_garbage_collection():
@@ -144,6 +151,10 @@ class Layer:
         The working directory and the environment. The caches of a module may depend on them.
     base
         The layers with the modules in `below`.
+    watch
+        Notices when a task changes a setting.
+    holds_resources
+        Whether the edits keep objects in the object store. `release` removes such a layer.
     """
 
     digest: bytes
@@ -163,6 +174,7 @@ class Layer:
         return scope_of(self.names | self.below if self.below else self.names)
 
     def load(self, packed: PackedModules) -> list[Edit]:
+        """Unpickle the edits, and return those that this process can apply."""
         unpickler = ReferenceUnpickler(packed.pieces, packed.buffers, shared={})
         unplaced = unpickler.unplaced = []
         with classes.recording() as self.updates:
@@ -181,13 +193,14 @@ class Layer:
 
 
 _layers: list[Layer] = []
-"""No module is in the `names` of two of them."""
+"""The layers that are applied in this process. No module is in the `names` of two of them."""
 
 
 def use(packed: PackedModules, active: Sequence[Layer], *, is_fresh: bool = False) -> Layer:
-    """Return a layer with these edits. The `active` layers of the task stay as they are.
+    """Return a layer with these edits, and reuse an intact one if possible. Raises DeserializationError.
 
-    With `is_fresh`, the modules have nothing that earlier tasks have loaded. Raises DeserializationError.
+    The `active` layers belong to running code, so they stay as they are. With `is_fresh`, the modules lose all that
+    earlier tasks have loaded. A map with `cache=True` needs this, to observe each file that the modules load.
     """
     if packed.driver == process_name():  # the modules have the edits already, and must never be reset
         layer = Layer(packed.digest, frozenset())
@@ -241,6 +254,7 @@ def _add(packed: PackedModules, layer: Layer) -> Layer:
 
 
 def import_missing(imports: Imports) -> None:
+    """Import the modules that this process lacks. They see no edits, and they get the changes of `rustray.setup`."""
     if missing := [name for name in imports.names if name not in sys.modules]:
         with _without_edits(imports.scope):
             importer.import_all(missing, imports.required)
@@ -273,12 +287,17 @@ def _undo(node: Node, state: State) -> None:
 
 
 def _restore(scope: Scope, kept: Collection[Node]) -> None:
+    """Return all objects in a scope to their baseline, except the `kept` ones."""
     for node, state in scope.changed_states().items():
         if node not in kept:
             _undo(node, state)
 
 
 def clear_caches(scope: Scope, kept: Collection[Node], *, only_dispatchers: bool = False) -> None:
+    """Empty the caches of `functools.cache` and `singledispatch` functions, which may depend on earlier edits.
+
+    With `only_dispatchers`, the results of `functools.cache` stay.
+    """
     for node in scope.wrappers:
         wrapper: Any = node.value
         if node in kept:
@@ -291,6 +310,7 @@ def clear_caches(scope: Scope, kept: Collection[Node], *, only_dispatchers: bool
 
 
 def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
+    """Undo layers, and the layers on top of them. A module that cannot be restored needs a new import."""
     for layer in layers:
         if layer.is_removed:
             continue
@@ -328,7 +348,10 @@ def _beyond_repair(layer: Layer) -> list[Node]:
 
 
 def import_again(names: Collection[str], protected: Collection[str]) -> None:
-    """Forget these modules, and all that refer to them. The modules of a running task stay."""
+    """Forget these modules and all that refer to them, so that their next use imports them again.
+
+    Nothing happens if this would affect a `protected` module, which a running task uses.
+    """
     late = {name for name, local in modules.recorded.copy().items() if local.is_late}
     # After a reset, only other late modules refer to a late module.
     affected = dependencies.dependents(set(names) - late) | (dependencies.dependents(names) & late)
@@ -350,6 +373,8 @@ def remove_all() -> None:
 
 
 class _SetupEdit(NamedTuple):
+    """A change that a step of `rustray.setup` has made to the object at `path`, in this version of its module."""
+
     source: Source
     path: Path
     edit: Edit
@@ -361,7 +386,10 @@ _setup_edits: list[_SetupEdit] = []
 
 @contextlib.contextmanager
 def as_import() -> Iterator[None]:
-    """Let the changes of local modules in this block count as a part of their import. Each process must run it."""
+    """Count the changes of local modules in this block as a part of their import. Each process must run the block.
+
+    This is for `rustray.setup`. A connection that a step opens is then no edit: it is not sent, and survives a reset.
+    """
     baseline.adopt_unseen()
     before = baseline.changed_states()
     is_worker = bool(importer.in_use)
@@ -391,11 +419,12 @@ def _repeat_setup(imported: Collection[str]) -> None:
 
 
 def read_states(layers: Iterable[Layer]) -> dict[Node, State]:
+    """Save the edited states of the layers' modules, before another task of a Dask worker gets its turn."""
     return {node: state for layer in layers for node, state in layer.scope.changed_states().items()}
 
 
 def write_states(layers: Iterable[Layer], states: Mapping[Node, State]) -> None:
-    """Return to the result of `read_states`."""
+    """Return the modules to the states that `read_states` has saved."""
     for scope in [layer.scope for layer in layers]:
         present = scope.changed_states()
         for node in (present.keys() | states.keys()) & scope.parents.keys():

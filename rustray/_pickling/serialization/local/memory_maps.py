@@ -14,7 +14,7 @@ from rustray._integrations import class_name
 from rustray._pickling.serialization.hooks import with_bases
 
 _inodes: WeakKeyDictionary[mmap.mmap, int] = WeakKeyDictionary()
-"""The mappings of local modules. Another file may get the same path later."""
+"""The inode of each file that a local module has mapped. The path is not enough, because another file may get it."""
 
 
 class MappedView(NamedTuple):
@@ -50,6 +50,7 @@ def view_of(value: Any) -> MappedView | None:
 
 
 def _whole_map(value: Any) -> Any:
+    """Return the read-only `numpy.memmap` of which this array is a view, or None."""
     cls = type(value)
     if cls.__name__ not in ("ndarray", "memmap") or cls.__module__ != "numpy" or value.flags.writeable:
         return None

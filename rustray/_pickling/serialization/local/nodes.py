@@ -37,7 +37,7 @@ UNCHANGING = frozenset(
         *("logging.Logger", "logging.RootLogger", "numpy.ufunc", "types.GenericAlias", "types.UnionType"),
     }
 )
-"""The pickles of these values never change. The list only saves time."""
+"""The pickles of these values never change. The list only saves the time of hashing them."""
 FUNCTION_SLOTS = "__code__", "__defaults__", "__kwdefaults__"
 
 _CONTAINERS = OrderedDict, dict, list, set, deque, tuple, frozenset
@@ -46,7 +46,10 @@ _PICKLE_METHODS = "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__"
 _LEAVES = ATOMS | {CodeType, GetSetDescriptorType, MemberDescriptorType, type(str.join), type(int.__add__)}
 _COMPILED_CLASS = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
 _RECORD_NAMES = frozenset({"_abc_impl", "_sa_class_manager"})
-"""The columns of SQLAlchemy 2.1 fill caches when they are used, but its mappers do not accept copies of them."""
+"""Attributes in which libraries keep their own records about a class. Their changes are not edits.
+
+The columns of SQLAlchemy 2.1 fill caches when they are used, but its mappers do not accept copies of them.
+"""
 _ORDINARY_NAMES = frozenset({"_", "__all__", "__getattr__", "__version__"})
 _FIXED_PARTS: dict[type, tuple[str, ...]] = {
     MethodType: ("__self__", "__func__"),
@@ -64,7 +67,10 @@ _WRAPPED_PARTS: dict[type, tuple[str, ...]] = {
 
 
 class UNKNOWN:
-    """In a baseline, stands for an entry that a new import creates and this process does not have."""
+    """In a baseline, stands for a value that a worker's import creates and that this process does not have.
+
+    It equals no real value, so the present value of the entry always counts as an edit.
+    """
 
 
 class Kind(enum.IntEnum):
@@ -85,13 +91,14 @@ class Kind(enum.IntEnum):
     OPAQUE = enum.auto()
     """Only its pickle shows its state, as for an array."""
     CONSTANT = enum.auto()
+    """It never changes, as a compiled pattern or a `Path`."""
 
 
 CODE_KINDS = frozenset({Kind.MODULE, Kind.CLASS, Kind.FUNCTION, Kind.WRAPPER})
 
 
 class State(NamedTuple):
-    """A shallow copy of an object."""
+    """A shallow copy of an object: its attributes, and its items if it is a container."""
 
     attributes: dict[str, Any]
     items: dict[Any, Any] | list[Any] | None = None
@@ -112,12 +119,18 @@ class Node:
     ----------
     module
         A module whose import leads to the object.
+    state
+        Its attributes and items in the baseline.
     digest, generators
         The hash of an opaque object, and the random generators in it.
     is_unique
         Whether another import gives a different object, such as another actor. A worker then needs a copy.
     cleared_at
         The value of `baseline.clearings` after the last `cache_clear()` of a memoised function, or 0.
+    has_memory_map
+        Whether it contains a read-only memory map, whose data is neither hashed nor sent.
+    is_of_library
+        Whether a library has this object too, as for `rcParams`. None until `origins.belongs_to_library` is asked.
     """
 
     value: Any
@@ -127,9 +140,9 @@ class Node:
     digest: bytes | None = None
     generators: Sequence[object] = ()
     is_unique: bool = False
-    has_memory_map: bool = False  # see `memory_maps`
+    has_memory_map: bool = False
     cleared_at: int = 0
-    is_of_library: bool | None = None  # see `origins.belongs_to_library`
+    is_of_library: bool | None = None
 
     @property
     def is_immutable(self) -> bool:
@@ -145,7 +158,21 @@ def is_internal(name: str) -> bool:
 
 
 class Layout(NamedTuple):
-    """Where the instances of a class keep their state. They are not `is_readable` if compiled code has a part of it."""
+    """Where the instances of a class keep their state.
+
+    Attributes
+    ----------
+    container
+        The built-in container from which the class inherits, or None.
+    slots, dict_descriptor
+        The descriptors of the slots and of `__dict__`. They give access without running the class's `__getattribute__`.
+    is_readable
+        Whether these hold all of the state. This is False if compiled code keeps a part of it.
+    has_own_pickle
+        Whether the class defines a method such as `__reduce__` or `__getstate__`.
+    is_local
+        Whether a local module defines the class.
+    """
 
     container: Any
     slots: dict[str, MemberDescriptorType]
@@ -156,7 +183,7 @@ class Layout(NamedTuple):
 
 
 _layouts: dict[int, tuple[type, Layout]] = {}
-"""By the id of the class, because a metaclass may define `__eq__`."""
+"""The known layouts, by the id of the class. The class is not the key, because a metaclass may define `__eq__`."""
 
 
 def layout_of(cls: type) -> Layout:
@@ -199,7 +226,7 @@ def dict_of(value: object) -> dict[str, Any]:
 
 
 def kind_of(value: Any) -> Kind | None:
-    """Return None for a value that needs no path, such as a number or a library's function."""
+    """Return the kind of an object, or None if it needs no node, as for a number or a library's function."""
     cls = type(value)
     if cls in _LEAVES or value is UNKNOWN:
         return None
@@ -261,6 +288,7 @@ def _is_installed(code: Any) -> bool:
 
 
 def read_state(value: Any, kind: Kind) -> State:
+    """Return the present attributes and items of an object. Opaque objects and constants have an empty state."""
     match kind:
         case Kind.FUNCTION:
             slots = {name: getattr(value, name) for name in FUNCTION_SLOTS}
@@ -318,7 +346,7 @@ def _is_cached_hash(owner: object, name: str, part: object) -> bool:
 
 
 def _read_namespace(variables: dict[str, Any]) -> dict[str, Any]:
-    """Leave out the records of Python and of libraries, but keep methods such as `__call__`."""
+    """Return the variables of a module or class without internal records such as `__spec__`. Methods stay."""
     for name, value in list(variables.items()):
         is_code = callable(value) or type(value) in _WRAPPED_PARTS
         is_record = type(name) is not str or name.startswith(("__annotat", "__loader__"))

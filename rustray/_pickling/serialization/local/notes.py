@@ -1,4 +1,4 @@
-"""The lines about local modules that are not the same in a worker. The driver prints each of them once."""
+"""The notes that warn the user when a local module differs in a worker. The driver prints each of them once."""
 
 from __future__ import annotations
 

@@ -15,9 +15,12 @@ from rustray._pickling.serialization.local.nodes import CODE_KINDS, Kind, Node
 from rustray._pickling.serialization.modules import LocalModule
 
 nodes: dict[int, Node] = {}
-"""By the ids of their objects."""
+"""All nodes of the baseline, by the ids of their objects."""
 reduce_imported: Callable[[Node], Reduced | None] | None = None
-"""`references` sets this. The pickler cannot import it, because the baseline needs the pickler."""
+"""Pickles an object of an import as its path.
+
+`references` sets this function. The pickler cannot import that module, because the baseline needs the pickler.
+"""
 
 
 def origin_of(value: Any) -> LocalModule | None:
@@ -60,7 +63,10 @@ def shared_by(function: FunctionType) -> LocalModule | None:
 
 
 def belongs_to_library(node: Node) -> bool:
-    """Return whether a local module only has another name for a library's object, such as `rcParams`."""
+    """Return whether a local module only has another name for a library's object, such as `rcParams`.
+
+    Changes of such an object are not edits. The worker's library must keep its own object.
+    """
     if node.kind in CODE_KINDS or node.kind is Kind.CELL or modules.is_local(type(node.value).__module__):
         return False
     if node.is_of_library is None:

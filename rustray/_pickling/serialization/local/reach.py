@@ -21,7 +21,11 @@ _MAX_OBJECTS = 100_000
 
 
 class Reach:
-    """`start` adds the code of a snapshot to a search."""
+    """The functions, variables and data that the code of a snapshot can reach.
+
+    `start` adds that code to a search, which runs at the first question. If it finds too much, as in a large package,
+    the `may_` methods return True.
+    """
 
     def __init__(self, start: Callable[[Bindings], None]) -> None:
         self._start = start
@@ -57,7 +61,7 @@ class Reach:
         return self._result is None or id(value) in self._result[1]
 
     def seems_to_read(self, module: ModuleType, name: str) -> bool:
-        """This is only for a note. In a large package, the names that are written like constants count."""
+        """Guess whether the code reads a variable, only for a note. In a large package, upper-case names count."""
         if self._result is None:
             return name.isupper() and len(name) > 1
         return self._result[0].has_variable(module, name)
@@ -70,6 +74,7 @@ class Reach:
         )
 
     def reached(self, classes: frozenset[type]) -> frozenset[type]:
+        """Return those of the classes that the code may use."""
         if not classes or self._result is None:
             return classes
         return frozenset(cls for cls in classes if id(cls) in self._result[0].code)

@@ -39,7 +39,7 @@ from rustray.stable import stable_name
 
 @dataclass
 class Imported:
-    """An object of the import, or the random generator with this number in it."""
+    """A reference to an object of the import. With `generator`, it refers to that random generator in the object."""
 
     path: Path
     generator: int | None = None
@@ -51,9 +51,10 @@ class Imported:
 
 @dataclass
 class ImportedData:
-    """Data of the import in a variable of the notebook, as after `from model import WEIGHTS`.
+    """A reference to data of the import in a variable of the notebook, as after `from model import WEIGHTS`.
 
-    A worker's import may create other data, such as other random numbers. The variable then gets the copy.
+    A worker's import may create other data, such as other random numbers. Its `signature` then differs, and the
+    variable gets the `copy` of the driver's data.
     """
 
     path: Path
@@ -86,6 +87,7 @@ def reduce_library_marker(value: object) -> Reduced | None:
 
 
 def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
+    """Return a reference to an object of the import, with a copy of its data if a copy could replace it."""
     path = scope.path_of(node)
     if node.kind in (Kind.OBJECT, Kind.OPAQUE) and not scope.belongs_to_library(node):
         if (signature := signature_of(node, is_for_copy=True)) is not None:
@@ -157,7 +159,10 @@ def reduce_imported(node: Node) -> Reduced | None:
 
 
 def _attributes_of_marker(node: Node) -> dict[str, object] | None:
-    """A marker is compared by its identity, and has only numbers and strings in it."""
+    """Return the attributes of a marker such as `UNSET = object()`, or None for another object.
+
+    A marker is compared by its identity, so a copy would fail `value is UNSET`. It contains only numbers and strings.
+    """
     cls: Any = type(node.value)
     if cls is object:
         return {}

@@ -21,7 +21,10 @@ from rustray.stable import stable_name
 
 @stable_name("ObjectPath")
 class Path(NamedTuple):
-    """The way from a module to an object, as the import has left them. `label` says what the object is."""
+    """The way from a module to an object in the baseline, such as `lab.CONFIG['rows']`.
+
+    It identifies the object in another process. `label` says what the object is, and must match there.
+    """
 
     module: str
     steps: tuple[Step, ...]
@@ -43,6 +46,7 @@ class Path(NamedTuple):
 
     @property
     def is_public(self) -> bool:
+        """Whether the path has neither a private name such as `_cache` nor a variable of a closure."""
         return not any(name[:1] == "<" or (name[:1] == "_" and not is_internal(name)) for name in self.names)
 
     def resolve(self) -> Node:
@@ -77,14 +81,18 @@ def _parts(node: Node, are_named: bool, _version: int) -> _Parts:
 
 
 class Changes(NamedTuple):
-    """`replaced` has the ids of the objects that cannot be edited in place. The `edits` assign copies of them."""
+    """All differences between a scope and its baseline.
+
+    `replaced` contains the ids of the objects that cannot be edited in place, such as a changed DataFrame or a tuple
+    that contains it. The `edits` assign copies of them.
+    """
 
     edits: list[Edit]
     replaced: set[int]
 
 
 class Generator(NamedTuple):
-    """A random generator of the import. It has this `number` in an opaque `node`."""
+    """A random generator of the import. `number` is its position among the generators in the opaque `node`."""
 
     value: object
     node: Node
@@ -92,7 +100,7 @@ class Generator(NamedTuple):
 
 
 class Scope:
-    """The objects of some modules. It is valid until the baseline changes.
+    """The objects of some modules, with a path to each of them. It is valid until the baseline changes.
 
     Attributes
     ----------
@@ -167,10 +175,11 @@ class Scope:
         return any(map(origins.belongs_to_library, self._lineage(node)))
 
     def revisions(self) -> list[Mapping[Node, State]]:
-        """Return objects that stay the very same while no entry changes."""
+        """Return the edited states of each group. Each mapping stays the same object until its group changes."""
         return [group.changed() for group in self._groups]
 
     def changed_states(self, revisions: Iterable[Mapping[Node, State]] | None = None) -> dict[Node, State]:
+        """Return the present state of each edited node, from `revisions` if the caller already has them."""
         return {
             node: state
             for changed in revisions or self.revisions()
@@ -184,6 +193,7 @@ class Scope:
         return [edit for node, state in states for edit in difference(node.value, node.state, state)]
 
     def find_changes(self) -> Changes:
+        """Return all edits. This hashes each opaque object, such as an array, to find the changes inside it."""
         states = self.changed_states()
         stale = []
         for node in self.opaque:
@@ -219,7 +229,7 @@ class Scope:
 
     @functools.cached_property
     def strings(self) -> set[int]:
-        """The ids of the words that modules and classes have as constants."""
+        """The ids of the words that modules and classes have as constants. Code may compare them with `is`."""
         namespaces = (
             node.state.attributes for node in self.parents if node.kind in (Kind.MODULE, Kind.CLASS)
         )
@@ -249,7 +259,7 @@ class Scope:
 
     @functools.cached_property
     def generators(self) -> dict[int, Generator]:
-        """By their ids."""
+        """The random generators of the import, by their ids."""
         return {
             id(value): Generator(value, node, number)
             for node in self.opaque
@@ -258,10 +268,12 @@ class Scope:
 
     @functools.cached_property
     def unique(self) -> list[Node]:
+        """The objects that another import creates differently, such as actor handles. A worker needs copies."""
         return [node for node in self.parents if node.is_unique]
 
     @functools.cached_property
     def _holders(self) -> dict[Node, list[Node]]:
+        """For each node, the nodes that contain it directly."""
         holders: dict[Node, list[Node]] = {}
         for holder in self.parents:
             for node in filter(None, map(origins.nodes.get, map(id, holder.state.parts()))):

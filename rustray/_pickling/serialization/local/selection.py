@@ -1,7 +1,7 @@
 """Chooses the edits that a worker gets. A package changes itself when it is used, and that must not break a task.
 
-An edit stays behind if it does not survive a pickle. So do the edits that belong to it: a worker with the flag
-`_is_connected`, but without the connection, would never connect.
+An edit is not sent if it cannot be pickled and unpickled. Neither are the edits that belong to it: a worker with the
+flag `_is_connected`, but without the connection, would never connect.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ MAX_TRIAL_BYTES = 1 << 20
 
 
 class Selection(NamedTuple):
-    """`lost_settings` are the public variables among the edits that stay behind."""
+    """The edits that are `sent`, and the places of the others.
+
+    `lost_settings` are the failed edits that assign a public variable, as in `config.db = connect()`.
+    """
 
     sent: list[Edit]
     left_behind: list[Path]
@@ -62,7 +65,10 @@ def select(
     can_pickle: Callable[[Sequence[Edit]], bool],
     may_call: Callable[[CodeType], bool],
 ) -> Selection:
-    """`may_call` returns whether the task can reach a function."""
+    """Divide the edits into those that a worker gets and those that it does not get.
+
+    `can_pickle` tests some edits, and `may_call` returns whether the task can reach a function.
+    """
     settings = {edit for edit in changes.edits if _is_public_variable(edit, scope)}
 
     def arrive(edits: Sequence[Edit]) -> bool:
@@ -90,6 +96,7 @@ def _is_public_variable(edit: Edit, scope: Scope) -> bool:
 
 
 def _find_failures(edits: Sequence[Edit], arrive: Callable[[Sequence[Edit]], bool]) -> list[Edit]:
+    """Return the edits that fail the test `arrive`. Halving the list needs only one test if all of them pass."""
     if not edits or arrive(edits):
         return []
     if len(edits) == 1:
@@ -99,7 +106,10 @@ def _find_failures(edits: Sequence[Edit], arrive: Callable[[Sequence[Edit]], boo
 
 
 def _companions(failed: Edit, edits: Sequence[Edit], scope: Scope) -> list[Edit]:
-    """Return the edits that the same functions make, and the other private edits inside the same variable."""
+    """Return the edits that belong to a failed edit.
+
+    These are the edits that the same functions make, and the other private edits inside the same variable.
+    """
     place = scope.place_of(failed)
     together = written_with(place.names[-1], functions_around(failed, scope))
     has_new_class = any(edit.owner is failed.owner and edit.key == "__class__" for edit in edits)
@@ -117,9 +127,10 @@ def _companions(failed: Edit, edits: Sequence[Edit], scope: Scope) -> list[Edit]
 def _records_unseen_work(
     edit: Edit, sent: Mapping[Path, Edit], scope: Scope, may_call: Callable[[CodeType], bool]
 ) -> bool:
-    """Return whether an edit only says that some work is done, while the result is in a library or a connection.
+    """Return whether an edit only records that some work is done, while the result is in a library or a connection.
 
-    Without this edit, the task does the work itself.
+    An example is `_ready = True` after a function has configured a library. With this edit, the worker would never
+    configure its own library. Without it, the task does the work itself.
     """
     place = scope.place_of(edit)
     name = place.names[-1]
@@ -158,6 +169,10 @@ class _TrialFile(BytesIO):
 
 
 def can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
+    """Return whether these edits can be restored from a pickle, by trying it in this process.
+
+    For example, a subclass of `tuple` with its own `__new__` may be pickled without an error, but fail to load.
+    """
     kept: list[object] = []
 
     class Pickler(ByValuePickler):
@@ -187,7 +202,10 @@ def can_unpickle(edits: Sequence[Edit], changes: Changes) -> bool:
 
 
 def _has_same_items(original: object, copy: object) -> bool:
-    """pickle fills a subclass of a container through its own `__new__` and `__setitem__`, which may do anything."""
+    """Return whether the copy of a container has the items of the original.
+
+    pickle fills a subclass of a container through its own `__new__` and `__setitem__`, which may do anything.
+    """
     if type(original).__module__ == "builtins" or type(copy) is not type(original):
         return True
     layout = layout_of(type(original))

@@ -1,7 +1,8 @@
-"""Tells a task's change of a setting from a package's change to itself, such as a filled cache.
+"""Distinguishes a task's change of a setting from a package's change to itself, such as a filled cache.
 
-The answer only decides when a worker resets its modules. A reset always undoes both kinds of changes, because a cache
-may depend on a setting.
+After a task has run `config.RATE = 9`, the next task must see the driver's value again. But a model that the module has
+loaded should stay. The answer only decides when a worker resets its modules. A reset always undoes both kinds of
+changes, because a cache may depend on a setting.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ from rustray._pickling.serialization.local.writers import functions_around, is_l
 
 
 class SettingsWatch:
-    """Watches modules after the driver's edits were `applied`. `generators` are the random generators in these.
+    """Watches the modules of one layer for changed settings.
+
+    `applied` are the driver's edits, and `generators` are the random generators in their values.
 
     Attributes
     ----------
@@ -84,6 +87,7 @@ class SettingsWatch:
         return False
 
     def _is_setting(self, edit: Edit, before: State, scope: Scope) -> bool:
+        """Guess whether a change in the worker is a task's change of a setting, and not the module's own work."""
         place = scope.place_of(edit)
         name = place.names[-1]
         # A property `rate` usually stores its value as `_rate`.

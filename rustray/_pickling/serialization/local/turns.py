@@ -1,7 +1,12 @@
 """Lets the threads of a Dask worker take turns, if their tasks need different states of the same local modules.
 
+The threads share one copy of each module, so they cannot have two values of `config.RATE` at once. Two tasks with such
+a conflict are *rivals*.
+
 1. A task keeps its turn while its code can run. It is paused only in a wait whose end RustRay controls, such as `get`.
-2. So a task may keep its turn while it waits in another way for a rival. The rival then fails after `BLOCKED_S`.
+   After any other wait, its code would continue with the values of a rival.
+2. So a task may keep its turn while it waits for a rival in another way, for example for a future. The rival then fails
+   after `BLOCKED_S`, instead of waiting for ever.
 """
 
 from __future__ import annotations
@@ -29,12 +34,13 @@ CHECK_S = 0.2
 
 lock = threading.Condition(threading.RLock())
 current: ContextVar[Turn | None] = ContextVar("turn", default=None)
-"""None in a worker that runs one task at a time."""
+"""The turn of the running task. It is None in a worker that runs one task at a time."""
 _holders: list[Turn] = []
 _paused: WeakSet[Turn] = WeakSet()
 
 
 def _conflict(first: PackedModules, second: PackedModules) -> bool:
+    """Return whether tasks with these modules cannot run at the same time."""
     if set(first.imports.names).isdisjoint(second.imports.names):
         return False
     if first.is_exclusive or second.is_exclusive:
@@ -52,9 +58,10 @@ def _identity(modules: PackedModules) -> bytes:
 
 
 def inherited(names: Sequence[str]) -> frozenset[bytes]:
-    """Return the snapshots of the running tasks, unless a task has changed the modules.
+    """Return the identities of the running tasks' snapshots, or nothing if a task has changed the modules.
 
-    A new snapshot of the modules `names` has the same edits in another pickle. So its tasks can run beside these tasks.
+    A running task is about to take a new snapshot of the modules `names`, for a nested task. That snapshot contains the
+    same edits in another pickle. With these identities, the nested task can still run beside the outer tasks.
     """
     holders = _holders.copy()
     if not all(layer.is_intact() for layer in set(_layers_of(holders))):

@@ -1,4 +1,7 @@
-"""Leaves out the edits that refer to an object which the driver's import has created, but the worker's has not."""
+"""Leaves out the edits that refer to an object which the driver's import has created, but the worker's has not.
+
+For example, the keys of a module's dict may contain the id of the process.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ from rustray._pickling.serialization.local.selection import can_unpickle, select
 
 
 class Unplaced:
-    """Stands for such an object. Each use raises the error of the search, and so does a pickle."""
+    """A placeholder for an object that the worker's import has not created.
+
+    Each use of it raises the error of the failed search, and so does pickling it.
+    """
 
     def __init__(self, path: Path, message: str) -> None:
         self.missing_path = path

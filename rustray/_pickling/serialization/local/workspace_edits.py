@@ -18,7 +18,7 @@ from rustray._pickling.serialization.modules import LocalModule, Source
 
 
 class WorkspaceEdits:
-    """The edits in a workspace. Its own changes stay, until the driver changes the same entry."""
+    """The driver's edits in a workspace. The workspace's own changes stay, until the driver changes the same entry."""
 
     def __init__(self) -> None:
         self._layer = Layer(b"", frozenset())
@@ -30,6 +30,7 @@ class WorkspaceEdits:
         importer.around_reload = self._old.reloading
 
     def use(self, packed: PackedModules) -> Layer:
+        """Reload the modules that the driver has reloaded, and apply the edits that are new since the last call."""
         importer.use_sources(packed.sources)
         sources = importer.unpack_sources(bytes(packed.sources))
         outdated = [
@@ -61,6 +62,10 @@ class WorkspaceEdits:
         return has_reloaded or source.text != local.source.text
 
     def _update(self, layer: Layer, edits: Sequence[Edit], reloaded: Collection[int]) -> None:
+        """Undo the edits that the driver has reverted, and apply the changed ones.
+
+        `reloaded` contains the ids of the modules that were just reloaded, and have lost their earlier edits.
+        """
         scope = layer.scope
         wanted = {target_of(edit): (edit, _hash_of(edit)) for edit in edits}
         has_changed = False

@@ -1,4 +1,9 @@
-"""Finds the names that code assigns or changes in place. It misses a change through another name for the object."""
+"""Finds the names that code assigns or changes in place, from its bytecode.
+
+A *writer* of a variable is a function that changes it. `selection` uses the writers to find the edits that belong
+together, and `settings_watch` to recognize a module's changes to itself. The search compares only names, so it misses a
+change through another name for the object.
+"""
 
 from __future__ import annotations
 
@@ -76,6 +81,7 @@ def name_uses(code: CodeType) -> NameUses:
 
 @functools.lru_cache(maxsize=256)
 def functions_in(text: bytes) -> list[CodeType]:
+    """Return the code of all functions in a source, except constructors."""
     try:
         with warnings.catch_warnings(action="ignore"):  # the import has shown them
             module = compile(text, "<module>", "exec", dont_inherit=True)
@@ -118,6 +124,7 @@ def is_lazy(writer: CodeType, functions: Collection[CodeType]) -> bool:
 
 
 def with_callees(function: CodeType, functions: Collection[CodeType]) -> list[CodeType]:
+    """Return a function, and those of `functions` that it may call, directly or indirectly."""
     found = [function]
     for caller in found:  # the list grows during the loop
         found += [code for code in functions if code.co_name in code_names(caller) and code not in found]
