@@ -141,7 +141,9 @@ class Terminal:
             return
         with self._lock:
             if self._transcript is None:
-                self._transcript = Transcript("rustray.logs(ref)", _is_terminal(), is_data=is_output_data())
+                self._transcript = Transcript(
+                    "rustray.logs(ref)", _is_terminal(), columns=_columns(), is_data=is_output_data()
+                )
             kind = notice.kind if notice.kind in STREAMS else "stdout"
             text = plain_text(notice.kind, notice.text)
             self._show(self._transcript.take(time.monotonic(), kind, text, source_of(notice, name)))

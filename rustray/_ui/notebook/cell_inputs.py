@@ -14,13 +14,14 @@ from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.global_names import names_in_text
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
-from rustray._runtime.cells.variables.parts import parts_of
+from rustray._runtime.cells.variables.parts import NEAR_PARTS, parts_of
 from rustray._runtime.cells.variables.records import FORWARDED_NAME, forwarded_in
+from rustray._runtime.cells.variables.sharing import to_check
 from rustray._runtime.cells.worker_cell import GLOBALS_NAME
 from rustray._runtime.cells.workspace_cell import AUTORELOAD_NAME
 from rustray._runtime.workspaces.workspace import Prepared
 from rustray._ui.notebook.cell_source import CellCode, Skips
-from rustray._ui.notebook.variables.arrival import NEAR_PARTS, fetch_needed, user_variables
+from rustray._ui.notebook.variables.arrival import fetch_needed, user_variables
 from rustray._ui.notebook.variables.left_behind import Group, left_behind
 
 if TYPE_CHECKING:
@@ -32,7 +33,8 @@ def for_plain_cell(shell: InteractiveShell, code: CellCode) -> dict[str, object]
     # Only the worker sees whether `del` runs, so it must have the variable.
     mentions = _mentions(shell, code) | code.deletes
     variables = _collect(shell, code.reads, mentions, _waiting(shell, code, mentions))
-    return variables | _aliases(shell, variables)
+    variables |= _aliases(shell, variables)
+    return variables | to_check(variables, shell.user_ns)
 
 
 def _aliases(shell: InteractiveShell, variables: dict[str, object]) -> dict[str, object]:
@@ -73,6 +75,7 @@ def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -
     mentions = (_mentions(shell, code) | prepared.read) - own
     waiting = _waiting(shell, code, mentions - code.always_binds, own)
     variables = _collect(shell, reads, mentions, waiting, hidden=own)
+    variables |= to_check(variables, shell.user_ns, hidden=own)
     # The snapshot has the notebook's version of a shared module. The workspace reloads its other modules itself.
     shared = list(filter(modules.find, prepared.modules))
     variables[AUTORELOAD_NAME] = autoreloaded(

@@ -26,6 +26,7 @@ from rustray._runtime.cells.variables.parts import Part, connected, parts_of
 from rustray._runtime.cells.variables.pickles import Writer
 from rustray._runtime.cells.variables.process_changes import ProcessWatch
 from rustray._runtime.cells.variables.records import Bundle, Import, Reason, Returned, ReturnRules, Stayed
+from rustray._runtime.cells.variables.sharing import shared_parts
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import Item
 from rustray.stable import stable_name
@@ -65,7 +66,7 @@ class Packer:
             and not _is_module(value)
             and name not in only_edited
         }
-        self._process = ProcessWatch(self._before)
+        self._process = ProcessWatch(self._before, space.get("get_ipython"))
         self._writer = Writer(space)
         self._returned = Returned(received=set(self._before))
         self._not_compared: set[str] = set()
@@ -190,7 +191,9 @@ class Packer:
 
     def _bundle(self, names: Sequence[str], *, allows_gpu: bool) -> Bundle:
         originals = {key: part for name in names for key, part in self._originals.get(name, {}).items()}
-        return self._writer.bundle(names, list(originals.values()), allows_gpu=allows_gpu)
+        bundle = self._writer.bundle(names, list(originals.values()), allows_gpu=allows_gpu)
+        related = {*names, *(part.path[0] for part in originals.values())} & self._space.keys()
+        return bundle._replace(shared=shared_parts({name: self._space[name] for name in related}, sent=names))
 
     def _store_kept(self, parts: dict[str, dict[int, Part]]) -> list[str]:
         """Store the changed variables for which a copy must not replace the notebook's object. Return their names."""

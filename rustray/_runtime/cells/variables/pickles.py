@@ -22,6 +22,7 @@ from rustray._pickling.serialization.random_generators import GeneratorSearch
 from rustray._runtime.cells.variables.buffers import Sources, join
 from rustray._runtime.cells.variables.parts import Part, Place, find, place_of
 from rustray._runtime.cells.variables.records import FORWARDED_NAME, Bundle
+from rustray._runtime.cells.variables.sharing import report_separation
 from rustray._runtime.maps.records import Item, decode
 from rustray.stable import stable_name
 
@@ -179,4 +180,5 @@ def load_forwarded(variables: dict[str, Any], space: dict[str, Any]) -> dict[str
         except ObjectLostError:
             raise ObjectLostError(forwarded.lost_text) from None
         values |= {name: loaded[name] for name in forwarded.names}
+        report_separation(bundle.shared, variables | values)
     return values

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import os
 import queue
 import threading
 import time
@@ -13,10 +14,12 @@ from typing import assert_never
 
 from rustray._runtime.client import cancellation
 from rustray._runtime.client.cancellation import Stopped
+from rustray._runtime.client.inputs import outline
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps import paces
+from rustray._runtime.maps.failures import label
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.job import events
@@ -25,7 +28,7 @@ from rustray._runtime.maps.job.core import MapCore, Phase, Supply
 from rustray._runtime.maps.job.reports import ElementCounter, Outbox
 from rustray._runtime.maps.job.tasks import Activity, BatchTasks, PendingEvent
 from rustray._runtime.maps.plan import Plan
-from rustray._runtime.maps.records import Chunk, MapRequest, Piece, Report, Rows, Status, decode
+from rustray._runtime.maps.records import Chunk, Item, MapRequest, Piece, Report, Rows, Status, decode
 from rustray._runtime.maps.tracker import Conclusion, RunTracker
 from rustray._runtime.maps.worker.batch import STALL_S
 
@@ -253,6 +256,8 @@ class MapJob:
                 pending = self._events.get_nowait()
 
     def _step(self, event: events.Event) -> None:
+        if isinstance(event, events.BatchAnswered) and event.outcome.usage is not None:
+            self._tracker.add_usage(event.outcome.usage, source=partial(self._only_input, event))
         for action in self._core.step(event, time.monotonic()):
             try:
                 self._carry_out(action)
@@ -298,6 +303,18 @@ class MapJob:
             return f"{self.layout.inputs[0]}={text}"
         return text
 
+    def _only_input(self, answer: events.BatchAnswered) -> str:
+        """Return the name of the input if a task has run only one, and no other task has shared its worker."""
+        if len(answer.outcome.values) != 1 or self._core.plan.overlap:
+            return ""
+        chunk = answer.batch.chunk
+        item = chunk.items[answer.batch.first]
+        if type(item) is Item:
+            item = outline(item.pickle)
+        if isinstance(item, str | os.PathLike):
+            return label(item)
+        return self._input_text(chunk, chunk.indices[answer.batch.first])
+
     def _progress(self, activity: Activity) -> Report:
         plan = self._core.plan
         window = plan.window(activity.workers)
@@ -311,6 +328,7 @@ class MapJob:
             retries=self._core.retries + self._tasks.retries,
             held=plan.held,
             space=plan.space(activity.workers),
+            usage=self._tracker.usage,
         )
 
     def _last_report(self) -> Report:
@@ -323,6 +341,7 @@ class MapJob:
             self._core.status,
             running=interrupted,
             stopped=self._at_stop.stopped,
+            usage=self._tracker.usage,
             retries=self._core.retries + self._tasks.retries,
         )
 

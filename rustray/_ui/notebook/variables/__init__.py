@@ -7,7 +7,8 @@ Each variable has one value. A size may decide when that value is copied, but ne
 2. These variables are pickled together, so two names for one object stay one object. Their functions get the global
    variables of the receiver (`pickles`). Their large buffers are stored apart, and only once (`buffers`).
 3. A value may contain a *part* of a variable that the cell has received, as an optimizer contains the weights of a
-   model (`parts`). If that variable is unchanged, the notebook uses its original part.
+   model (`parts`). If that variable is unchanged, the notebook uses its original part. If a pickle cuts such a link,
+   in either direction, a line names the variables (`sharing`).
 4. Some values *wait* on the cluster: large values from another node, values on a GPU, and values that do not fit into
    the kernel's memory. Their names leave the notebook, and the kernel has a table of them (`left_behind`).
 5. Code that reads such a name gets the waiting value (`reads`). A remote cell loads it from the object store. Before a

@@ -27,9 +27,10 @@ from rustray._pickling.serialization import classes
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.buffers import Sources
-from rustray._runtime.cells.variables.parts import MAX_PARTS, parts_of
+from rustray._runtime.cells.variables.parts import MAX_PARTS, NEAR_PARTS, parts_of
 from rustray._runtime.cells.variables.random_states import write_states
 from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, Stayed
+from rustray._runtime.cells.variables.sharing import report_separation
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import decode, encode
@@ -42,8 +43,6 @@ from rustray._ui.notebook.variables.left_behind import Group, left_behind
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-NEAR_PARTS = 300
-"""How far each variable of the notebook is searched for a replaced object."""
 LOST = "The variables of {} are lost. The notebook keeps its earlier values."
 CONFLICT = "the notebook has assigned or changed it since the start of {}"
 
@@ -270,6 +269,8 @@ def _load(
             classes.adopt(update.cls)
     if objects and current().backend.is_native:
         current().parts.remember(objects)
+    # Without the originals, the notebook has assigned its other variables again, so they need not share anything.
+    report_separation(bundle.shared, values if originals is None else space | values)
     return values
 
 
@@ -310,7 +311,7 @@ def _holder_sentences(
     still_used = _memory_of(values, MAX_PARTS)
     sentences = []
     for name, old in replaced.items():
-        outdated = _memory_of({name: old}, MAX_PARTS) - still_used
+        outdated = _memory_of({name: old}, MAX_PARTS, have_changed=True) - still_used
         if holders := [other for other, ids in others.items() if not ids.isdisjoint(outdated)]:
             sentences.append(
                 f"`{name}` is now a copy. The old object, or a part of it, is still in {_listed(holders)}."
@@ -318,10 +319,10 @@ def _holder_sentences(
     return sentences
 
 
-def _memory_of(variables: dict[str, object], limit: int) -> set[int]:
+def _memory_of(variables: dict[str, object], limit: int, *, have_changed: bool = False) -> set[int]:
     """Return the ids of the parts of variables. A view of a NumPy array counts as that array."""
     ids = set()
-    for part in parts_of(variables, limit).values():
+    for part in parts_of(variables, limit, have_changed=have_changed).values():
         value: Any = part.value
         if class_name(type(value)) == "numpy.ndarray" and type(value.base) is type(value):
             value = value.base
