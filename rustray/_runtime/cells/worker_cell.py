@@ -27,6 +27,7 @@ from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.packing import Packer
 from rustray._runtime.cells.variables.random_states import STATES_NAME, continued
 from rustray._runtime.cells.variables.records import IMPORTED_NAME, ReturnRules
+from rustray._runtime.cells.variables.sharing import SHARED_NAME, report_separation
 from rustray._runtime.cells.workspace_value import Output, format_value
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.client.records import Running
@@ -152,6 +153,7 @@ class ReturningCell:
         self._forwarded = set(forwarded)
         space |= forwarded
         del forwarded
+        report_separation(space.pop(SHARED_NAME, ()), space)
 
         def drop_unused() -> None:
             # Functions keep `space` until the next garbage collection, and these values may be large.

@@ -95,7 +95,7 @@ def run_runs(options: argparse.Namespace) -> int:
         elif options.name:
             _print_run(listing.view(listing.newest(options.name, COMMAND)), options.json)
         elif options.json:
-            _print(json.dumps([run._asdict() for run in listing.runs], indent=2))
+            _print(json.dumps([_fields(run) for run in listing.runs], indent=2))
         else:
             _print(runs_command.run_table(listing, options.all, COMMAND))
     return 0
@@ -187,13 +187,17 @@ def _report_not_running(listing: RunList, name: str) -> int:
     return NOT_RUNNING
 
 
+def _fields(run: Run) -> dict[str, object]:
+    return run._asdict() | {"usage": run.usage._asdict()}
+
+
 def _print_run(view: RunView, as_json: bool) -> None:
     if not as_json:
         _print(view)
         return
     details = view.details
     errors = [failure._asdict() for failure in details.failures]
-    fields = view.run._asdict() | {"errors": errors, "output": details.output, "notes": details.notes}
+    fields = _fields(view.run) | {"errors": errors, "output": details.output, "notes": details.notes}
     _print(json.dumps(fields, indent=2))
 
 

@@ -8,6 +8,7 @@ from html import escape
 
 from rustray._base.model.runs import ID_DIGITS, Failure, Run, RunDetails
 from rustray._base.text import clock, colours, counted, state_and_time, time_left
+from rustray._base.text.usage import usage_text
 from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier
 from rustray._runtime.console.bars import colour_bar, laid_out, task_counts
 from rustray._storage.durable.runs import StoredRun
@@ -95,6 +96,8 @@ class RunView:
         failures = self.details.failures
         origin = f" from {run.notebook}" if run.notebook else ""
         sentences = [f"{run.kind.capitalize()}{origin}, started {clock(run.started)}."]
+        if usage := usage_text(run.usage):
+            sentences.append(usage)
         if run.error and all(run.error != failure.error for failure in failures):
             sentences.append(run.error)
         sentences += self.details.notes

@@ -79,6 +79,7 @@ def test_the_exit_code_is_the_outcome(tmp_path, monkeypatch, capsys, number, sta
         assert main(["runs", NAME, "--wait", "--json"]) == EXIT_CODES[state]
     run = json.loads(capsys.readouterr().out)
     assert (run["state"], run["total"], run["failed"]) == (state, 1, len(run["errors"]))
+    assert "cpu_seconds" in run["usage"]
     assert main(["runs", NAME, "--wait"]) == main(["cancel", NAME]) == NOT_RUNNING
 
 

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from rustray._runtime.cells.variables.parts import Place
 from rustray._runtime.cells.variables.random_states import States
+from rustray._runtime.cells.variables.sharing import SharedPart
 from rustray._runtime.maps.kinds import REUSED_BUFFERS
 from rustray._runtime.maps.records import Item
 from rustray.stable import stable_name
@@ -112,6 +113,8 @@ class Bundle(NamedTuple):
         Whether it contains random generators, of which each element of a map needs its own stream.
     extents, extents_of_copies
         The parts that `item` and `copies` lack, because they are stored apart.
+    shared
+        The objects that its variables share with each other, or with unchanged variables of the notebook.
     """
 
     names: tuple[str, ...]
@@ -123,6 +126,7 @@ class Bundle(NamedTuple):
     has_generators: bool = False
     extents: Sequence[Extent] = ()
     extents_of_copies: Sequence[Extent] = ()
+    shared: Sequence[SharedPart] = ()
 
     @property
     def size(self) -> int:
