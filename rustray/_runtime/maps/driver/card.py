@@ -92,9 +92,8 @@ class MapCard:
         if state.keeps_stored and state.has_failed:
             notes += state.resume_hint.splitlines()[:-1]
         if self._is_attached:
-            notes.append(
-                f"Results: {', '.join(state.layout.outputs[1:]) or f'rustray_cells[{self._label!r}]'}"
-            )
+            place = ", ".join(state.layout.outputs[1:]) or f"rustray_cells[{self._label!r}]"
+            notes.append(f"Results: {place}")
         return notes
 
     def _on_launches(self, launches: list[Launch]) -> None:
