@@ -96,7 +96,7 @@ def test_a_map_fails_while_its_page_is_closed(lab: Lab, page: Page, cluster: Clu
     page.route(CLUSTER_RUNS, lambda route: route.fulfill(json=[]))
     rows = open_sidebar(page).get_by_role("listitem")
     fit = rows.filter(has_text="map · sweep.ipynb")
-    train = rows.filter(has=page.get_by_text("train", exact=True))
+    train = rows.filter(has=page.get_by_text("train", exact=True), has_text="training.ipynb")
     workspace = rows.filter(has_text="workspace · training.ipynb")
     expect(fit).to_contain_text("no <table> in the page")
     page.unroute(CLUSTER_RUNS)
@@ -106,7 +106,7 @@ def test_a_map_fails_while_its_page_is_closed(lab: Lab, page: Page, cluster: Clu
     kernel_is_ready(page)
     run_cell(cell_with(page, "%rustray runs"))
     listed = output_of(cell_with(page, "%rustray runs"))
-    listed.get_by_text("train", exact=True).click()
+    listed.get_by_text("train", exact=True).first.click()
     expect(listed.get_by_text("epoch 1")).to_be_visible()
 
     fit.get_by_role("button").click()
