@@ -185,8 +185,12 @@ def pages(results: Results) -> dict[Path, str]:
     """Return the content of the two pages."""
     rows = [row for row in _measured(results, ROWS) if row.in_readme]
     sides = ["rustray", "loky", "pool", "dask", "ray"]
-    lines = [[row.title, *(_value(results, row, side) for side in sides)] for row in rows]
-    text = f"{table(['', *(SIDES[side] for side in sides)], lines)}\n{conditions(results, rows)}"
+    lines = []
+    for row in rows:
+        others = [side for side in ("kernel", "map") if _value(results, row, side)]
+        other = ", ".join(f"{SIDES[side]}: {_value(results, row, side)}" for side in others)
+        lines.append([row.title, *(_value(results, row, side) for side in sides), other])
+    text = f"{table(['', *(SIDES[side] for side in sides), 'other'], lines)}\n{conditions(results, rows)}"
     readme = HERE.parent / "README.md"
     between = re.compile(r"(?<=<!-- benchmarks -->\n\n).*(?=\n<!-- /benchmarks -->)", re.DOTALL)
     before, after = between.split(readme.read_text())
