@@ -28,12 +28,13 @@ if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
 
-def for_plain_cell(shell: InteractiveShell, code: CellCode) -> dict[str, object]:
-    """Return the variables of a cell without `--map` and `-w`."""
+def for_plain_cell(shell: InteractiveShell, code: CellCode, wanted: Collection[str]) -> dict[str, object]:
+    """Return the variables of a cell without `--map` and `-w`. `wanted` are the names of `-o`."""
     # Only the worker sees whether `del` runs, so it must have the variable.
     mentions = _mentions(shell, code) | code.deletes
     variables = _collect(shell, code.reads, mentions, _waiting(shell, code, mentions))
-    variables |= _aliases(shell, variables)
+    # A wanted name that the cell does not use gets its last line, also if its old value is a part of a sent variable.
+    variables |= {name: value for name, value in _aliases(shell, variables).items() if name not in wanted}
     return variables | to_check(variables, shell.user_ns)
 
 

@@ -142,7 +142,7 @@ def _run(
         if prepared:
             cell = Cell(code, file, wanted, name, cell_inputs.for_workspace(shell, code, prepared))
         else:
-            cell = Cell(code, file, wanted, name, cell_inputs.for_plain_cell(shell, code))
+            cell = Cell(code, file, wanted, name, cell_inputs.for_plain_cell(shell, code, wanted))
         session.cell_repeats.pop(name, None)
         session.cell_repeats[name] = repeat
         if len(session.cell_repeats) > MAX_NAMED_CELLS:

@@ -20,7 +20,7 @@ from rustray._ui.notebook.cell_options import ACTOR, REMOTE
 from rustray._ui.notebook.commands import Text
 from rustray._ui.notebook.connect import already_connected
 from rustray._ui.notebook.line_magic import RUSTRAY, ConsoleMagics
-from rustray._ui.notebook.local_cells import BeforeCell, after_cell
+from rustray._ui.notebook.local_cells import BeforeCell, WaitingNameChecker, after_cell
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.workspace_completion import complete_in_workspace
 
@@ -39,6 +39,7 @@ def load(ipython: InteractiveShell) -> None:
     _unregister(ipython)
     ipython.input_transformers_cleanup.append(_with_body)
     ipython.ast_transformers.append(BeforeCell())
+    WaitingNameChecker(ipython)  # it registers itself
     ipython.events.register("post_run_cell", after_cell)
     # Keep existing variables. Unlike IPython's own variables, these two are sent to `%%remote` cells.
     ipython.user_ns.setdefault("rustray", rustray)
@@ -63,6 +64,9 @@ def _unregister(ipython: InteractiveShell) -> None:
     ipython.ast_transformers[:] = [
         other for other in ipython.ast_transformers if not isinstance(other, BeforeCell)
     ]
+    for checker in list(ipython.prefilter_manager.checkers):
+        if isinstance(checker, WaitingNameChecker):
+            ipython.prefilter_manager.unregister_checker(checker)
     if _with_body in ipython.input_transformers_cleanup:
         ipython.input_transformers_cleanup.remove(_with_body)
 

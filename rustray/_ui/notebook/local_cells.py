@@ -7,6 +7,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from IPython.core.error import InputRejected
+from IPython.core.prefilter import AutoMagicChecker, PrefilterChecker
 
 from rustray._base.errors import RustRayError
 from rustray._runtime.console.tracebacks import running_shell
@@ -18,6 +19,7 @@ from rustray._ui.notebook.variables.reads import calls_own_magic
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
+    from IPython.core.splitinput import LineInfo
 
 
 class FetchError(InputRejected):
@@ -50,6 +52,19 @@ class BeforeCell(ast.NodeTransformer):
             ) from None
         changed: ast.AST = _Deletes(set(table.newest())).visit(tree)
         return changed
+
+
+class WaitingNameChecker(PrefilterChecker):
+    """Keeps a waiting variable such as `history` from being run as the magic `%history`, as any variable does."""
+
+    def __init__(self, shell: InteractiveShell) -> None:
+        priority = AutoMagicChecker.priority.default() - 1  # a lower number comes first
+        super().__init__(shell=shell, prefilter_manager=shell.prefilter_manager, priority=priority)
+
+    def check(self, line_info: LineInfo) -> object:
+        if line_info.ifun in left_behind(running_shell().user_ns).newest():
+            return running_shell().prefilter_manager.get_handler_by_name("normal")
+        return None
 
 
 class _Deletes(ast.NodeTransformer):

@@ -90,6 +90,35 @@ def test_a_definition_an_assignment_and_del_fetch_nothing(far: Notebook) -> None
     assert far.run("%%remote\nfield").kind == "TaskError(NameError)"
 
 
+def test_a_waiting_variable_hides_the_magic_of_its_name(far: Notebook) -> None:
+    ok(far, "%%remote\nhistory = run = np.full(500_000, 3)")
+    assert ok(far, "%%remote\nrun[:2].tolist()") == "[3, 3]"
+    assert ok(far, "history").startswith("array([3, 3")
+    ok(far, "del history, run")
+
+
+def test_a_waiting_value_outlives_a_change_that_cannot_be_pickled(far: Notebook) -> None:
+    ok(far, "%%remote\nsim = {'field': field * 2}")
+    note = far.run("%%remote\nimport threading\nsim['lock'] = threading.Lock()").text["stderr"]
+    assert "The new `sim` cannot be pickled" in note
+    assert "%rustray get --old sim" in far.run("sim").text["stderr"]
+    ok(far, "%rustray get --old sim")
+    assert ok(far, "list(sim), int(sim['field'][0])") == "(['field'], 4)"
+
+
+def test_a_cell_says_that_it_reads_the_waiting_value_before_a_background_cell(far: Notebook) -> None:
+    ok(far, "%%remote -b --name again\nfield *= 2")
+    assert "reads the old `field`" in far.run("%%remote\nint(field[0])").text["stderr"]
+    ok(far, "%rustray get again")
+    assert ok(far, "int(field[0])") == "4"
+
+
+def test_a_name_of_the_option_o_gets_the_last_line_although_it_is_an_alias(far: Notebook) -> None:
+    ok(far, "models = [{'score': 1}, {'score': 5}]\nbest = models[0]")
+    ok(far, "%%remote -o best\nmax(models, key=lambda model: model['score'])")
+    assert ok(far, "best") == "{'score': 5}"
+
+
 def test_a_value_that_does_not_fit_stops_the_cell(far: Notebook) -> None:
     ok(
         far,

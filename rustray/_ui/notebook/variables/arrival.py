@@ -154,6 +154,8 @@ def receive(
         sentences.append(f"Skipped {_listed(sorted(occupied))} of {cell}: a newer value is on the cluster.")
     groups = [part for group in groups for part in _divided(group, conflicts, untouched | occupied)]
     leaving = {name for group in groups if group.is_newest for name in group.stayed.names if name in space}
+    waiting = {name for name, group in table.newest().items() if group.is_stored}
+    leaving |= {name for group in groups if not group.is_stored for name in group.stayed.names} & waiting
     write_states(returned.random_states)
     receive_changes(returned.settings)
     _update(shell, values, groups, returned.deleted.difference(conflicts), returned.changed)

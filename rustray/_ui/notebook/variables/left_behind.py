@@ -6,7 +6,7 @@ import ast
 import re
 import shlex
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import FunctionType
 from typing import Any
 
@@ -52,6 +52,11 @@ class Group:
     def is_newest(self) -> bool:
         """Whether these values replace those of the notebook."""
         return self.stayed.reason is not Reason.KEPT
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether the values have left their worker, so that the cluster has them."""
+        return self.stayed.position is not None
 
     def position(self, name: str) -> int:
         """Return the index of the bundle. Raises OptionError if there is none, and ObjectLostError."""
@@ -103,6 +108,7 @@ class _Entry:
         What the notebook has under this name. The entry ends when that changes. For a newest value, it is nothing.
     older
         The notebook's own value, which has left the notebook. It is the way back if the newest value is lost.
+        If the newest value could not leave its worker, this is the `Group` of the value that was waiting before.
     """
 
     group: Group
@@ -159,13 +165,17 @@ class LeftBehind:
 
     def add(self, group: Group) -> None:
         """Add a group. If its values are the newest ones, the old values leave the notebook."""
-        self.groups()
+        waiting = self.newest()
         entries = {}
         for name in group.stayed.names:
             if not group.is_newest:
                 entries[name] = _Entry(group, visible=self._space.get(name, _MISSING))
             elif name in self._space:
                 entries[name] = _Entry(group, older=self._space.pop(name))
+            elif not group.is_stored and name in waiting and waiting[name].is_stored:
+                # A copy, because `forget` releases the group.
+                earlier = replace(waiting[name], stayed=waiting[name].stayed._replace(names=(name,)))
+                entries[name] = _Entry(group, older=earlier)
             else:
                 entries[name] = _Entry(group, older=self._older(name))
         self.forget(group.stayed.names)
@@ -178,8 +188,11 @@ class LeftBehind:
         """Give up the value on the cluster, and assign the notebook's own older value. Raises OptionError."""
         if name not in self.groups() or (older := self._older(name)) is _MISSING:
             raise OptionError(f"%rustray get --old: the notebook has no older value of `{name}`.")
-        self._space[name] = older
         self.forget([name])
+        if type(older) is Group:
+            self._entries[name] = _Entry(older)
+        else:
+            self._space[name] = older
 
     def prepare_del(self, name: str) -> None:
         """A local cell is about to run `del name`. Free a waiting value, and give the statement something to delete."""
@@ -251,7 +264,7 @@ class LeftBehind:
         `hidden` is described at `ReadSearch`. `calls_definitions`: whether each function that they define counts too.
         """
         # If a value has not left its worker, a real use raises NameError.
-        groups = {name: group for name, group in self.newest().items() if group.stayed.position is not None}
+        groups = {name: group for name, group in self.newest().items() if group.is_stored}
         if not groups:
             return {}
         reads = {name: group.stayed.reads for name, group in groups.items()}
@@ -275,7 +288,7 @@ class LeftBehind:
         for name in read.copy():
             if type(self._space.get(name)) is FunctionType:
                 read |= names_read_by(self._space[name], self._space).difference(hidden)
-        old = sorted(read & waiting.keys() & self._space.keys())
+        old = sorted(read & waiting.keys() & (self._space.keys() | self.newest().keys()))
         if not old:
             return ""
         described = ", ".join(f"`{name}`" for name in old)
@@ -305,8 +318,8 @@ class LeftBehind:
     def lost_text(self, name: str) -> str:
         cell = self._entries[name].group.cell
         return (
-            f"`{name}` of {cell} is lost, because the node or the cluster that had it has ended. Run that cell again."
-            f"{self.older_advice(name)}"
+            f"`{name}` of {cell} is lost, because the node or the cluster that had it has ended. Run the cells "
+            f"that have computed it again.{self.older_advice(name)}"
         )
 
     def older_advice(self, name: str) -> str:
@@ -329,7 +342,7 @@ class LeftBehind:
         if name in self.workspaces:
             return f"`{name}` is in the workspace {self.workspaces[name]!r}. To fetch it: %rustray get {name}"
         if group := self.groups().get(name):
-            if group.stayed.position is None and (older := self.older_advice(name)):
+            if not group.is_stored and (older := self.older_advice(name)):
                 return f"{group.advice(name)}.{older}"
             return group.advice(name)
         return self._dropped.get(name, "")
