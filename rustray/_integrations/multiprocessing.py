@@ -1,12 +1,30 @@
-"""multiprocessing: code for pools names its scratch files, or chooses a GPU, after `current_process()`."""
+"""multiprocessing: lets a worker stand in for a process of a standard pool."""
 
 from __future__ import annotations
 
 import multiprocessing
+import sys
+from types import SimpleNamespace
+
+from rustray._base import patches
+
+
+def set_up_worker() -> None:
+    """Keep the end of a worker from deleting the `SharedMemory` that it has opened.
+
+    Python deletes each opened segment when the process of the resource tracker ends. The processes of a standard pool
+    share the driver's tracker, but a worker would start its own.
+    """
+    untracked = SimpleNamespace(register=_ignore, unregister=_ignore)
+    patches.replace(sys.modules["multiprocessing.shared_memory"], "resource_tracker", untracked)
+
+
+def _ignore(_name: str, _kind: str) -> None:
+    pass
 
 
 def name_process(name: str, number: int) -> None:
-    """As in the standard library, the name ends with a hyphen and the number."""
+    """Name this process as a standard pool does. Code for pools chooses a scratch file or a GPU by this number."""
     process = multiprocessing.current_process()
     process.name = f"{name}-{number}"
     process._identity = (number,)

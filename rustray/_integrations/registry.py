@@ -53,7 +53,16 @@ SETTINGS_CLASSES = frozenset(
     }
 )
 """An assignment inside such an object changes a setting. So a cell prints no note that its module has changed."""
-WITH_WORKER_SETUP = ("IPython", "cvxpy", "duckdb", "joblib.parallel", "loguru", "matplotlib", "tqdm.notebook")
+WITH_WORKER_SETUP = (
+    "IPython",
+    "cvxpy",
+    "duckdb",
+    "joblib.parallel",
+    "loguru",
+    "matplotlib",
+    "multiprocessing.shared_memory",
+    "tqdm.notebook",
+)
 """The modules after whose import the setup runs."""
 
 _FILES = {"IPython": "ipython", "_ctypes": "ctypes", "jaxlib": "jax"}

@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 import multiprocessing
 import pickle
+import sys
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from time import perf_counter
 
@@ -33,10 +34,13 @@ class ChunkRunner:
         Makes the pickle different, because tasks with equal pickles share their leases and this object.
     is_like_loky
         Whether the pool is the joblib backend, whose chunks bring their own global variables.
+    argv
+        The driver's command line.
     """
 
     key: str
     is_like_loky: bool
+    argv: Sequence[str]
     _variables: dict[int, WorkerVariables] = field(
         default_factory=dict
     )  # by thread, because Dask has several
@@ -51,9 +55,10 @@ class ChunkRunner:
             )
             add_cache(self)
         try:
-            if isinstance(work, Chunk):
-                return _run_chunk(work, variables)
-            return _run_batch(work, variables)
+            with _command_line(self.argv):
+                if isinstance(work, Chunk):
+                    return _run_chunk(work, variables)
+                return _run_batch(work, variables)
         finally:
             variables.leave_settings()
 
@@ -71,7 +76,8 @@ class ChunkRunner:
 class PoolProcess:
     """The actor that stands for one process of a pool. `multiprocessing.current_process()` has its name and number."""
 
-    def __init__(self, name: str, number: int, is_like_loky: bool) -> None:
+    def __init__(self, name: str, number: int, is_like_loky: bool, argv: Sequence[str]) -> None:
+        self._argv = argv
         self._variables = WorkerVariables(is_like_loky=is_like_loky, in_actor=True)
         self._has_own_process = (
             current().backend.is_native
@@ -87,10 +93,22 @@ class PoolProcess:
 
     def _run(self, chunk: Chunk, *, is_initializer: bool) -> Answer:
         try:
-            return _run_chunk(chunk, self._variables, is_initializer=is_initializer)
+            with _command_line(self._argv):
+                return _run_chunk(chunk, self._variables, is_initializer=is_initializer)
         finally:
             if not self._has_own_process:
                 self._variables.leave_settings()
+
+
+@contextlib.contextmanager
+def _command_line(argv: Sequence[str]) -> Iterator[None]:
+    """The processes of the standard pools have the driver's `sys.argv`, so an initializer may parse it again."""
+    with contextlib.ExitStack() as stack:
+        # The threads of a Dask worker share this list with other work.
+        if threading.current_thread() is threading.main_thread():
+            stack.callback(setattr, sys, "argv", sys.argv)
+            sys.argv = list(argv)
+        yield
 
 
 def _run_batch(batch: Elements, variables: WorkerVariables) -> Outcome:

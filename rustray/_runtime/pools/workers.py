@@ -169,7 +169,7 @@ class TaskWorkers(Workers):
         with self._lock:
             if key not in self._tasks:
                 options = TaskOptions.build({"name": packed.name, **self._options, "num_returns": 1})
-                runner = ChunkRunner(f"{self._id} {packed.name}", self._is_like_loky)
+                runner = ChunkRunner(f"{self._id} {packed.name}", self._is_like_loky, tuple(sys.argv))
                 self._tasks[key] = RemoteFunction(runner, options)
                 self._tasks[key]._send_without_snapshot(packed.recipes)
             return self._tasks[key]
@@ -224,7 +224,8 @@ class ActorWorkers(Workers):
                 self._add_actor()
 
     def _add_actor(self) -> None:
-        actor = self._context.run(self._class.remote, self._name, next(_actor_numbers), self._is_like_loky)
+        arguments = self._name, next(_actor_numbers), self._is_like_loky, tuple(sys.argv)
+        actor = self._context.run(self._class.remote, *arguments)
         idle = self._idle  # the callback must not keep the pool alive
         self.started[actor] = actor.start.remote(self._initializer)
         # An actor takes no call before it has started, because its resources may never be free.

@@ -230,6 +230,16 @@ def test_without_an_edit_each_replicate_gets_new_numbers() -> None:
     assert "rng has changed" in note and "create the generator again" in note
 
 
+@pytest.mark.parametrize("draw", ["rng.random()", "os.urandom(8)"])
+def test_replicates_stay_different_after_a_fix_that_drops_the_bad_input(draw: str) -> None:
+    names = run(f"import os, random\nrng = random.Random(0)\ndef f(x): return {draw}, 1 / x")
+    failed = rustray.map(names["f"], [1, 2, 0, 3], errors="keep")
+    exec(f"def f(x): return {draw}, 1.0 / x", names)
+    first, second, third = (rustray.map(names["f"], [1, 2], resume=True) for _replicate in range(3))
+    assert first == [failed[0], failed[1]]
+    assert len({*first, *second, *third}) == 6
+
+
 def test_a_repair_is_no_doubt_after_a_quick_run_with_a_lazy_variable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

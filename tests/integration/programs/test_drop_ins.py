@@ -7,7 +7,9 @@ import itertools
 import multiprocessing
 import operator
 import os
+import sys
 from functools import partial
+from multiprocessing.shared_memory import SharedMemory
 
 import numpy as np
 import pytest
@@ -370,3 +372,27 @@ class TestBatchesOfExecutor:
             assert next(results) is None
             with pytest.raises(concurrent.futures.CancelledError):
                 next(results)
+
+
+def test_the_calls_of_a_pool_see_the_command_line_and_leave_shared_memory(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def fill(name: str) -> list[str]:
+        from multiprocessing import resource_tracker, shared_memory
+
+        opened = shared_memory.SharedMemory(name)
+        opened.buf[0] += 1
+        opened.close()
+        assert resource_tracker._resource_tracker._pid is None  # a tracker would delete it after the pool
+        return sys.argv
+
+    monkeypatch.setattr(sys, "argv", ["main.py", "--scale", "10"])
+    memory = SharedMemory(create=True, size=1)
+    try:
+        for kind in Pool, Executor:
+            with kind(1) as pool:
+                assert list(pool.map(fill, [memory.name])) == [sys.argv]
+        assert memory.buf[0] == 2
+    finally:
+        memory.close()
+        memory.unlink()

@@ -39,7 +39,7 @@ from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.history.cache import NOT_SAVED, noting
 from rustray._runtime.maps.history.messages import Description, Identity, WatchedFiles
 from rustray._runtime.maps.history.resume import EarlierRuns, StoreAccess, has_same_code
-from rustray._runtime.maps.history.scripts import is_script
+from rustray._runtime.maps.history.scripts import is_script, this_script
 from rustray._runtime.maps.history.segments import addresses_of
 from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.maps.records import Chunk, Item, KeptInputs, Origin, Outcome, Piece, Status, encode
@@ -131,6 +131,7 @@ class Reuse:
         self._cache: MapCache | None = None
         self._cache_manifests = Manifests()
         self._cache_keys: dict[int, bytes] = {}  # those that the owner does not have yet
+        self._continued_runs: set[str] = set()  # the ids of the runs whose random streams this map repeats
         self.chunk_size = MAX_CHUNK
         try:
             self._open(resume, uses_cache=options.cache)
@@ -197,12 +198,13 @@ class Reuse:
             return SAME
         own = self._signature()
         compare = self._fingerprint().compare
-        for earlier in self._runs.unfinished(own):
+        unfinished = self._runs.unfinished(own)
+        for run_id, earlier in unfinished.items():
             if (
                 compare(earlier.variables).state is not State.CHANGED
             ):  # the user has created the generators again
                 return SAME
-            if not self._splitter.is_as_left_by(earlier.seeds):
+            if run_id in this_script.used_runs or not self._splitter.is_as_left_by(earlier.seeds):
                 continue
             others = {
                 part: digest for part, digest in earlier.variables.items() if not part.startswith(GENERATOR)
@@ -215,9 +217,16 @@ class Reuse:
                     State.CHANGED, f"{cause}. To keep the saved values, create the generator again first"
                 )
             self._splitter.repeat_streams(earlier.seeds)
+            self._continued_runs = {key for key, other in unfinished.items() if other.seeds == earlier.seeds}
             self._fingerprint.cache_clear()
             return SAME
         return SAME
+
+    def note_success(self) -> None:
+        """The map has succeeded. The next one may be another replicate, which must not get the same values."""
+        this_script.used_runs |= self._continued_runs
+        if self._cache is None:  # with the cache, the user expects the same values
+            self._runs.note_success()
 
     def _open_cache(self) -> None:
         fingerprint = self._fingerprint()

@@ -637,6 +637,8 @@ class MapRun(MapReader):
             saved = self._settle()
             if self._reuse is not None and saved.files is not None:
                 self._reuse.show_files(saved.files)
+            if self._reuse is not None and state.is_success:
+                self._reuse.note_success()
             if self._reuse and state.done and not state.is_success and state.report.status is not Status.LEFT:
                 self._add_resume_hint(self._reuse.subject, saved.can_resume)
             if self._block and state.report.status is not Status.LEFT:

@@ -101,9 +101,8 @@ class EarlierRuns:
         # The successful runs of dead scripts by their ids, and those that are not read yet, the oldest first.
         self._orphans: set[str] = set()
         self._unread: list[tuple[StoredRun, Verdict]] = []
-        # Only with orphans: the calls that each run has, and the calls that this map has taken.
-        self._calls: dict[str, set[Call]] = {}
-        self._taken: set[Call] = set()
+        self._calls: dict[str, set[Call]] = {}  # only with orphans: the calls that each run has
+        self._taken: set[Call] = set()  # the calls that this map has taken
 
     @property
     def has_earlier(self) -> bool:
@@ -124,12 +123,14 @@ class EarlierRuns:
                 running.append(stored)
         return running
 
-    def unfinished(self, own: Signature) -> list[Signature]:
-        """Return the signatures of this program's attempts that have values but no success, the newest first."""
-        signatures = [
-            stored.state.signature for stored in self._attempts if stored.size and not stored.has_succeeded
-        ]
-        return [signature for signature in signatures if signature and is_same_program(signature, own)]
+    def unfinished(self, own: Signature) -> dict[str, Signature]:
+        """Return this program's attempts that have values but no success, by their ids. The newest is first."""
+        signatures = {}
+        for stored in self._attempts:
+            signature = stored.state.signature
+            if stored.size and not stored.has_succeeded and signature and is_same_program(signature, own):
+                signatures[stored.run.id] = signature
+        return signatures
 
     def open(
         self, own: Signature, compare: Callable[[Mapping[str, bytes]], Verdict], *, is_forced: bool
@@ -245,7 +246,7 @@ class EarlierRuns:
     ) -> dict[int, Candidate]:
         """Return the best record for each index that has one. Each record is used once. See `Manifests.verdicts`."""
         wanted = set(addresses.values())
-        if self._orphans:
+        if self._orphans or this_script.taken:
             self._read_orphans(wanted)
         groups = [self._earlier[address] for address in wanted & self._earlier.keys()]
         verdicts = {}
@@ -274,17 +275,22 @@ class EarlierRuns:
                     taken[index] = candidate
                 elif not candidate.needs_same_code:
                     taken[index] = candidate._replace(origin=Origin.EARLIER)
-                if self._orphans and index in taken:
+                if index in taken:
                     self._note_taken(address, candidate)
         return taken
 
     def _note_taken(self, address: bytes, candidate: Candidate) -> None:
         call = _call_of(address, candidate)
         self._taken.add(call)
-        this_script.taken.add(call)
+        if self._orphans:
+            this_script.taken.add(call)
         if self.orphan_start is None and self._is_from_orphan(candidate) and candidate.verdict is SAME:
             assert candidate.succeeded is not None
             self.orphan_start = candidate.succeeded.run.started
+
+    def note_success(self) -> None:
+        """The map has succeeded. An attempt with further inputs stays on the disk, but these values are used up."""
+        this_script.taken |= self._taken
 
     def discard(self, cached: Mapping[int, Record], addresses: Mapping[int, bytes]) -> None:
         """The cache has given these values. A further equal input must not get one of them again."""

@@ -6,6 +6,7 @@ A script has two maps, and the second one fails, or a typo follows them. The nex
 2. After an uncaught exception or a signal, the holds remain. Their runs are **orphans**.
 3. A later process of the script **adopts** an orphan before it uses its values. Only one process can do that.
 4. A process takes each value at most once, and none from a live process. So replicates stay different.
+5. For the same reason, a script or kernel does not get the values or streams again that a successful map has resumed.
 """
 
 from __future__ import annotations
@@ -46,7 +47,9 @@ class ScriptHolds:
     Attributes
     ----------
     taken
-        The calls whose values this process has got while there were orphans.
+        The calls whose values this process has got in a successful map, or while there were orphans.
+    used_runs
+        The ids of the unfinished runs whose streams a successful map of this process has continued.
     """
 
     def __init__(self) -> None:
@@ -54,6 +57,7 @@ class ScriptHolds:
 
     def forget(self) -> None:
         self.taken: set[Call] = set()
+        self.used_runs: set[str] = set()
         self._lock = threading.Lock()
         self._files: list[str] = []
         self._has_ended = False
