@@ -20,6 +20,7 @@ def become_actor() -> None:
 
 def install() -> None:
     importer.around_import = _around_import
+    importer.protect_logs_of_driver()
     notes.send = _send_note
 
 
