@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib.util
+import os
 import pickle
 import random
 import sys
@@ -21,6 +22,9 @@ Seed = int | bytes
 """A number, or a result of `dump_state` for a stream that continues there."""
 
 _KINDS = {("random", "Random"), ("numpy", "RandomState"), ("numpy", "Generator"), ("torch", "Generator")}
+_TORCH_BYTES = 5056
+_TORCH_WORD = slice(24, 32)
+"""The size of the state of PyTorch's CPU generator, and the place of its first word. Checkpoints have this format."""
 
 
 def _kind(generator: object) -> tuple[str, str]:
@@ -116,6 +120,59 @@ def load_state(generator: Any, state: bytes) -> None:
             generator.bit_generator.state, sequence = pickle.loads(state)
             if sequence is not None and _sequence(generator) is not None:
                 _sequence(generator).__init__(**sequence)
+
+
+class StateMark:
+    """Shows whether code has used a global generator, even if a seed has brought it back to the same state.
+
+    These generators are Mersenne Twisters. Once the first word of the state is spent, only its highest bit influences
+    later numbers. So the mark replaces the other bits, and a seed overwrites the mark.
+    """
+
+    def __init__(self, generator: Any) -> None:
+        self._generator = generator
+        self._word = _spent_word(generator)
+        self._mark = None
+        if self._word is not None:
+            self._mark = self._word ^ (int.from_bytes(os.urandom(3)) | 1)
+            _set_spent_word(generator, self._mark)
+        self._state = dump_state(generator)
+
+    def remove(self) -> bool:
+        """Remove the mark, and return whether the generator was used."""
+        is_used = dump_state(self._generator) != self._state
+        if self._word is not None and _spent_word(self._generator) == self._mark:
+            _set_spent_word(self._generator, self._word)
+        return is_used
+
+
+def _spent_word(generator: Any) -> int | None:
+    """Return the first word of a Mersenne Twister. Return None if it is the next number, or for another algorithm."""
+    match _kind(generator)[0]:
+        case "random":
+            *words, position = generator.getstate()[1]
+            return int(words[0]) if position else None
+        case "numpy":
+            state = generator.get_state(legacy=False)
+            is_spent = state["bit_generator"] == "MT19937" and state["state"]["pos"]
+            return int(state["state"]["key"][0]) if is_spent else None
+    data = dump_state(generator)
+    return int.from_bytes(data[_TORCH_WORD], sys.byteorder) if len(data) == _TORCH_BYTES else None
+
+
+def _set_spent_word(generator: Any, word: int) -> None:
+    match _kind(generator)[0]:
+        case "random":
+            version, words, gauss = generator.getstate()
+            generator.setstate((version, (word, *words[1:]), gauss))
+        case "numpy":
+            state = generator.get_state(legacy=False)
+            state["state"]["key"][0] = word
+            generator.set_state(state)
+        case _:
+            data = bytearray(dump_state(generator))
+            data[_TORCH_WORD] = word.to_bytes(8, sys.byteorder)
+            load_state(generator, bytes(data))
 
 
 def _number(seed: int, index: int) -> int:

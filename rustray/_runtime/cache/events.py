@@ -78,6 +78,20 @@ def observing(observation: Observation) -> Iterator[None]:
         _current.reset(token)
 
 
+@contextlib.contextmanager
+def unobserved() -> Iterator[None]:
+    """The files of this block do not count for the running element."""
+    observation = current_observation()
+    if observation is None:
+        yield
+        return
+    _running.discard(observation)
+    try:
+        yield
+    finally:
+        _running.add(observation)
+
+
 def current_observation() -> Observation | None:
     # A thread or an asyncio task may outlive the element from which it has inherited its context.
     observation = _current.get()

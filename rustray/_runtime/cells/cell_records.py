@@ -17,6 +17,7 @@ from rustray._runtime.client.objects import ObjectRef, size_of
 from rustray._runtime.client.records import OutputChannel, Task
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import RecentOutput, TaskLog
+from rustray._runtime.maps.history.cell_results import CellHit
 from rustray._runtime.maps.history.loading import LoadedRun
 from rustray._runtime.maps.job.shell import MapJob
 from rustray._runtime.maps.records import Item, Layout, Report, Rows, Status
@@ -246,6 +247,33 @@ class Record:
             return self._output.log()
 
 
+def _to_refs(session: Session, results: Sequence[Item | bytes]) -> list[ObjectRef]:
+    """Store the saved results of a cell. Each is an `Item` or a packed error."""
+    refs = []
+    for result in results:
+        if isinstance(result, Item):
+            buffers = [memoryview(buffer) for buffer in result.buffers]
+            refs.append(session.writer.put_pickled(Packed(result.pickle, buffers, [])))
+        else:
+            refs.append(session.objects.add_error(result))
+    return refs
+
+
+def cached_record(
+    session: Session, id: str, layout: Layout, hit: CellHit, loop: asyncio.AbstractEventLoop
+) -> Record | None:
+    """Load a cell from the cache, or return None if it is no longer there. This blocks, and raises RustRayError."""
+    content = hit.load()
+    if content is None:
+        return None
+    record = Record(id, loop)
+    report = Report(Status.DONE, [hit.piece])
+    record.job = EndedMap(layout, [[None]], report, _to_refs(session, content.results), result_bytes=0)
+    for notice in content.output:
+        record.show(notice, "", None)
+    return record
+
+
 class RestoredRecord(Record):
     """A cell or a map from the disk."""
 
@@ -253,13 +281,7 @@ class RestoredRecord(Record):
         self, session: Session, stored: StoredRun, loaded: LoadedRun, loop: asyncio.AbstractEventLoop
     ) -> None:
         super().__init__(stored.run.id, loop)
-        refs = []
-        for result in loaded.results:
-            if isinstance(result, Item):
-                buffers = [memoryview(buffer) for buffer in result.buffers]
-                refs.append(session.writer.put_pickled(Packed(result.pickle, buffers, [])))
-            else:
-                refs.append(session.objects.add_error(result))
+        refs = _to_refs(session, loaded.results)
         self.job = EndedMap(loaded.layout, loaded.labels, loaded.report, refs, stored.size)
         for printed in loaded.output:
             self._output.add(printed)

@@ -4,6 +4,7 @@ The actor is detached and uses no CPU, so cells survive a restart of the kernel.
 the actor by its name. The actor never unpickles variables or results.
 
 - A call that runs or follows a cell receives the output of the cell as its own output.
+- A cell from the cache gets no task. Its record begins as an ended one.
 - The results of a blocking run are dropped when its kernel has them. If no kernel takes them, they are also saved.
 - Background results stay for the next kernel, until a run of the same name replaces them. Beyond `HELD_BYTES`, they
   stay only on the disk.
@@ -38,6 +39,7 @@ from rustray._runtime.cells.cell_records import (
     Handover,
     Record,
     RestoredRecord,
+    cached_record,
 )
 from rustray._runtime.cells.variables.records import WAITING
 from rustray._runtime.client import clock
@@ -130,9 +132,9 @@ class CellServer:
 
     async def run_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> CellEnd:
         """Run a cell without `--map`, and wait for its end. `chunk` has its only element."""
-        if request.id in self._refused:
+        record = await self._open_cell(request, chunk, timeout)
+        if record is None:
             return CellEnd(Report(Status.STOPPED), [])
-        record = self._start_cell(request, chunk, timeout)
         with record.followed():
             await record.ended.wait()
         # Dask cannot stop a running task, and the kernel must not wait for its results.
@@ -145,9 +147,9 @@ class CellServer:
         if request.ranks is not None:
             for actor in request.ranks.actors:
                 await actor.__ray_ready__.remote()
-        if request.id in self._refused:
+        record = await self._open_cell(request, chunk, timeout)
+        if record is None:
             raise TaskCancelledError(f"{request.layout.name} was stopped before it started.")
-        record = self._start_cell(request, chunk, timeout)
         if not (refs := await self.results(record.id)):
             raise RustRayError(" ".join([f"{request.layout.name} has not started.", *record.job.state.notes]))
         return refs
@@ -177,12 +179,30 @@ class CellServer:
             kind, self._session, request, record.show, partial(self._on_end, record), keeps=True
         )
         record.job = job
+        self._add(request, record)
+        return record, job
+
+    def _add(self, request: MapRequest, record: Record) -> None:
         if request.keeps_stored:
             record.delivery = Delivery.UNCLAIMED
         self._cells[request.id] = record
-        return record, job
 
-    def _start_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> Record:
+    async def _open_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> Record | None:
+        """Take a cell from the cache, or start it. Return None if it was stopped before."""
+        cached = None
+        if chunk.hit is not None:
+            load = partial(cached_record, self._session, request.id, request.layout, chunk.hit, self._loop)
+            try:
+                cached = await self._loop.run_in_executor(self._threads, load)
+            except RustRayError as error:
+                log.warning("%s runs again, because it cannot be loaded: %s", request.layout.name, error)
+        if request.id in self._refused:
+            return None
+        if cached is not None:
+            self._replace(request.layout.name)
+            self._add(request, cached)
+            cached.end()
+            return cached
         record, job = self._start(request)
         contextvars.Context().run(job.add, chunk)  # a `RanksJob` submits its calls here
         if timeout is not None:
@@ -224,7 +244,8 @@ class CellServer:
 
     async def describe(self, cell: str, description: Description) -> bool:
         job = self._job(cell)
-        assert isinstance(job, MapJob)
+        if not isinstance(job, MapJob):  # a cell from the cache
+            return False
         return await self._loop.run_in_executor(self._threads, job.describe, description)
 
     async def report(self, cell: str, received: int, timeout: float) -> Report:

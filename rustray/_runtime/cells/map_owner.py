@@ -11,12 +11,14 @@ from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.cells import CellOutput
+from rustray._runtime.maps.driver.reuse import in_store
 from rustray._runtime.maps.driver.run import Owner
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Status
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.maps.tracker import Conclusion
+from rustray._storage.durable.results import size_limit
 
 OUTPUT_S = 2.0
 """Maximum number of seconds to wait for the last output of a map."""
@@ -95,6 +97,11 @@ def saved_runs_of(session: Session) -> StoreAccess:
     if session.info.get("on_gateway"):
         return cell_client(session).in_store
     return in_local_store
+
+
+def cache_entry_limit(session: Session) -> int:
+    """Return the most bytes of a cached cell. The settings of the machine with the cache decide that."""
+    return in_store(saved_runs_of(session), size_limit).entry
 
 
 def uploader(session: Session) -> Keep | None:

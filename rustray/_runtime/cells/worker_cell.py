@@ -20,17 +20,20 @@ from rustray._base.errors.task_error import without_rustray
 from rustray._base.system.modules import imported
 from rustray._base.wire.messages.tasks import CodeEnded
 from rustray._integrations import host
+from rustray._integrations.cloudpickle import by_identity
 from rustray._integrations.settings.cell_settings import recording_changes
 from rustray._integrations.worker_setup import import_ipython
 from rustray._pickling.serialization.pickler import OnArrival
+from rustray._runtime.cache.events import unobserved
 from rustray._runtime.cells.variables import pickles
+from rustray._runtime.cells.variables.cacheable import HIDE_VALUE, refusal_of_value
 from rustray._runtime.cells.variables.packing import Packer
-from rustray._runtime.cells.variables.random_states import STATES_NAME, continued
+from rustray._runtime.cells.variables.random_states import STATES_NAME, continued, state_hashes
 from rustray._runtime.cells.variables.records import IMPORTED_NAME, ReturnRules
 from rustray._runtime.cells.workspace_value import Output, format_value
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.client.records import Running
-from rustray._runtime.maps.records import decode, encode
+from rustray._runtime.maps.records import CellReport, decode, encode
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.process_state import after_task
 
@@ -61,6 +64,8 @@ class ReturningCell:
     ----------
     results
         The value, and then the results of `records.result_names`, by their positions among the results of the task.
+    cache_report
+        None, unless the cell has `--cache` and has succeeded.
     """
 
     def __init__(
@@ -80,6 +85,7 @@ class ReturningCell:
         self._variables = variables
         self._forwarded: set[str] = set()
         self.results: dict[int, object] = {}
+        self.cache_report: CellReport | None = None
         # In the notebook, these imports would have no effect. So they must come before the notebook's settings.
         for module in variables.pop(IMPORTED_NAME, ()):
             with contextlib.suppress(Exception):  # the cell reports it at the line of the import
@@ -89,18 +95,24 @@ class ReturningCell:
         """Run the cell. Return the names of its variables, so that its card need not download their values."""
         random_states: dict[str, bytes] = {}
         settings: dict[str, bytes] = {}
+        is_cached = self._rules.cache is not None
         with self._namespace() as space:
             prepare_globals(self._source, self._file, space)
-            packer = Packer(space, self._rules, self._forwarded)
+            first_states = space.pop(STATES_NAME, {})
+            with unobserved():  # the reducer of a value may look at files
+                packer = Packer(space, self._rules, self._forwarded)
+            known_classes = set(by_identity) if is_cached else set()
             with contextlib.ExitStack() as stack:
                 if self._waited_for:  # otherwise the notebook continues with its own state meanwhile
-                    random_states = stack.enter_context(continued(space.pop(STATES_NAME)))
+                    random_states = stack.enter_context(continued(first_states, is_cached=is_cached))
                     settings = stack.enter_context(recording_changes())
                 error = self._execute(space)
             value = space.get(VALUE_NAME)
             if show_figures(value) and self._waited_for:
                 value = None
-            returned, further = packer.pack(value)
+            with unobserved():
+                returned, further = packer.pack(value)
+            refusal = packer.refusal
             del packer  # the traceback of a failed cell keeps this frame
             returned.random_states = random_states
             returned.settings = settings
@@ -110,8 +122,32 @@ class ReturningCell:
                     raise error
                 finally:
                     del error, returned, further  # the frame and the error would form a cycle
-            self.results = {1: _pickled_or_shown(value), **self.results}
+            with unobserved():
+                result, refusal_of_result = self._pickled_or_shown(value)
+            self.results = {1: result, **self.results}
+            if is_cached:
+                self.cache_report = CellReport(
+                    refusal=_refusal_after_stop() or refusal or refusal_of_result,
+                    global_generators=state_hashes(first_states, random_states),
+                    own_classes=[identity.encode() for identity in set(by_identity) - known_classes],
+                )
         return returned.names()
+
+    def _pickled_or_shown(self, value: object) -> tuple[object, str]:
+        """Return what arrives as the value of the cell, and why the cache cannot have it, or "".
+
+        If the value cannot be pickled, display it. Then None arrives.
+        """
+        try:
+            encoded = encode(value, "the value of the cell")
+        except SerializationError:
+            output = format_value(value) or Output({"text/plain": repr(value)}, {})
+            host.publish("display_data", {**output._asdict(), "transient": {}})
+            return None, f"the value of the cell cannot be pickled. {HIDE_VALUE}"
+        refusal = ""
+        if self._rules.cache is not None:
+            refusal = refusal_of_value(value, encoded, self._rules.cache)
+        return OnArrival(decode, encoded), refusal
 
     def _execute(self, space: dict[str, Any]) -> BaseException | None:
         """Run the code, and return its error. From then on, the task is neither interrupted nor repeated."""
@@ -171,14 +207,12 @@ def _report_end(task: Running, traceback_text: str) -> None:
     task.channel.flush()
 
 
-def _pickled_or_shown(value: object) -> object:
-    """Return what arrives as the value of a cell. If the value cannot be pickled, display it and return None."""
-    try:
-        return OnArrival(decode, encode(value, "the value of the cell"))
-    except SerializationError:
-        output = format_value(value) or Output({"text/plain": repr(value)}, {})
-        host.publish("display_data", {**output._asdict(), "transient": {}})
-        return None
+def _refusal_after_stop() -> str:
+    """A training loop may catch the interrupt, and end early. That is a success, but not the result of the code."""
+    task = running.get()
+    if task is not None and task.is_cancelled:
+        return "the cell was stopped"
+    return ""
 
 
 def _is_data(name: str, value: object) -> bool:

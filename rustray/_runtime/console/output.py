@@ -242,13 +242,14 @@ class TaskLog:
     def __str__(self) -> str:
         return "".join(
             plain_text(entry.kind, entry.text).replace(UNENDED, "\n")
-            for entry in [*self._note(), *self.entries]
+            for entry in [*self.note(), *self.entries]
         )
 
     def __repr__(self) -> str:
         return str(self).rstrip("\n") or "(no output)"
 
-    def _note(self) -> list[Printed]:
+    def note(self) -> list[Printed]:
+        """Return the line that stands for the dropped beginning, if there is one."""
         if not self.dropped[0]:
             return []
         return [Printed("stderr", f"... the first {counted(*self.dropped)} were not kept ...\n")]
@@ -257,7 +258,7 @@ class TaskLog:
         from rustray._runtime.console.cells import writer
 
         write = writer()
-        for entry in [*self._note(), *self.entries] or [Printed("stdout", f"{self!r}\n")]:
+        for entry in [*self.note(), *self.entries] or [Printed("stdout", f"{self!r}\n")]:
             write(entry.kind, entry.text)
 
 

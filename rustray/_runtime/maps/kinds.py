@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, ClassVar
 if TYPE_CHECKING:
     from rustray._runtime.client.cancellation import Stopped
     from rustray._runtime.client.objects import ObjectRef
+    from rustray._runtime.maps.records import CellReport
 
 REUSED_BUFFERS = "<reused>"
 """The name of a cell's result that is a list of `StoredPart`. A saved run has the bytes in their place."""
@@ -21,7 +22,7 @@ class MapKind:
     shows_elements: ClassVar[bool] = True
     """Whether output and errors name their inputs, and the user gets `MapResults`."""
     is_saved: ClassVar[bool] = True
-    """Whether values are saved for resume and the cache. Only then do workers observe files and variables."""
+    """Whether values are saved for resume. Otherwise workers observe files only for the cache."""
     has_several_tasks: ClassVar[bool] = True
     """Whether further tasks follow. Then workers keep the variables, and a failed `per_worker` stops the run."""
 
@@ -34,6 +35,10 @@ class MapKind:
         if has_failed:
             return {}
         return {1: None}
+
+    def cell_report(self, call: object) -> CellReport | None:
+        """Return `Outcome.cell`."""
+        return None
 
     def user_refs(self, refs: list[ObjectRef]) -> list[ObjectRef]:
         """Return the results of a task that the user gets as refs."""
@@ -57,6 +62,10 @@ class PlainCellKind(MapKind):
         # The attribute is removed, because the frames of a failure keep `call`.
         results: dict[int, object] = vars(call).pop("results")
         return results
+
+    def cell_report(self, call: object) -> CellReport | None:
+        report: CellReport | None = vars(call).get("cache_report")
+        return report
 
     def user_refs(self, refs: list[ObjectRef]) -> list[ObjectRef]:
         return refs[1:]

@@ -45,6 +45,8 @@ class CellCard(MapCard):
         See `background.waiting_names`.
     has_one_cpu
         Whether it is a background cell that would have more CPUs as a blocking cell.
+    shows_sentences
+        Whether it is a background cell with `--cache`. A blocking cell prints the notes of the cache.
     """
 
     def __init__(self, state: MapState, id: str, label: str = "") -> None:
@@ -54,6 +56,7 @@ class CellCard(MapCard):
         self.value: ObjectRef | None = None
         self.expected: frozenset[str] = frozenset()
         self.has_one_cpu = False
+        self.shows_sentences = False
 
     def note_output(self) -> None:
         if self.quiet_since is not None:
@@ -127,6 +130,8 @@ class CellCard(MapCard):
 
     def _notes(self) -> list[str]:
         notes = self._starting()
+        if self.shows_sentences:
+            notes += self.state.sentences()
         if self.has_one_cpu:
             notes.append("A background cell uses 1 CPU. For more, add --num-cpus N.")
         if names := waiting_names(self.state, self.expected):

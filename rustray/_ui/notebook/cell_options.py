@@ -31,10 +31,7 @@ def add_task_options(parser: argparse._ActionsContainer) -> None:
 
 
 def add_map_options(parser: argparse._ActionsContainer) -> list[argparse.Action]:
-    """Add the options that need `--map`, and return them. Besides `MapOptions`, these are three options of tasks."""
-    cache = parser.add_argument(
-        "--cache", action="store_true", help="compute only the elements that are not saved on disk"
-    )
+    """Add the options of maps, and return them. Besides `MapOptions`, these are two options of tasks."""
     declared = [
         parser.add_argument(option.metadata["flag"], dest=option.name, **option.metadata["parsing"])
         for option in dataclasses.fields(MapOptions)
@@ -53,7 +50,7 @@ def add_map_options(parser: argparse._ActionsContainer) -> list[argparse.Action]
         metavar="ERROR",
         help="retry an element that raises this exception, after a growing delay",
     )
-    return [cache, *declared, concurrency, retry_on]
+    return [*declared, concurrency, retry_on]
 
 
 def variable(text: str) -> str:
@@ -157,6 +154,8 @@ functions, and its classes become actor classes. Call them with .remote().""",
     epilog="""examples:
   %%remote --num-gpus 1 --timeout 2h
       run on a GPU, for at most two hours
+  %%remote --cache
+      after a restart, load the results from the disk if nothing has changed
   %%remote -b
       run in the background; %rustray get waits, and fetches the variables
   %%remote --map 'path in files' -o fits
@@ -185,6 +184,11 @@ _results.add_argument(
     help="do not wait: %%rustray get fetches the variables",
 )
 _results.add_argument(
+    "--cache",
+    action="store_true",
+    help="reuse the saved results of the cell, or of each element, if its code, variables and files are the same",
+)
+_results.add_argument(
     "--name",
     metavar="NAME",
     help="the name of the cell in messages; its value is also in rustray_cells['NAME']",
@@ -200,6 +204,8 @@ _loops.add_argument(
     help="run the cell for each x in parallel; a second --map runs it for all combinations",
 )
 ONLY_WITH_MAP = {action.dest: action.option_strings[0] for action in add_map_options(_loops)}
+ALSO_WITH_CACHE = "depends_on", "ignore"
+"""The options of maps that a cell without `--map` can have together with `--cache`."""
 
 _state = REMOTE.add_argument_group("state for later cells")
 _state.add_argument(
@@ -244,6 +250,7 @@ ONLY_RUNNING = {
     "loops": "--map",
     "timeout": "--timeout",
     "profile": "--profile",
+    "cache": "--cache",
 }
 """Options that have no meaning for a cell of definitions."""
 NOT_IN_WORKSPACE = {
@@ -263,8 +270,12 @@ def check_combination(options: CellOptions, code: CellCode) -> None:
         if option in options and workspace is not None:
             raise OptionError(f"%%remote: {flag} cannot be combined with -w. Remove one of them.")
     for option, flag in ONLY_WITH_MAP.items():
-        if option in options and "loops" not in options:
+        if option not in options or "loops" in options:
+            continue
+        if option not in ALSO_WITH_CACHE:
             raise OptionError(f"%%remote: {flag} needs --map.")
+        if "cache" not in options:
+            raise OptionError(f"%%remote: {flag} needs --cache or --map.")
     if code.only_defines and workspace is None:
         for option, flag in ONLY_RUNNING.items():
             if option in options:

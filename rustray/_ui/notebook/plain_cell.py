@@ -4,6 +4,7 @@
    its variables, and the error is the user's own. The package `variables` has the rules for their return.
 2. One call of the cell server starts the cell and returns its results, because most cells are quick.
 3. The card has no counts, and a cell that is quick or prints has no card.
+4. It is saved only with `--cache`: see `cached_cell`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import sys
 import time
 import uuid
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 from rustray._base.errors import GetTimeoutError, RustRayError, TaskCancelledError
 from rustray._base.model.ids import NO_NODE, node_of
@@ -30,6 +31,7 @@ from rustray._runtime.cells.variables.random_states import STATES_NAME, read_sta
 from rustray._runtime.cells.variables.records import (
     IMPORTED_NAME,
     WAITING,
+    CacheRules,
     Returned,
     ReturnRules,
     forwarded_in,
@@ -48,6 +50,7 @@ from rustray._runtime.maps.kinds import PLAIN_CELL
 from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Ranks, Report, Status
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import stop_patiently
+from rustray._ui.notebook import cached_cell
 from rustray._ui.notebook.cell_card import CellCard
 from rustray._ui.notebook.map_cell import Cell, CellOptions
 from rustray._ui.notebook.named_cells import named_cells
@@ -88,6 +91,7 @@ def run_cell(
     name = cell.name
     block = not options.pop("background", False)
     timeout = options.pop("timeout", None)
+    map_options = cached_cell.take_map_options(shell, cast("dict[str, Any]", options), block=block)
     task_options = TaskOptions.build({**options, "name": name})
     has_default_cpus = ranks is None and "num_cpus" not in options
     if block and has_default_cpus:
@@ -96,18 +100,28 @@ def run_cell(
     if ranks is None:
         rules = _return_rules(session, cell, is_repeat=is_repeat)
         outputs = result_names(is_background=not block, new_sources=rules.new_sources)
-        work = _returning_work(cell, rules, block=block, is_repeat=is_repeat)
+        if task_options.cache:
+            cache_rules = CacheRules(map_options.ignore.names, map_owner.cache_entry_limit(session))
+            rules = rules._replace(cache=cache_rules)
+            cached_cell.sort_variables(cell)
+        work = _returning_work(cell, rules, map_options, is_repeat=is_repeat)
+        if task_options.cache:
+            cache_name = cached_cell.cache_name(shell, cell, is_named="name" in options)
+            work = cached_cell.with_cache(work, cell, cache_name, block=block)
     else:
         outputs = cell.wanted
         work = cell.work(f"the cell {name}", WorkspaceCell, block)
     state = MapState(Layout(name, 1, (), ("value", *outputs), expected=1, kind=PLAIN_CELL), time.time())
     card = CellCard(state, uuid.uuid4().hex)
     card.has_one_cpu = has_default_cpus and not block and session.backend.is_native
+    card.shows_sentences = task_options.cache and not block
     card.expected = frozenset(cell.wanted) or cell.code.binds | cell.code.targets.edited
     if block and sum(map(_size, cell.variables.values())) < LARGE_BYTES:
         card.quiet_since = time.monotonic()
     with SlowStep() as slow_return:
         owner = _Owner(session, card, timeout, block, ranks, slow_return)
+        if task_options.cache and block:
+            owner.cache_notes = cached_cell.CacheNotes(state)
         receive = partial(_receive_from_workspace, shell, cell.wanted)
         if ranks is None:
             receive = partial(_receive, shell, cell, state, is_repeat=is_repeat)
@@ -121,9 +135,10 @@ def run_cell(
                 Inputs([None]),
                 state.layout,
                 task_options,
-                map_options=MapOptions(block=block),
+                map_options=map_options,
                 keep=map_owner.uploader(session),
                 card=card,
+                saved_runs=map_owner.saved_runs_of(session),
             )
             # If this run fails, the value of an earlier run must not remain under this name.
             named_cells(shell.user_ns).pop(name, None)
@@ -142,6 +157,7 @@ def run_cell(
         if not block:
             _leave_in_background(shell, cell, owner, received)
             return None
+        owner.print_cache_notes()
         results = owner.take_results()
         failure = _failure(state, results, timeout)
         value = receive(results, failure)
@@ -169,7 +185,8 @@ def _return_rules(session: Session, cell: Cell, *, is_repeat: bool) -> ReturnRul
     return rules
 
 
-def _returning_work(cell: Cell, rules: ReturnRules, *, block: bool, is_repeat: bool) -> Work:
+def _returning_work(cell: Cell, rules: ReturnRules, map_options: MapOptions, *, is_repeat: bool) -> Work:
+    block = map_options.block
     if block:
         cell.variables[STATES_NAME] = read_states()
         modules = (
@@ -178,7 +195,15 @@ def _returning_work(cell: Cell, rules: ReturnRules, *, block: bool, is_repeat: b
             for name in (entry.module, f"{entry.module}.{entry.member}")
         )
         cell.variables[IMPORTED_NAME] = [name for name in modules if name in sys.modules]
-    work = cell.work(f"the cell {cell.name}", ReturningCell, block, rules)
+    work = cell.work(
+        f"the cell {cell.name}",
+        ReturningCell,
+        block,
+        rules,
+        depends_on=map_options.depends_on,
+        ignore=map_options.ignore,
+        is_cached=rules.cache is not None,
+    )
     return dataclasses.replace(work, continues_generators=block and not is_repeat)
 
 
@@ -285,6 +310,8 @@ class _Owner(map_owner.ServerOwner):
     ----------
     refs
         The results of a background cell.
+    cache_notes
+        Only for a blocking cell with `--cache`.
     """
 
     def __init__(
@@ -306,6 +333,7 @@ class _Owner(map_owner.ServerOwner):
         self._query: ObjectRef[Report] | None = None
         self._progress = Report()
         self.refs: list[ObjectRef] = []
+        self.cache_notes: cached_cell.CacheNotes | None = None
         self._client.cards.add(card)
 
     def start(self, _session: Session, request: MapRequest, _state: MapState) -> _Owner:
@@ -313,7 +341,12 @@ class _Owner(map_owner.ServerOwner):
         self.card.is_sending = False
         return self
 
+    def print_cache_notes(self) -> None:
+        if self.cache_notes is not None:
+            self.cache_notes.print_new()
+
     def add(self, chunk: Chunk) -> None:
+        self.print_cache_notes()  # the reason for a miss appears before the cell runs
         client = self._client
         request = self._request
         assert request is not None

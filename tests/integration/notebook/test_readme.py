@@ -104,18 +104,25 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         "RUSTRAY_DATA_DIR": folder_until_exit("rr-"),
     }
     beginning = f"%cd {tmp_path}\n{init}\nimport glob, pandas as pd\nfiles = sorted(glob.glob('data/*.csv'))"
+    untrained = (
+        "class Line:\n    def fit(self, X, y):\n        self.slope = y / X\nmodel, X, y = Line(), 2, 6"
+    )
 
     with closing(Notebook(**environment)) as today:
         succeed(today, beginning)
         succeed(today, first_cell)
         assert succeed(today, "round(_)").value == "500"
-        succeed(today, "class Line:\n    def fit(self, X, y):\n        self.slope = y / X")
-        succeed(today, "model, X, y = Line(), 2, 6")
+        succeed(today, untrained)
+        assert "From the cache" not in succeed(today, example("%%remote --cache")).text["stderr"]
+        succeed(today, untrained)
         succeed(today, example("%%remote -b"))
         assert succeed(today, "%rustray get\nmodel.slope").value == "3.0"
         assert "2 of 3 done, 1 failed" in today.run(f"{magic}\n{body}").card
         today.restart()
         succeed(today, beginning)
+        succeed(today, untrained)
+        assert "From the cache" in succeed(today, example("%%remote --cache")).text["stderr"]
+        assert succeed(today, "model.slope, type(model) is Line").value == "(3.0, True)"
         assert succeed(today, fixed).text["stdout"].count("computing") == 1
         succeed(today, "%rustray shutdown")
 

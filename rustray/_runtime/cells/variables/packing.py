@@ -21,6 +21,7 @@ from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cache import LIVE_VALUES
 from rustray._runtime.cells.variables import buffers
+from rustray._runtime.cells.variables.cacheable import refusal_of_variables
 from rustray._runtime.cells.variables.digests import digest
 from rustray._runtime.cells.variables.parts import Part, connected, parts_of
 from rustray._runtime.cells.variables.pickles import Writer
@@ -42,6 +43,11 @@ class Packer:
         The global variables of the cell.
     forwarded
         The variables that an earlier cell has left on the cluster. The notebook does not have their values.
+
+    Attributes
+    ----------
+    refusal
+        After `pack`: why the variables of a cell with `--cache` cannot be cached, or "".
     """
 
     def __init__(self, space: dict[str, Any], rules: ReturnRules, forwarded: Collection[str]) -> None:
@@ -68,6 +74,7 @@ class Packer:
         self._process = ProcessWatch(self._before)
         self._writer = Writer(space)
         self._returned = Returned(received=set(self._before))
+        self.refusal = ""
         self._not_compared: set[str] = set()
         self._stored: list[tuple[Stayed, Bundle]] = []
         self._originals: dict[str, dict[int, Part]] = {}
@@ -103,17 +110,17 @@ class Packer:
         for cls in self._writer.classes:
             classes.hand_over(cls)
         returned.value_name = next((name for name in assigned if after[name] is value), "")
-        return returned, self._separate_buffers()
+        whole = [*returned.bundles, *(bundle for _stayed, bundle in self._stored)]
+        results = self._separate_buffers(whole)
+        if self._rules.cache is not None:
+            self.refusal = refusal_of_variables(returned, whole, self._space, self._rules.cache)
+        return returned, results
 
-    def _separate_buffers(self) -> list[object]:
+    def _separate_buffers(self, whole: list[Bundle]) -> list[object]:
         """Return the list of the stored bundles, and the sources of all large buffers."""
         returned = self._returned
         count = len(returned.bundles)
-        bundles, sources = buffers.separate(
-            [*returned.bundles, *(bundle for _stayed, bundle in self._stored)],
-            self._rules.new_sources,
-            self._received_objects,
-        )
+        bundles, sources = buffers.separate(whole, self._rules.new_sources, self._received_objects)
         returned.bundles, stored = bundles[:count], bundles[count:]
         for position, (stayed, _whole) in enumerate(self._stored):
             returned.stayed.append(stayed.with_bundle(stored[position], position))

@@ -9,18 +9,21 @@ from __future__ import annotations
 import contextlib
 import importlib
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
+from hashlib import sha256
 
 from rustray._base import patches
 from rustray._base.system.modules import imported
-from rustray._integrations.random_numbers import dump_state, load_state
+from rustray._integrations.random_numbers import StateMark, dump_state, load_state
 from rustray._integrations.worker_setup import AfterImport
 from rustray._pickling.serialization.random_generators import GENERATORS
 
 STATES_NAME = "__cell_random_states__"
 """The variable of a cell with the notebook's `States`."""
 _FINDERS = dict(GENERATORS[name] for name in ("Random", "RandomState", "Generator"))
+_IGNORE_NAMES = {"torch": "torch.random"}
+"""The name "torch" would also ignore the settings of PyTorch."""
 
 States = dict[str, bytes]
 """Pickled states, by the name of the module."""
@@ -28,6 +31,11 @@ States = dict[str, bytes]
 
 def read_states() -> States:
     return {name: dump_state(find(module)) for name, find in _FINDERS.items() if (module := imported(name))}
+
+
+def state_hashes(states: States, modules: Iterable[str] = _FINDERS) -> dict[str, bytes]:
+    """Return what the cache compares of these modules' generators, by their names for `--ignore`."""
+    return {_IGNORE_NAMES.get(name, name): sha256(states.get(name, b"")).digest() for name in modules}
 
 
 def write_states(states: States) -> None:
@@ -38,24 +46,36 @@ def write_states(states: States) -> None:
 
 
 @contextlib.contextmanager
-def continued(states: States) -> Iterator[States]:
-    """Use the notebook's states in a worker. After the block, the result has the new states for the notebook."""
+def continued(states: States, *, is_cached: bool = False) -> Iterator[States]:
+    """Use the notebook's states in a worker. After the block, the result has the new states for the notebook.
+
+    With `is_cached`, the result has exactly the generators that the block has used. A cell that sets a seed and runs
+    twice leaves the state as it has found it. But in a new kernel, its hit must still set this state.
+    """
     own = read_states()
+    marks: dict[str, StateMark] = {}
+    names = _FINDERS.keys() if is_cached else states.keys()
 
     def use_state(name: str) -> None:
         generator = _FINDERS[name](sys.modules[name])
         own.setdefault(name, dump_state(generator))
-        load_state(generator, states[name])
+        if name in states:
+            load_state(generator, states[name])
+        if is_cached:
+            marks[name] = StateMark(generator)
 
-    for name in states.keys() & own.keys():
+    for name in names & own.keys():
         use_state(name)
     # The cell, or a library that it calls, may import the other modules at any time.
-    hook = AfterImport({name: partial(use_state, name) for name in states.keys() - own.keys()})
+    hook = AfterImport({name: partial(use_state, name) for name in names - own.keys()})
     result: States = {}
     try:
         with patches.using_import_hook(hook):
             yield result
         first = own | states
-        result.update({name: state for name, state in read_states().items() if state != first.get(name)})
+        used = {name for name, mark in marks.items() if mark.remove()}
+        for name, state in read_states().items():
+            if name in used or state != first.get(name):
+                result[name] = state
     finally:
         write_states(own)  # otherwise the next task would draw the same numbers as the notebook

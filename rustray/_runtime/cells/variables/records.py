@@ -61,6 +61,13 @@ class Targets(NamedTuple):
     imports: Sequence[Import]
 
 
+class CacheRules(NamedTuple):
+    """The names of the option `--ignore`, and the size limit of a cached cell."""
+
+    ignored: tuple[str, ...]
+    most_bytes: int
+
+
 class ReturnRules(NamedTuple):
     """What the kernel tells the worker of a cell about the return of its variables.
 
@@ -76,6 +83,8 @@ class ReturnRules(NamedTuple):
         The same limit for workers on other nodes.
     new_sources
         See `buffers.NEW_SOURCES`.
+    cache
+        None without the option `--cache`.
     """
 
     targets: Targets
@@ -84,6 +93,7 @@ class ReturnRules(NamedTuple):
     free_bytes: int
     remote_bytes: int
     new_sources: int
+    cache: CacheRules | None = None
 
 
 @stable_name("Extent")

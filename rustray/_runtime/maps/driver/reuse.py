@@ -65,7 +65,7 @@ UNSEEN = (
 )
 
 
-def _in_store(store: StoreAccess, function: Callable[..., T], *args: object) -> T:
+def in_store(store: StoreAccess, function: Callable[..., T], *args: object) -> T:
     """Call a function on the machine that has the runs, and so also the cache."""
     return store(functools.partial(_without_runs, functools.partial(function, *args)))
 
@@ -221,10 +221,8 @@ class Reuse:
 
     def _open_cache(self) -> None:
         fingerprint = self._fingerprint()
-        cache = _in_store(
-            self._store, MapCache.here, self.subject.name, fingerprint.digest, fingerprint.parts
-        )
-        before = _in_store(self._store, cache.earlier_parts)
+        cache = in_store(self._store, MapCache.here, self.subject.name, fingerprint.digest, fingerprint.parts)
+        before = in_store(self._store, cache.earlier_parts)
         if fingerprint.doubt:
             names = fingerprint.unhashed
             if names and before:  # a first local call may have made other changes too
@@ -238,7 +236,7 @@ class Reuse:
         store = (
             self._store
         )  # a reference to this object would keep the variables until the next garbage collection
-        self._cache_manifests = Manifests(lambda keys: _in_store(store, cache.load_manifests, keys))
+        self._cache_manifests = Manifests(lambda keys: in_store(store, cache.load_manifests, keys))
         self.chunk_size = CACHED_CHUNK
 
     def _reason_for_miss(self, before: dict[str, bytes]) -> str:
@@ -381,7 +379,7 @@ class Reuse:
             address += key.code
             repeats = self._repeats[address] = self._repeats.get(address, 0) + 1
             wanted[index] = sha256(b"%s %d %s" % (cache.digest, repeats, address)).digest()[:KEY_BYTES]
-        records = _in_store(self._store, cache.load, wanted)
+        records = in_store(self._store, cache.load, wanted)
         verdicts = self._verdicts(
             self._cache_manifests, keys, [record.files for record in records.values()], with_code=True
         )
@@ -484,7 +482,7 @@ class Reuse:
                 element.add(use, path)
 
     def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
-        """Take computed pieces. An element of an outer map depends on their files too."""
+        """Take ended elements. An element of an outer map depends on their files too."""
         for _piece, outcome in pieces:
             if self._outer and (report := outcome.reads) is not None:
                 for stamps in report.loaded, *report.own.values():

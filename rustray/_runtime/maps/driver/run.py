@@ -13,6 +13,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from types import CodeType
 from typing import NamedTuple, Protocol
 from weakref import WeakSet, finalize
@@ -49,6 +50,7 @@ from rustray._runtime.client.setup_steps import with_setup
 from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.driver.card import MapBar, MapCard
+from rustray._runtime.maps.driver.cell_reuse import CachedCell, CellReuse
 from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk, Inputs
 from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.reuse import UNKNOWN_NOTEBOOK, Reuse
@@ -166,6 +168,8 @@ class Work:
         The key of its run times.
     continues_generators
         See `Splitter`.
+    cached_cell
+        Only for a cell with `--cache` and without `--map`.
     """
 
     subject: Subject
@@ -174,6 +178,7 @@ class Work:
     content: bytes | None
     cell: CodeType | None = None
     continues_generators: bool = False
+    cached_cell: CachedCell | None = None
 
 
 def _listed_program(session: Session) -> str:
@@ -354,7 +359,7 @@ class MapRun(MapReader):
             destination=_destination(work, is_on_server=keep is not None),
         )
         self._reuse: Reuse | None = None
-        if layout.kind.is_saved:
+        if layout.kind.is_saved or work.cached_cell:
             self._reuse = self._open_reuse(setting, inputs, saved_runs)
         request = self._request(setting, taken, id=card.id if card else uuid.uuid4().hex)
         if card is None and kernel_shell() is not None and not session.is_worker:
@@ -400,8 +405,14 @@ class MapRun(MapReader):
         # Resume needs the variables as they were at the start. We can hash them later only if none of the user's code
         # runs in the meantime: neither an iterator, nor the main thread.
         can_defer_hashing = self._block and inputs.total is not None and _is_main_thread()
-        reuse = Reuse(
-            setting.work.subject,
+        subject = setting.work.subject
+        open_reuse: Callable[..., Reuse] = Reuse
+        if (cell := setting.work.cached_cell) is not None:
+            open_reuse = partial(CellReuse, cell)
+            subject = dataclasses.replace(subject, name=cell.name)
+            can_defer_hashing = False  # one call of the cell server does all
+        reuse = open_reuse(
+            subject,
             setting.options,
             self.state,
             self._splitter,
@@ -608,7 +619,7 @@ class MapRun(MapReader):
         state = self.state
         pieces = [(piece, decode(piece.outcome)) for piece in report.pieces]
         if self._reuse is not None:
-            self._reuse.add([pair for pair in pieces if pair[0].origin is Origin.COMPUTED])
+            self._reuse.add(pieces)
         for piece, outcome in pieces:
             state.add_piece(piece, outcome)
             self._splitter.drawn.update(*outcome.drawn.values())
@@ -637,7 +648,8 @@ class MapRun(MapReader):
             saved = self._settle()
             if self._reuse is not None and saved.files is not None:
                 self._reuse.show_files(saved.files)
-            if self._reuse and state.done and not state.is_success and state.report.status is not Status.LEFT:
+            is_unfinished = state.done and not state.is_success and state.report.status is not Status.LEFT
+            if self._reuse and is_unfinished and state.layout.kind.is_saved:
                 self._add_resume_hint(self._reuse.subject, saved.can_resume)
             if self._block and state.report.status is not Status.LEFT:
                 self._owner.drop_results()

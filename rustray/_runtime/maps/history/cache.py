@@ -8,9 +8,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from rustray._base.errors import RustRayError
 from rustray._base.text import byte_size
-from rustray._runtime.cache import manifests
+from rustray._runtime.cache import Uncacheable, manifests
 from rustray._runtime.cache.entries import MapCache, plain_evidence
 from rustray._runtime.cache.verdicts import Manifest
+from rustray._runtime.maps.history.cell_results import CellRecorder
 from rustray._runtime.maps.records import Item, decode
 from rustray._runtime.maps.saved import (
     Stamped,
@@ -35,6 +36,7 @@ class CacheSink:
     """Writes stamped elements to the cache. An error of the disk becomes one of the `notes` for the user.
 
     `identities` has the substitutes for the random identities of the driver's classes: see `with_identities`.
+    A cell without `--map` has a `recorder`.
 
     Attributes
     ----------
@@ -42,7 +44,10 @@ class CacheSink:
         The key in the cache for each unfinished element that may be saved, by its index. The driver computes them.
     """
 
-    def __init__(self, cache: MapCache, identities: Mapping[bytes, bytes]) -> None:
+    def __init__(
+        self, cache: MapCache, identities: Mapping[bytes, bytes], recorder: CellRecorder | None = None
+    ) -> None:
+        self._recorder = recorder
         self.keys: dict[int, bytes] = {}
         self.notes: dict[str, None] = {}
         self._cache = cache
@@ -79,7 +84,16 @@ class CacheSink:
             if reason := self._refusal(value) or report.refused.get(position):
                 self.notes[f"{NOT_SAVED}: {reason}."] = None
                 continue
-            if type(value) is Item:
+            if self._recorder is not None:
+                try:
+                    value, content = self._recorder.rows(
+                        key, outcome, self._identities, self._cache.limit.entry
+                    )
+                except Uncacheable as refusal:
+                    self.notes[f"{NOT_SAVED}: {refusal}."] = None
+                    continue
+                entries.append(content)
+            elif type(value) is Item:
                 of_input = inputs[at].identities if inputs else None
                 value = with_identities(value, of_input or self._identities, is_saved=True)
             record = value, plain_evidence(stamped.evidence[at]), outcome.drawn.get(index, ())

@@ -21,6 +21,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.cache import CacheSink
+from rustray._runtime.maps.history.cell_results import CellRecorder, stored_item
 from rustray._runtime.maps.history.messages import Description, Identity, WatchedFiles
 from rustray._runtime.maps.history.segments import Attachment, Segment
 from rustray._runtime.maps.history.writer import RunWriter
@@ -97,12 +98,12 @@ class ElementSaver:
         self._chunks.append(_Inputs(self._count, labels))
         self._count += len(labels)
 
-    def identify(self, identity: Identity, access: FileAccess) -> None:
+    def identify(self, identity: Identity, access: FileAccess, recorder: CellRecorder | None = None) -> None:
         self._identities = identity.identities
         files = RunFiles(identity.strings, is_declared=identity.is_declared, folder=identity.folder)
         self.stamper = Stamper(files, access, may_pause=not identity.is_urgent)
         if identity.cache is not None:
-            self.cache = CacheSink(identity.cache, identity.identities)
+            self.cache = CacheSink(identity.cache, identity.identities, recorder)
 
     def add_keys(self, description: Description) -> None:
         assert self.stamper is not None
@@ -355,15 +356,6 @@ class ElementSaver:
                 self._writer.append(
                     segments.pack(Attachment(segments.ROWS, [inputs.first, len(rows), array]))
                 )
-
-
-def stored_item(session: Session, ref: ObjectRef) -> Item | None:
-    """Return the pickle of an object. None if it is an error, or if this node has no space for it."""
-    parts = session.reader.packed(ref)
-    if parts is None:
-        return None
-    data, buffers = parts
-    return Item(bytes(data), buffers, [])
 
 
 def _extents(piece: Piece, outcome: Outcome) -> Iterator[tuple[int, int]]:

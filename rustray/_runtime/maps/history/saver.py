@@ -12,26 +12,22 @@ from collections.abc import Collection, Iterator, Sequence
 from enum import Enum, auto
 
 from rustray._base.metrics.runs import QUICK_S
-from rustray._base.system.buffers import pickle_buffer
-from rustray._pickling.serialization import serialize
 from rustray._runtime.cache.comparison import compare_variables
 from rustray._runtime.cache.verdicts import State
 from rustray._runtime.client.clock import SLOW_SHARE
-from rustray._runtime.client.objects import ObjectRef, error_of, is_ready, size_of
-from rustray._runtime.client.repeated_parts import read_parts
+from rustray._runtime.client.objects import ObjectRef, size_of
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import TaskLog
 from rustray._runtime.maps.file_access import file_access
 from rustray._runtime.maps.history import segments
-from rustray._runtime.maps.history.elements import ElementSaver, stored_item
+from rustray._runtime.maps.history.cell_results import CellRecorder, saved_results
+from rustray._runtime.maps.history.elements import ElementSaver
 from rustray._runtime.maps.history.messages import Description, Identity, Saved
 from rustray._runtime.maps.history.resume import is_same_program
 from rustray._runtime.maps.history.scripts import this_script
 from rustray._runtime.maps.history.segments import Attachment
 from rustray._runtime.maps.history.writer import SMALL_BYTES, RunWriter
-from rustray._runtime.maps.kinds import REUSED_BUFFERS
-from rustray._runtime.maps.records import Chunk, Item, MapRequest, Origin, Outcome, Piece, Rows, decode
-from rustray._runtime.maps.saved import needs_cluster
+from rustray._runtime.maps.records import Chunk, MapRequest, Origin, Outcome, Piece, Rows
 from rustray._runtime.maps.tracker import RunTracker
 from rustray._storage.durable.runs import MANIFESTS, RECEIVED, RELEASED, VALUES, StoredRun, read_all
 
@@ -83,7 +79,10 @@ class Copies(Enum):
 class RunSaver:
     """Saves one cell or map, and fills its cache. Any thread may call the methods, and they may wait for the disk."""
 
-    def __init__(self, session: Session, request: MapRequest, tracker: RunTracker) -> None:
+    def __init__(
+        self, session: Session, request: MapRequest, tracker: RunTracker, recorder: CellRecorder | None = None
+    ) -> None:
+        self._recorder = recorder
         self._session = session
         self._tracker = tracker
         self._outputs = request.layout.outputs
@@ -161,7 +160,8 @@ class RunSaver:
             return
         if self._identity is None and (identity := description.identity) is not None:
             self._identity = identity
-            self._elements.identify(identity, self._access(identity.folder, is_copy=identity.is_copy))
+            access = self._access(identity.folder, is_copy=identity.is_copy)
+            self._elements.identify(identity, access, self._recorder)
             self._writer.signature = identity.signature
             if self._writer.exists:
                 self._writer.write_state()
@@ -341,16 +341,9 @@ class RunSaver:
 
     def _save_results(self, refs: Sequence[ObjectRef]) -> bool:
         """Save the results of a cell without `--map`, if it is one. Return whether nothing of the run is missing."""
-        results: list[Item | bytes] = []
-        for name, ref in zip(self._outputs, refs, strict=False):
-            if not is_ready(ref):  # Dask cannot stop a running task
-                return False
-            result = error_of(ref) or stored_item(self._session, ref)
-            if name == REUSED_BUFFERS and isinstance(result, Item):
-                result = Item(*serialize(list(map(pickle_buffer, read_parts(decode(ref))))))
-            if result is None or (isinstance(result, Item) and needs_cluster(result)):
-                return False
-            results.append(result)
+        results = saved_results(self._session, self._outputs, refs)
+        if results is None:
+            return False
         if results:
             self._writer.append(segments.pack(Attachment(segments.RESULTS, results)))
         return not (self.problem or self._elements.has_omitted)

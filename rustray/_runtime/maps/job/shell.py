@@ -17,6 +17,7 @@ from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps import paces
+from rustray._runtime.maps.history.cell_results import CellRecorder
 from rustray._runtime.maps.history.messages import Description, Saved
 from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.job import events
@@ -97,7 +98,11 @@ class MapJob:
         self._can_use_more_workers = not (request.options.max_concurrency or request.rules.max_rate)
         self._events: queue.SimpleQueue[PendingEvent] = queue.SimpleQueue()
         self._tracker = RunTracker(session, request, stop=self._request_stop)
-        self.saver = RunSaver(session, request, self._tracker)
+        recorder = None
+        if request.options.cache and not request.layout.kind.has_several_tasks:
+            recorder = CellRecorder(session, request.layout.outputs, lambda: self.refs)
+            output = recorder.recording(output)
+        self.saver = RunSaver(session, request, self._tracker, recorder)
         self.result_bytes = 0
         task_class = AsyncTasks if request.rules.is_async else BatchTasks
         self._tasks = task_class(session, request, self._tracker.recording(output), self._events.put, keeps)

@@ -93,7 +93,7 @@ class FunctionCaller:
 
 
 class LoadedMap(NamedTuple):
-    """The variables and settings of a `map`. A cell without `--map` is never saved, so nothing observes its files."""
+    """The variables and settings of a `map`. Without `--map` and `--cache`, nothing observes a cell's files."""
 
     map: str
     settings: dict[str, Settings]
@@ -172,7 +172,7 @@ class BatchRunner:
         _map, settings, copy, observer, loads, _modules = loaded
         items = loaded.items_of(elements, source)
         observed = BatchFiles(observer) if observer else None
-        run = ElementLoop(self.name, task, observed, elements)
+        run = ElementLoop(self.name, task, observed if self.kind.is_saved else None, elements)
         run.is_seeded = self.seed is not None
         run.is_first = is_first
         if len(items) > 1:
@@ -191,6 +191,7 @@ class BatchRunner:
                     error = run.run(call, items)
                 run.outcome.reads = observed.report(range(len(run.outcome.values)), loads.has_changed)
         run.outcome.changed = copy.change()
+        run.outcome.cell = self.kind.cell_report(copy.call)
         if copy.drawn:
             run.outcome.generator_states = copy.continued_states()
         task.elements = len(run.outcome.values)
@@ -215,11 +216,13 @@ class BatchRunner:
         shared = shared or self.shared
         assert shared is not None
         settings = self.settings.copy()  # `use_settings` writes the changes of elements into it
-        if not self.kind.is_saved:
+        if not (self.kind.is_saved or self.is_cached):
             return LoadedMap(map, settings, SharedCopy(shared, self.build, self.cell, is_watched=False))
         observer = Observer(is_copy=self.is_copy, waits=self.is_cached)
         with observer.loading():
-            copy = SharedCopy(shared, self.build, self.cell, is_watched=True, is_cached=self.is_cached)
+            # A cell without `--map` returns its changes, so they need no note.
+            is_watched = self.kind.has_several_tasks
+            copy = SharedCopy(shared, self.build, self.cell, is_watched, is_cached=self.is_cached)
         # Large variables are objects of the store.
         is_eager = self.is_cached or not shared.packed.refs
         modules = WorkerModules(observer.paths, with_sources=self.is_cached)

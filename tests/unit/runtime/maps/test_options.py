@@ -58,7 +58,7 @@ def test_a_flag_means_the_same_as_its_keyword(line: str, given: dict[str, Any]) 
     assert of_cell(line) == MapOptions.take_from(given.copy()) != MapOptions()
 
 
-@pytest.mark.parametrize("line", ["--cache", "--keep-errors", "--concurrency 2", "--retry-on OSError"])
+@pytest.mark.parametrize("line", ["--resume", "--keep-errors", "--concurrency 2", "--retry-on OSError"])
 def test_a_flag_of_maps_needs_a_loop(line: str) -> None:
     with pytest.raises(OptionError, match=f"{line.split()[0]} needs --map"):
         check_combination(parse_line(REMOTE, line), read_cell("1", "cell"))

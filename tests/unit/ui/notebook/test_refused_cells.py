@@ -13,6 +13,10 @@ from rustray._ui.notebook.cell_magics import CellMagics
     ("line", "body", "message"),
     [
         ("--resume", "fit()", "--resume needs --map"),
+        ("--cache --resume", "fit()", "--resume needs --map"),
+        ("--ignore key", "fit()", "--ignore needs --cache or --map"),
+        ("--cache -w train", "fit()", "--cache cannot be combined with -w"),
+        ("--cache", "def fit(): pass", "--cache needs a cell that runs something"),
         ("--profile -b", "fit()", "Remove -b"),
         ("-o result", "fit();", "assigns no variables and has no value"),
         ("--setup -b", "connect()", "only be combined with --name"),

@@ -1,0 +1,129 @@
+"""The look-up of a cell without `--map` in the cache. It has the fingerprint, the files and the verdicts of a map.
+
+Only this differs:
+
+1. The cell continues the notebook's global random generators. Only its worker sees which of them it uses. So their
+   states are compared after the look-up, like files.
+2. The driver reads only the summary of the cell (`history.cell_results`). It sends the cell as after a miss, together
+   with the `CellHit`. So the cell server can still run the cell if the cache has just lost its content.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Mapping, Sequence
+from hashlib import sha256
+from typing import Any, NamedTuple
+
+from rustray._base.text import clock, short_duration
+from rustray._runtime.cache.entries import MapCache, Record
+from rustray._runtime.cache.fingerprints import KEY_BYTES, Key
+from rustray._runtime.cache.verdicts import SAME
+from rustray._runtime.maps.driver.describer import ChunkInputs
+from rustray._runtime.maps.driver.inputs import InputChunk
+from rustray._runtime.maps.driver.options import Resume
+from rustray._runtime.maps.driver.reuse import UNSEEN, Reuse, in_store
+from rustray._runtime.maps.history.cache import noting
+from rustray._runtime.maps.history.cell_results import CellHit, CellSummary
+from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece
+
+MISS = "Not from the cache"
+
+
+class CachedCell(NamedTuple):
+    """A cell with `--cache` and without `--map`.
+
+    Attributes
+    ----------
+    name
+        Its name in `rustray cache`. Unlike the number of a cell, it stays the same after a restart.
+    global_generators
+        The hash of the present state of each global generator, by its name for `--ignore`.
+    """
+
+    name: str
+    global_generators: Mapping[str, bytes]
+
+
+class CellReuse(Reuse):
+    """The `Reuse` of a `CachedCell`. The other arguments are those of `Reuse`."""
+
+    def __init__(self, cell: CachedCell, *args: Any, **kwargs: Any) -> None:
+        self._cell = cell
+        self._notes_of_hit: list[str] = []
+        super().__init__(*args, **kwargs)
+
+    def _open(self, resume: Resume, *, uses_cache: bool) -> None:
+        self._fingerprint().ignorable.update(self._cell.global_generators)
+        super()._open(resume, uses_cache=uses_cache)
+
+    def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
+        cache = self._cache
+        assert cache is not None
+        chunk = Chunk(read.labels, [], inputs.indices, read.items, read.is_plain)
+        key = self._cache_keys[0] = sha256(cache.digest + ascii(self._seeds()).encode()).digest()[:KEY_BYTES]
+        with noting(self._state.notes, "The cache is not used"):
+            record = in_store(self._store, cache.load, {0: key}).get(0)
+            if record is not None and self._is_valid(record, inputs.keys_of(inputs.indices)):
+                chunk.hit = self._hit(cache, key, record)
+        self._describer.add(inputs, {})
+        return chunk
+
+    def _seeds(self) -> dict[int, object]:
+        """Return the state or the seed of each generator in the compared variables, by its number."""
+        ignored = self._fingerprint().ignored_generators
+        numbered = enumerate(self._splitter.seeds.items())
+        return {number: seed for number, (generator, seed) in numbered if generator not in ignored}
+
+    def _is_valid(self, record: Record, keys: list[Key]) -> bool:
+        """Compare the global generators and the files. Note the reason for a miss."""
+        summary = record.value
+        assert isinstance(summary, CellSummary)
+        changed = [
+            name
+            for name, state in summary.global_generators.items()
+            if state != self._cell.global_generators[name] and not self.subject.ignore.covers(f"`{name}`")
+        ]
+        if changed:
+            names = " and ".join(f"`{name}`" for name in changed)
+            advice = self._ignore_advice(
+                "If any random numbers will do, or the cell sets its own seed", changed
+            )
+            note = (
+                f"{MISS}: the cell uses the global generator of {names}, which is in another state now. "
+                f"To get the same state, set its seed in an earlier cell.{advice}"
+            )
+            self._state.notes[note] = None
+            return False
+        (verdict,) = self._verdicts(self._cache_manifests, keys, [record.files], with_code=True)
+        if verdict is not SAME:
+            self._note("the cache", verdict)
+        return verdict is SAME
+
+    def _hit(self, cache: MapCache, key: bytes, record: Record) -> CellHit:
+        summary = record.value
+        assert isinstance(summary, CellSummary)
+        # Another cell with the same code may have saved it, while the last run of this cell had other code.
+        for note in [note for note in self._state.notes if note.startswith(MISS)]:
+            del self._state.notes[note]
+        line = f"From the cache: computed on {clock(summary.ended)}, in {short_duration(record.seconds)}."
+        if ignored := self.subject.ignore.names:
+            line += f" Not compared: {', '.join(f'`{name}`' for name in ignored)}."
+        self._notes_of_hit = [line]
+        if any(earlier.manifest.may_miss_files for earlier in self._cache_manifests.continued.values()):
+            self._notes_of_hit.append(UNSEEN.format(self._depends_on_option))
+        compared = self._seeds()
+        outcome = Outcome(
+            values=[summary.value],
+            seconds=array("d", [record.seconds]),
+            drawn={0: record.drawn},
+            generator_states={
+                number: state for number, state in summary.generator_states.items() if number in compared
+            },
+        )
+        piece = Piece([0], outcome, 0, {}, Origin.CACHE)
+        return CellHit(cache, key, summary.token, self._fingerprint().identities, piece)
+
+    def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
+        if any(piece.origin is Origin.CACHE for piece, _outcome in pieces):
+            self._state.notes |= dict.fromkeys(self._notes_of_hit)

@@ -1,0 +1,187 @@
+"""The results of a cell without `--map`, on their way to its run or to the cache and back. No value is unpickled.
+
+A cached cell has two rows in the table. The first is the `Record` of its only element, whose value is a `CellSummary`.
+The driver reads it to decide about a hit. The second is its `CellContent`, which only the cell server reads.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from hashlib import sha256
+from typing import NamedTuple
+
+from rustray._base.errors import RustRayError
+from rustray._base.system.buffers import pickle_buffer
+from rustray._base.text import byte_size
+from rustray._base.wire.messages.tasks import Logged, Notice, Printed
+from rustray._pickling.serialization import serialize
+from rustray._runtime.cache import Uncacheable
+from rustray._runtime.cache.entries import MapCache
+from rustray._runtime.cache.fingerprints import KEY_BYTES
+from rustray._runtime.client.objects import ObjectRef, error_of, is_ready
+from rustray._runtime.client.records import Sink, Task
+from rustray._runtime.client.repeated_parts import read_parts
+from rustray._runtime.client.session import Session
+from rustray._runtime.console.output import RecentOutput
+from rustray._runtime.maps.kinds import REUSED_BUFFERS
+from rustray._runtime.maps.records import Item, Outcome, Piece, decode
+from rustray._runtime.maps.saved import needs_cluster
+from rustray._storage.durable.results import CacheEntry, ResultTable
+
+
+class CellSummary(NamedTuple):
+    """What the driver needs of a cached cell.
+
+    Attributes
+    ----------
+    value
+        The encoded value of its element: the names of its variables.
+    token
+        Random bytes that its `CellContent` also has. The table may lose the newest version of either row.
+    ended
+        When it was computed, in seconds since the epoch.
+    global_generators, generator_states
+        As in `CellReport` and `Outcome`.
+    """
+
+    value: object
+    token: bytes
+    ended: float
+    global_generators: Mapping[str, bytes]
+    generator_states: Mapping[int, bytes]
+
+
+class CellContent(NamedTuple):
+    """The results and the output of a cached cell.
+
+    `identities` has the substitutes for the identities of the notebook's classes: see `ValueHasher`. `own_classes` has
+    the identities of the classes that the cell has defined.
+    """
+
+    token: bytes
+    results: list[Item]
+    output: list[Notice]
+    identities: Mapping[bytes, bytes]
+    own_classes: Collection[bytes]
+
+
+class CellHit(NamedTuple):
+    """The driver has found a valid `CellSummary` under `key`. `piece` is the cell's element, if its content exists too.
+
+    `identities` has the substitutes for the identities of the driver's present classes.
+    """
+
+    cache: MapCache
+    key: bytes
+    token: bytes
+    identities: Mapping[bytes, bytes]
+    piece: Piece
+
+    def load(self) -> CellContent | None:
+        """Return the content with the present classes, or None if it was evicted. Raises DurableStoreError."""
+        key = _content_key(self.key)
+        entry = ResultTable(self.cache.folder).load(self.cache.digest, [key]).get(key)
+        if entry is None:
+            return None
+        content: CellContent = pickle.loads(entry.data)
+        if content.token != self.token:
+            return None
+        present = {substitute: identity for identity, substitute in self.identities.items()}
+        replacements = {old: present.get(substitute, old) for old, substitute in content.identities.items()}
+        # Each run of a `class` statement gives a new class. The notebook may have changed the earlier one.
+        for old in content.own_classes:
+            replacements[old] = os.urandom(len(old)).hex().encode()[: len(old)]
+        return content._replace(results=[_replaced(result, replacements) for result in content.results])
+
+
+def _content_key(key: bytes) -> bytes:
+    return sha256(b"content of " + key).digest()[:KEY_BYTES]
+
+
+def _replaced(result: Item, replacements: Mapping[bytes, bytes]) -> Item:
+    """Replace the identities of classes. A large pickle of variables is one of the buffers, so these count too."""
+    parts = [result.pickle, *result.buffers]
+    for old, new in replacements.items():
+        if old != new:
+            parts = [part.replace(old, new) for part in parts]
+    return Item(bytes(parts[0]), parts[1:], ())
+
+
+def stored_item(session: Session, ref: ObjectRef) -> Item | None:
+    """Return the pickle of an object. None if it is an error, or if this node has no space for it."""
+    parts = session.reader.packed(ref)
+    if parts is None:
+        return None
+    data, buffers = parts
+    return Item(bytes(data), buffers, [])
+
+
+def saved_results(
+    session: Session, outputs: Sequence[str], refs: Sequence[ObjectRef]
+) -> list[Item | bytes] | None:
+    """Return each result as an `Item` or a packed error. Return None if one of them cannot leave the cluster."""
+    results: list[Item | bytes] = []
+    for name, ref in zip(outputs, refs, strict=False):
+        if not is_ready(ref):  # Dask cannot stop a running task
+            return None
+        result = error_of(ref) or stored_item(session, ref)
+        if name == REUSED_BUFFERS and isinstance(result, Item):
+            result = Item(*serialize(list(map(pickle_buffer, read_parts(decode(ref))))))
+        if result is None or (isinstance(result, Item) and needs_cluster(result)):
+            return None
+        results.append(result)
+    return results
+
+
+class CellRecorder:
+    """Collects the rows of one cell with `--cache`, in the owner of its task. `refs` returns the cell's results."""
+
+    def __init__(
+        self, session: Session, outputs: Sequence[str], refs: Callable[[], Sequence[ObjectRef]]
+    ) -> None:
+        self._session = session
+        self._outputs = outputs
+        self._refs = refs
+        self._output = RecentOutput()
+
+    def recording(self, output: Sink) -> Sink:
+        """Return a sink that keeps the newest text, figures and log records, and passes everything to `output`."""
+
+        def show(notice: Notice, name: str, task: Task | None) -> None:
+            if isinstance(notice, Printed | Logged):
+                self._output.add(notice)
+            output(notice, name, task)
+
+        return show
+
+    def rows(
+        self, key: bytes, outcome: Outcome, identities: Mapping[bytes, bytes], most_bytes: int
+    ) -> tuple[CellSummary, CacheEntry]:
+        """Return the summary of the finished cell, and the row with its content. Raises Uncacheable."""
+        report = outcome.cell
+        assert report is not None
+        if report.refusal:
+            raise Uncacheable(report.refusal)
+        try:
+            results = saved_results(self._session, self._outputs, self._refs()) or []
+        except RustRayError:  # its node was lost
+            results = []
+        items = [result for result in results if isinstance(result, Item)]
+        if len(items) < len(self._outputs):
+            raise Uncacheable("its results cannot be read from the cluster")
+        token = os.urandom(16)
+        output = [*self._output.log().note(), *self._output.entries.copy()]
+        data = pickle.dumps(CellContent(token, items, output, identities, report.own_classes), 5)
+        if len(data) > most_bytes:
+            raise Uncacheable(f"its results and its output are larger than {byte_size(most_bytes)}")
+        summary = CellSummary(
+            value=outcome.values[0],
+            token=token,
+            ended=time.time(),
+            global_generators=report.global_generators,
+            generator_states=outcome.generator_states or {},
+        )
+        return summary, CacheEntry(_content_key(key), data, seconds=0.0)

@@ -1,0 +1,198 @@
+"""`%%remote --cache` without `--map`. A hit must leave the notebook as a computed cell does."""
+
+from __future__ import annotations
+
+import re
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.support.notebook import OPEN, PATIENT, Notebook, Shown
+
+HIT = re.compile(r"From the cache: computed on \w+ \d+ [\d:]+, in ")
+
+
+def succeed(notebook: Notebook, source: str) -> Shown:
+    shown = notebook.run(source)
+    assert not shown.error
+    return shown
+
+
+def note_of(notebook: Notebook, source: str) -> str:
+    return succeed(notebook, source).text["stderr"]
+
+
+def is_hit(notebook: Notebook, source: str) -> bool:
+    return bool(HIT.search(note_of(notebook, source)))
+
+
+@pytest.fixture(autouse=True)
+def _empty_namespace(notebook: Notebook) -> None:
+    succeed(notebook, "%reset -f\nimport random, rustray\nfrom pathlib import Path")
+
+
+def test_edits_of_a_helper_a_variable_and_a_file(notebook: Notebook, tmp_path: Path) -> None:
+    data = tmp_path / "data.txt"
+    data.write_text("10")
+    cells = [
+        f"%%remote --cache --name load\nwith open({str(data)!r}) as file:\n    raw = int(file.read())",
+        "%%remote --cache --name scale\nscaled = scale(raw)",
+        "%%remote --cache --name shift\nrows.append(scaled + offset)\ndel spare\nprint('shifted')\nrows",
+    ]
+
+    def run_all(factor: int, offset: int, result: int) -> list[str]:
+        succeed(
+            notebook, f"%reset -f\ndef scale(x): return {factor} * x\noffset, rows, spare = {offset}, [], 0"
+        )
+        shown = [succeed(notebook, cell) for cell in cells]
+        assert (shown[-1].text["stdout"], shown[-1].value) == ("shifted\n", f"[{result}]")
+        assert succeed(notebook, "rows, 'spare' in globals()").value == f"([{result}], False)"
+        notes = [one.text["stderr"].removeprefix("rustray: ").strip() for one in shown]
+        return ["hit" if HIT.match(note) else note.removeprefix("Not from the cache: ") for note in notes]
+
+    assert run_all(2, 1, result=21) == ["", "", ""]
+    assert run_all(2, 1, result=21) == ["hit", "hit", "hit"]
+    assert run_all(3, 1, result=31) == ["hit", "`scale` has changed.", "`scaled` has changed."]
+    assert run_all(3, 2, result=32) == ["hit", "hit", "`offset` has changed."]
+    data.write_text("200")
+    assert run_all(3, 2, result=602) == [
+        f"{data} has changed.",
+        "`raw` has changed.",
+        "`scaled` has changed.",
+    ]
+
+
+def test_a_hit_moves_the_generators_on(notebook: Notebook) -> None:
+    cell = "%%remote --cache\ndrawn = random.random(), own.random()"
+    after = "drawn, random.random(), own.random()"
+    for seed, hits in (1, False), (1, True), (2, False):
+        seeding = f"random.seed({seed})\nown = random.Random(7)"
+        expected = succeed(notebook, f"{seeding}\ndrawn = random.random(), own.random()\n{after}").value
+        succeed(notebook, seeding)
+        note = note_of(notebook, cell)
+        assert bool(HIT.search(note)) == hits
+        assert succeed(notebook, after).value == expected
+    assert "set its seed in an earlier cell" in note and "--ignore random" in note
+
+
+def test_an_unused_generator_neither_counts_nor_changes(notebook: Notebook) -> None:
+    succeed(notebook, "%%remote --cache\n6 * 7")
+    succeed(notebook, "random.seed()\nstate = random.getstate()")
+    assert is_hit(notebook, "%%remote --cache\n6 * 7")
+    assert succeed(notebook, "state == random.getstate()").value == "True"
+
+
+def test_a_seed_that_leads_to_the_same_state_is_not_lost(notebook: Notebook) -> None:
+    body = "random.seed(5)\nfirst = random.random()"
+    expected = succeed(notebook, f"{body}\nrandom.random()").value
+    succeed(notebook, body)
+    assert not is_hit(notebook, f"%%remote --cache --ignore random\n{body}")
+    succeed(notebook, "random.seed()")
+    assert is_hit(notebook, f"%%remote --cache --ignore random\n{body}")
+    assert succeed(notebook, "random.random()").value == expected
+
+
+def test_classes_in_large_values_and_classes_of_the_cell(notebook: Notebook) -> None:
+    cell = "%%remote --cache\nclass Own:\n    count = 0\nrows = [Row(), Own(), 'x' * 2_000_000]\nRow()"
+    for hits in False, True:
+        succeed(notebook, "class Row:\n    pass")
+        assert is_hit(notebook, cell) == hits
+        facts = "type(rows[0]) is Row, type(_) is Row, type(rows[1]) is Own, Own.count"
+        assert succeed(notebook, f"print({facts})\nOwn.count = 1").text["stdout"] == "True True True 0\n"
+
+
+def test_a_background_cell_with_a_filter(notebook: Notebook) -> None:
+    for hits in False, True:
+        succeed(notebook, "total = other = None")
+        shown = succeed(notebook, "%%remote -b --cache -o total\nother = 2\ntotal = other * 21")
+        assert succeed(notebook, "%rustray get\ntotal, other").value == "(42, None)"
+        notebook.wait_until(lambda shown=shown: "done" in shown.card)  # type: ignore[misc]
+        assert bool(HIT.search(shown.card)) == hits
+
+
+def test_ignore_and_depends_on(notebook: Notebook, tmp_path: Path) -> None:
+    (tmp_path / "version").write_text("1")
+    cell = f"%%remote --cache --ignore key --depends-on {tmp_path / 'version'}\nlength = len(key)"
+    assert not is_hit(notebook, "key = 'a'") and not is_hit(notebook, cell)
+    succeed(notebook, "key = 'b'")
+    assert "Not compared: `key`" in note_of(notebook, cell)
+    (tmp_path / "version").write_text("22")
+    assert "version has changed" in note_of(notebook, cell)
+
+
+@pytest.mark.parametrize(
+    ("options", "body", "reason"),
+    [
+        (
+            "",
+            "numbers = (n for n in [1])",
+            "`numbers` cannot be pickled. To cache the cell, name the variables",
+        ),
+        ("", "refs, rows = [rustray.put(1)], [1]", "cache: `refs` contains an ObjectRef"),
+        ("", "(n for n in [1])", "the value of the cell cannot be pickled"),
+        ("--ignore calls", "calls.append(1)", "the cell changes `calls`, which it ignores"),
+    ],
+)
+def test_what_is_not_saved(notebook: Notebook, options: str, body: str, reason: str) -> None:
+    for _run in range(2):
+        succeed(notebook, "calls = []")
+        assert reason in note_of(notebook, f"%%remote --cache {options}\n{body}")
+
+
+def test_a_failed_cell_is_not_saved(notebook: Notebook) -> None:
+    for _run in range(2):
+        assert "ZeroDivisionError" in notebook.run("%%remote --cache\nbefore = 1\n1 / 0").error
+
+
+def test_a_cell_that_has_caught_its_interrupt_is_not_saved(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    body = "try:\n    gate.wait()\n    end = 'complete'\nexcept KeyboardInterrupt:\n    end = 'early'"
+    # The files of the gate would cause a miss anyway.
+    source = "%%remote --cache\nfrom rustray._runtime.cache.events import unobserved\nwith unobserved():\n"
+    source += "".join(f"    {line}\n" for line in body.splitlines())
+    cell = notebook.start(source)
+    gate.wait_for_waiters()
+    notebook.interrupt()
+    notebook.finish(cell)
+    gate.open()
+    assert not is_hit(notebook, source)
+    assert succeed(notebook, "end").value == "'complete'"
+
+
+@pytest.mark.slow
+def test_large_and_waiting_values(tmp_path: Path) -> None:
+    start = (
+        "import numpy as np\nfrom rustray._ui.notebook.variables import arrival\n"
+        "arrival.free_memory = lambda: 5_000_000\ntable = {'old': np.arange(300_000.0)}"
+    )
+    cells = ["table['new'] = table['old'] * 2", "wide = np.ones(1_000_000)", "total = wide.sum()"]
+    with closing(Notebook(RUSTRAY_CACHE_GIB="0.05", RUSTRAY_DATA_DIR=str(tmp_path))) as notebook:
+        for hits in False, True:
+            notebook.restart()
+            succeed(notebook, f"{OPEN}\n{PATIENT}\n{start}")
+            assert [is_hit(notebook, f"%%remote --cache\n{cell}") for cell in cells] == [hits] * 3
+            succeed(notebook, "table['old'] += 1\ntable['new'] += 1")
+            facts = "print(table['old'][-1], table['new'][-1], total, 'wi' + 'de' in globals())"
+            assert succeed(notebook, facts).text["stdout"] == "300000.0 599999.0 1000000.0 False\n"
+        assert succeed(notebook, "%rustray get wide\nlen(wide)").value == "1000000"
+        note = note_of(notebook, "%%remote --cache\nsmall, huge = [1], np.ones(4_000_000)")
+        assert "The largest is `huge`" in note and "-o" in note
+        succeed(notebook, "%rustray shutdown")
+
+
+def test_a_cell_runs_if_its_content_is_lost(notebook: Notebook) -> None:
+    cell = "%%remote --cache\nlost = 'again'"
+    succeed(notebook, cell)
+    succeed(
+        notebook,
+        "from unittest import mock\nfrom rustray._runtime.maps.driver import cell_reuse\nHit = cell_reuse.CellHit\n"
+        "other = mock.patch.object(cell_reuse, 'CellHit', lambda *parts: Hit(*parts)._replace(token=b''))\n"
+        "other.start()\ndel lost",
+    )
+    try:
+        assert not is_hit(notebook, cell)
+    finally:
+        succeed(notebook, "other.stop()")
+    assert succeed(notebook, "lost").value == "'again'"
+    assert is_hit(notebook, cell)
