@@ -126,6 +126,19 @@ def test_the_table_of_the_guide_never_crosses_the_link(hosts: Hosts, notebook: L
 
 
 @pytest.mark.usefixtures("with_numpy")
+def test_a_cached_table_stays_on_the_server(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    cell = "%%remote --cache\nimport numpy as np\nwide = np.full(15_000_000, int(open('factor.txt').read()))"
+    before = link_bytes(hosts)
+    for hits in False, True:
+        shown = notebook.run(cell)
+        assert not shown.error
+        assert ("From the cache" in shown.text["stderr"]) == hits
+        assert notebook.ok("%%remote\nlen(wide)") == "15000000"
+    assert link_bytes(hosts) - before < 2_000_000
+    notebook.ok("wide = None")
+
+
+@pytest.mark.usefixtures("with_numpy")
 def test_a_random_day(notebook: LaptopNotebook) -> None:
     notebook.ok(LOW_LIMIT)
     with contextlib.closing(Notebook()) as oracle:

@@ -267,8 +267,9 @@ def _readable_bytes(path: str) -> int:
     """Files in /proc have no size. A worker reads some of them regularly, to measure its memory."""
     if not is_virtual(path):
         return os.path.getsize(path)
-    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as file:
-        return 2 * len(os.read(file.fileno(), 1 << 16))  # its numbers may have been longer
+    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        # One system call returns only a page of /proc/self/maps, which scikit-learn reads to find its thread pools.
+        return 2 * len(file.read(1 << 20) or b"")  # its numbers may have been longer
 
 
 class Observation:

@@ -177,7 +177,7 @@ class ValueHasher(ABC):
             self._add_code(value)
         elif kind is object:
             self._write("marker", self._substitute(reduce_marker(value)[1][0]))
-        elif kind.__module__.startswith("pathlib") and isinstance(value, PurePath):
+        elif str(kind.__module__).startswith("pathlib") and isinstance(value, PurePath):
             self._write("path", str(value), kind.__name__)
             self._note_string(str(value))
         else:

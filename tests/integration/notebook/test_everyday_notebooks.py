@@ -79,17 +79,17 @@ def test_the_output_is_the_same(notebook: Notebook, name: str, named: list[str])
     ("name", "misses"),
     [
         ("sales", {}),
-        ("simulation", {}),
-        ("classifier", {}),
-        ("epidemic", {}),
-        ("training", {}),
+        ("simulation", {0: "--ignore random"}),
+        ("classifier", {0: "--ignore numpy.random"}),
+        ("epidemic", {0: "--ignore numpy.random"}),
+        ("training", {0: "--ignore torch.random"}),
         ("pipeline", {}),
         ("oscillator", {}),
         ("figures", {}),
     ],
 )
 def test_a_restart_with_the_cache(name: str, misses: dict[int, str]) -> None:
-    """`misses` has a part of the reason for each cell that runs again, by its position."""
+    """`misses` has a part of the reason for each cell that runs again, by its position. These cells set a seed."""
     lines: list[str] = []
     with closing(Notebook()) as notebook:
         assert not notebook.run(OPEN).error
