@@ -30,6 +30,7 @@ from rustray._runtime.cells.variables.cacheable import HIDE_VALUE, refusal_of_va
 from rustray._runtime.cells.variables.packing import Packer
 from rustray._runtime.cells.variables.random_states import STATES_NAME, continued, state_hashes
 from rustray._runtime.cells.variables.records import IMPORTED_NAME, ReturnRules
+from rustray._runtime.cells.variables.sharing import SHARED_NAME, report_separation
 from rustray._runtime.cells.workspace_value import Output, format_value
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.client.records import Running
@@ -188,6 +189,7 @@ class ReturningCell:
         self._forwarded = set(forwarded)
         space |= forwarded
         del forwarded
+        report_separation(space.pop(SHARED_NAME, ()), space)
 
         def drop_unused() -> None:
             # Functions keep `space` until the next garbage collection, and these values may be large.

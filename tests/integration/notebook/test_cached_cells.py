@@ -196,3 +196,15 @@ def test_a_cell_runs_if_its_content_is_lost(notebook: Notebook) -> None:
         succeed(notebook, "other.stop()")
     assert succeed(notebook, "lost").value == "'again'"
     assert is_hit(notebook, cell)
+
+
+def test_an_edit_of_a_local_module(notebook: Notebook, tmp_path: Path) -> None:
+    module = tmp_path / "cached_helper.py"
+    module.write_text("def rate(): return 1")
+    succeed(notebook, f"import importlib, sys\nsys.path.insert(0, {str(tmp_path)!r})\nimport cached_helper")
+    cell = "%%remote --cache --name rate\nrate = cached_helper.rate()"
+    assert [is_hit(notebook, cell), is_hit(notebook, cell)] == [False, True]
+    module.write_text("def rate(): return 200")
+    succeed(notebook, "importlib.reload(cached_helper)")
+    assert "`rate` has changed" in note_of(notebook, cell)
+    assert succeed(notebook, "rate").value == "200"
