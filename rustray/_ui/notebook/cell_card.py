@@ -52,6 +52,8 @@ class CellCard(MapCard):
         See `background.waiting_names`.
     has_one_cpu
         Whether it is a background cell that would have more CPUs as a blocking cell.
+    shows_sentences
+        Whether it is a background cell with `--cache`. A blocking cell prints the notes of the cache.
     """
 
     def __init__(self, state: MapState, id: str, label: str = "") -> None:
@@ -61,6 +63,7 @@ class CellCard(MapCard):
         self.value: ObjectRef | None = None
         self.expected: frozenset[str] = frozenset()
         self.has_one_cpu = False
+        self.shows_sentences = False
         self._has_variables = True
 
     def note_output(self) -> None:
@@ -145,6 +148,8 @@ class CellCard(MapCard):
 
     def _notes(self) -> list[str]:
         notes = [*self._starting(), *self._usage()]
+        if self.shows_sentences:
+            notes += self.state.sentences()
         # The user of a short cell has no reason to ask for more CPUs.
         if self.has_one_cpu and not self.state.has_ended and self.state.elapsed_s > LONG_CELL_S:
             notes.append("A background cell uses 1 CPU. For more, add --num-cpus N.")
