@@ -94,11 +94,13 @@ def ray_cluster(python: Python, tmp_path_factory: pytest.TempPathFactory) -> Ite
         yield cluster
 
 
-@pytest.fixture
-def ray_token(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A head requires the user's token if one exists. Further nodes and `ray job` send it only with these variables."""
-    monkeypatch.setenv("RAY_AUTH_MODE", "token")
-    monkeypatch.setenv("RAY_AUTH_TOKEN", secrets.token_hex())
+@pytest.fixture(scope="session", autouse=True)
+def ray_token() -> Iterator[None]:
+    """All Ray clusters of the tests have a token. Since Ray 2.61, `ray start` refuses to start without one."""
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setenv("RAY_AUTH_MODE", "token")
+        monkeypatch.setenv("RAY_AUTH_TOKEN", secrets.token_hex())
+        yield
 
 
 @contextlib.contextmanager

@@ -36,7 +36,7 @@ print("the end")
 
 @pytest.mark.parametrize("is_client", [True, False])
 def test_the_connection_outlives_rustray_and_its_tasks(
-    python: Python, ray_token: None, is_client: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    python: Python, is_client: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, value in RAY_SETTINGS.items():
         monkeypatch.setenv(name, value)
@@ -46,7 +46,7 @@ def test_the_connection_outlives_rustray_and_its_tasks(
         assert "the end" in run_program(BORROWS, target, folder=tmp_path, timeout=START_S)
 
 
-def test_a_submitted_job_uses_its_cluster(python: Python, ray_token: None, tmp_path: Path) -> None:
+def test_a_submitted_job_uses_its_cluster(python: Python, tmp_path: Path) -> None:
     program = tmp_path / "job.py"
     program.write_text(
         "import ray, rustray\n"

@@ -119,7 +119,7 @@ def dask_on_slurm(request: pytest.FixtureRequest, workers: Python, tmp_path: Pat
 
 
 @pytest.fixture
-def ray_client(workers: Python, ray_token: None, tmp_path: Path) -> Iterator[Backend]:
+def ray_client(workers: Python, tmp_path: Path) -> Iterator[Backend]:
     (tmp_path / "packages/on_loopback.py").write_text(RAY_ON_LOOPBACK)
     with contextlib.ExitStack() as started:
         cluster = started.enter_context(ray_head(workers, tmp_path / "head.log", cpus=0))
