@@ -39,6 +39,7 @@ from rustray._base.wire.messages.tasks import (
 from rustray._base.wire.page import LeasePage
 from rustray._runtime.client.process_context import UNCHANGED, Changes
 from rustray._runtime.client.records import Entry, Running, WorkerHooks
+from rustray._runtime.console.repeated_warnings import warning_category
 from rustray._runtime.console.transcript import STREAMS
 
 FLUSH_S = 0.001
@@ -196,6 +197,8 @@ def _joined(first: Notice, second: Notice) -> Printed | None:
         return None
     source = first.pid, first.element, first.has_prefix
     if first.kind != second.kind or source != (second.pid, second.element, second.has_prefix):
+        return None
+    if warning_category(first) or warning_category(second):  # a notebook compares each warning as a whole
         return None
     return Printed(first.kind, first.text + second.text, *source)
 

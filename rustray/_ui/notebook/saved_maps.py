@@ -77,7 +77,7 @@ def missing_values(run: Run, saved: int) -> str:
     reasons = []
     if run.failed:
         reasons.append(f"{run.failed:,} failed")
-    # The state of a killed run may be older than its values.
+    # The state of a running map may be older than its values.
     done = max(run.done, saved)
     unfinished = "are not finished yet" if run.is_active else "did not finish before the run ended"
     if run.total is None:

@@ -46,13 +46,14 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
         count = tmp_path / "runs"
         notebook.run(f"count = Path({str(count)!r})")
         notebook.run("%%remote --name shown\nprint('seen'); 1")
-        notebook.run(
+        first = notebook.run(
             "%%remote -b --name fit -o model\ntick(count)\nprint('begins')\ngate.wait()\n"
             "print('continues')\nmodel = 'm'\n42"
         )
         notebook.run("%%remote -b --map 'n in range(3)' --name loop\nn * 2")
         notebook.run("rustray.get(rustray_cells['loop'])")
         gate.wait_for_waiters()
+        notebook.wait_until(lambda: "begins" in first.text["stdout"])
         server = server_of(notebook)
         notebook.restart(crash)
         assert "previous kernel" in notebook.run(OPEN).text["stdout"]
@@ -68,11 +69,11 @@ def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path,
         assert notebook.run("rustray.get([cells['fit'], rustray_cells['fit']])").value == "[42, 42]"
         assert notebook.run("%rustray get model\nmodel").value == "'m'"
         assert notebook.run("rustray.get(cells['loop'])").value == "[0, 2, 4]"
-        # All output of the running cell appears in the cell that has attached it.
+        # The notebook still has the earlier output, so only the new output appears in the cell that has attached it.
         notebook.wait_until(lambda: "continues" in notebook.shown[cell].text["stdout"])
         notebook.wait_until(lambda: "fit: done after" in next(iter(cards.values())))
         lines = notebook.shown[cell].text["stdout"].splitlines()
-        assert [line.partition(") ")[2] for line in lines] == ["begins", "continues"]
+        assert [line.partition(") ")[2] for line in lines] == ["continues"]
         assert all(line.startswith("(fit pid=") for line in lines)
         assert ticks(count) == 1
         assert notebook.run("%%remote\n'as ever'").value == "'as ever'"
@@ -115,8 +116,10 @@ def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
         assert notebook.run("%%remote\nscore").value == "0"
         assert notebook.run("%rustray get score\nscore, history").value == "(0.9, [2])"
         assert "%rustray get night" in notebook.run("late").text["stderr"]
+        notebook.run("%%remote -b --map 'n in [1]' --name unrelated\nn")
         notebook.restart()
-        assert notebook.run(f"{OPEN}\n%rustray get night\nlate").value == "[3]"
+        shown = notebook.run(f"{OPEN}\n%rustray get night\nlate")
+        assert shown.value == "[3]" and shown.card.startswith("night: done")
     finally:
         notebook.close()
 
@@ -138,7 +141,7 @@ def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> N
         notebook.restart(crash=how != "restart")
         notebook.run(OPEN)
         (fit,) = notebook.run("%rustray attach").cards.values()
-        assert fit.startswith("fit: 0 of 2 done, 2 running")
+        assert fit.startswith("fit: 0 of 2 done\n") and "2 at a time" in fit
         gate.open()
         assert notebook.run("rustray.get(rustray_cells['fit'])").value == "[42, 43]"
         notebook.wait_until(lambda: notebook.run("model").value == "['m', 'm']")

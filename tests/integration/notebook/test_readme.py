@@ -5,6 +5,7 @@ None of these tests may be marked as slow, so that each change is checked agains
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -89,6 +90,34 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[10.0, 2.0, 3.0]"
 
 
+NOTES_OF_THE_DAY = {
+    "RustRay is ready with CPUS, after TIME.",
+    "Fetched from CELL: model.",
+    "data/run_1.csv AttributeError: 'DataFrame' object has no attribute 'y', at CELL:3",
+    "To compute only the rest, run it again with --resume. You may edit the code first.",
+    "fits has the 2 finished values.",
+    "This is the cluster of the previous kernel. To get its results: %rustray attach",
+    "Only the computed elements show their prints and figures.",
+    "Disconnected. This notebook's cluster has stopped.",
+}
+"""All that RustRay shows besides counts. Each line must change what the user does, or name a value's origin."""
+
+
+def notes_in(notebook: Notebook) -> set[str]:
+    """Return what RustRay has shown since the start of the kernel, without times and tracebacks."""
+    lines = []
+    for shown in notebook.shown.values():
+        lines += "".join(shown.text.values()).splitlines()
+        lines += shown.error.partition("\n-----")[0].splitlines()[1:]
+        for card in shown.cards.values():
+            lines += [line for line in card.splitlines()[1:] if not re.match(r"  (done|failed) after ", line)]
+    of_cells_and_ipython = re.compile(r"\) computing$|^/|already loaded|%reload_ext")
+    lines = [line for line in lines if not of_cells_and_ipython.search(line)]
+    lines = [re.sub(r"[\d.]+ (ms|s|min( \d+ s)?)\b|\w{3} \d+ \d\d:\d\d:\d\d", "TIME", line) for line in lines]
+    lines = [re.sub(r"cell_\d+|Cell In\[\d+\]", "CELL", line) for line in lines]
+    return {re.sub(r"\d+ CPUs?", "CPUS", " ".join(line.split())) for line in lines}
+
+
 def test_a_day_with_the_examples(tmp_path: Path) -> None:
     """This notebook has its own cluster, which stops in the evening."""
     init, first_cell = first_example()
@@ -114,10 +143,12 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         succeed(today, example("%%remote -b"))
         assert succeed(today, "%rustray get\nmodel.slope").value == "3.0"
         assert "2 of 3 done, 1 failed" in today.run(f"{magic}\n{body}").card
+        notes = notes_in(today)
         today.restart()
         succeed(today, beginning)
         assert succeed(today, fixed).text["stdout"].count("computing") == 1
         succeed(today, "%rustray shutdown")
+        notes |= notes_in(today)
 
     with closing(Notebook(**environment)) as tomorrow:
         listed = succeed(tomorrow, "%load_ext rustray\n%rustray runs").value
@@ -128,6 +159,8 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         assert succeed(tomorrow, fixed).text["stdout"].count("computing") == 1
         assert succeed(tomorrow, "fits.to_pandas()['mean'].tolist()").value == "[0.0, 1.0, 2.0, 3.0]"
         succeed(tomorrow, "%rustray shutdown")
+        notes |= notes_in(tomorrow)
+    assert notes == NOTES_OF_THE_DAY, "\n".join(sorted(notes))
 
 
 def test_the_card_names_an_element_that_hangs(notebook: Notebook) -> None:
