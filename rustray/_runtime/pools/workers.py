@@ -224,8 +224,10 @@ class ActorWorkers(Workers):
                 self._add_actor()
 
     def _add_actor(self) -> None:
-        arguments = self._name, next(_actor_numbers), self._is_like_loky, tuple(sys.argv)
-        actor = self._context.run(self._class.remote, *arguments)
+        create = partial(
+            self._class.remote, self._name, next(_actor_numbers), self._is_like_loky, tuple(sys.argv)
+        )
+        actor = self._context.run(create)
         idle = self._idle  # the callback must not keep the pool alive
         self.started[actor] = actor.start.remote(self._initializer)
         # An actor takes no call before it has started, because its resources may never be free.

@@ -39,7 +39,8 @@ def load(ipython: InteractiveShell) -> None:
     _unregister(ipython)
     ipython.input_transformers_cleanup.append(_with_body)
     ipython.ast_transformers.append(BeforeCell())
-    WaitingNameChecker(ipython)  # it registers itself
+    # A checker registers itself.
+    WaitingNameChecker(shell=ipython, prefilter_manager=ipython.prefilter_manager)  # type: ignore[no-untyped-call]
     ipython.events.register("post_run_cell", after_cell)
     # Keep existing variables. Unlike IPython's own variables, these two are sent to `%%remote` cells.
     ipython.user_ns.setdefault("rustray", rustray)
@@ -64,9 +65,11 @@ def _unregister(ipython: InteractiveShell) -> None:
     ipython.ast_transformers[:] = [
         other for other in ipython.ast_transformers if not isinstance(other, BeforeCell)
     ]
-    for checker in list(ipython.prefilter_manager.checkers):
+    prefilter = ipython.prefilter_manager
+    assert prefilter is not None
+    for checker in list(prefilter.checkers):
         if isinstance(checker, WaitingNameChecker):
-            ipython.prefilter_manager.unregister_checker(checker)
+            prefilter.unregister_checker(checker)
     if _with_body in ipython.input_transformers_cleanup:
         ipython.input_transformers_cleanup.remove(_with_body)
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import ast
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from IPython.core.error import InputRejected
-from IPython.core.prefilter import AutoMagicChecker, PrefilterChecker
+from IPython.core.prefilter import PrefilterChecker
+from traitlets import Integer
 
 from rustray._base.errors import RustRayError
 from rustray._runtime.console.tracebacks import running_shell
@@ -57,13 +58,12 @@ class BeforeCell(ast.NodeTransformer):
 class WaitingNameChecker(PrefilterChecker):
     """Keeps a waiting variable such as `history` from being run as the magic `%history`, as any variable does."""
 
-    def __init__(self, shell: InteractiveShell) -> None:
-        priority = AutoMagicChecker.priority.default() - 1  # a lower number comes first
-        super().__init__(shell=shell, prefilter_manager=shell.prefilter_manager, priority=priority)
+    priority = Integer(699)  # just before IPython's `AutoMagicChecker`
 
     def check(self, line_info: LineInfo) -> object:
-        if line_info.ifun in left_behind(running_shell().user_ns).newest():
-            return running_shell().prefilter_manager.get_handler_by_name("normal")
+        shell: Any = self.shell
+        if line_info.ifun in left_behind(shell.user_ns).newest():
+            return shell.prefilter_manager.get_handler_by_name("normal")
         return None
 
 
