@@ -1,10 +1,14 @@
 """Saved results, for the cache and for `resume`. docs/cache.md has the rules for users.
 
-1. The cache compares code and variables. `resume` compares only the variables.
-2. Each part has its own hash, and a message names it as `ignore` takes it.
-3. `ignore` hides only what it names. Code always counts, and so does an object that another variable also has.
-4. A run saves all its variables, so `resume` can ignore them later. What is saved with `ignore` needs it again.
-5. The modules that workers have imported are code, and the files that their imports have read are inputs.
+A *fingerprint* identifies what a map computes. Its *parts* are functions, classes, variables, settings and so on.
+
+1. The cache compares code and variables. `resume` compares only the variables, so that the user can fix the code.
+2. Each part has its own hash. So a message can name the part that has changed, in the form that `ignore` takes.
+3. `ignore` hides only what it names. Code always counts, and so does an object that another variable also contains.
+4. A run saves the hashes of all its variables, because the user often adds `ignore` only when resuming. A run that is
+   saved with `ignore` needs it again, because it may contain values for which the ignored variable was different.
+5. The modules that workers have imported are code, and the files that their imports have read are inputs. An element
+   can reach them without naming them, as with `pickle.load`.
 6. A heuristic chooses only the advice in a message, and never a value.
 
 tests/unit/runtime/cache/test_rules.py has the tests of these rules.

@@ -3,7 +3,10 @@
 A fingerprint is a dict from parts to hashes. The first line of a part is its title in messages. Between backticks, it
 has the name that `ignore` takes, as in "the environment variable `MODE`". Further lines make the part unique.
 
-A *member* is a part of a group, such as an attribute of a small object. Its last lines are the part of its group.
+A *member* is a part of a group, such as `args.verbose` in `args`. Its name ends with the name of its group.
+
+The hash of a value has two halves. The first leaves out the inside of libraries' objects, and the second covers it.
+If only the second differs, resume is in doubt: a tokenizer, for example, changes itself when the user only tries it.
 """
 
 from __future__ import annotations
@@ -19,9 +22,9 @@ from rustray._runtime.cache.verdicts import SAME, State, Verdict
 Parts = Mapping[str, bytes]
 
 OUTSIDE = slice(16)
-"""This half of a hash leaves out the inside of libraries' objects, which may change when they are only used."""
+"""The first half of a value's hash."""
 NOT_HASHED = bytes(16)
-"""The outside of a value that cannot be hashed."""
+"""The first half for a value that cannot be hashed."""
 SHARING = "the order of keys, or the sharing of an object between variables"
 """This part changes together with many others. So a message names it only if it is the only difference."""
 MAPPED = "\nmapped"
@@ -40,7 +43,7 @@ def member_of(group: str, title: str) -> str:
 
 
 def group_of(part: str) -> str:
-    """Return "" unless the part is a member."""
+    """Return the group of a member, or "" for any other part."""
     return part.partition(_IN)[2]
 
 
@@ -87,7 +90,11 @@ class Ignore:
         return any(parent in self.names for parent in with_parents(name))
 
     def marks(self) -> dict[str, bytes]:
-        """Return further parts for a saved run. It may contain reused values, for which these names were different."""
+        """Return parts that record the ignored names in a saved run.
+
+        The run may contain reused values for which these variables were different. So a later map that does not ignore
+        them is in doubt.
+        """
         return {f"`{name}`{_WAS_IGNORED}": b"" for name in self.names}
 
     def applied_to(self, parts: Parts) -> Parts:
@@ -137,7 +144,10 @@ def differences(before: Parts, now: Parts) -> list[str]:
 
 
 def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Verdict:
-    """Compare the variables of an earlier run with the present ones, for `resume`."""
+    """Compare the variables of an earlier run with the present ones, for `resume`.
+
+    One certain change makes the verdict `CHANGED`. It is `IN_DOUBT` if each difference may be harmless.
+    """
     parts = differing(ignore.applied_to(before), ignore.applied_to(now))
     parts += [part for part in ignore.applied_to(before) if part.endswith(_WAS_IGNORED) and part not in now]
     if not parts:

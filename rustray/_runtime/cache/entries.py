@@ -19,7 +19,11 @@ _USES = {str(use): use for use in Use}
 
 
 class Record(Struct, frozen=True, gc=False):
-    """A finished element. `value` is encoded. `drawn` has the numbers of the generators from which it has drawn."""
+    """The saved result of one element, in the cache or in a run.
+
+    `value` is encoded, and `seconds` is its run time. `files` are its recorded dependencies. `drawn` contains the
+    numbers of the random generators from which it has drawn.
+    """
 
     value: object
     seconds: float
@@ -55,7 +59,7 @@ class MapCache:
         return cls(store_folder(), size_limit(), name, digest, parts)
 
     def earlier_parts(self) -> dict[str, bytes]:
-        """Return `parts` if they have values, or else the parts of the last map with this name."""
+        """Return `parts` if the cache contains values for them, or else the parts of the last map with this name."""
         return ResultTable(self.folder).other_parts(self.name, self.digest)
 
     def load(self, keys: Mapping[int, bytes]) -> dict[int, Record]:
@@ -78,11 +82,10 @@ class MapCache:
 
 
 def plain_evidence(evidence: Evidence) -> tuple[object, ...]:
-    """Each record has its own pickle, in which the name of a class would take most of the time and space."""
+    """Return evidence as built-in types. In a record's small pickle, class names would take most time and space."""
     stamps = [(str(use), str(path), stamp) for (use, path), stamp in evidence.stamps.items()]
-    folders = [
-        (str(path), *others) for path, *others in evidence.folders
-    ]  # an input may be a subclass of str
+    # A path from an input may be a subclass of str.
+    folders = [(str(path), *others) for path, *others in evidence.folders]
     return stamps, folders, evidence.manifest, evidence.version
 
 

@@ -38,7 +38,7 @@ from rustray._runtime.client.session import current_or_none
 
 KEY_BYTES = 20
 MAX_NAME = 1000
-"""A longer string is hashed."""
+"""A string input up to this length is its own `Key.name`. A small array is hashed directly, up to this many numbers."""
 RECORD_FORMAT = 4
 """Increase it between releases if cached pickles no longer load, for example after a class has moved."""
 _WITHOUT_EFFECT = frozenset({"logging", "warnings"})
@@ -52,7 +52,7 @@ IGNORE_PART = "the option ignore"
 
 @dataclass(frozen=True)
 class Subject:
-    """What a run computes.
+    """What a run computes: all that the user has passed to it, except its inputs. Its hashes are the `Fingerprint`.
 
     Attributes
     ----------
@@ -61,17 +61,17 @@ class Subject:
     code
         A callable, or the source of a cell after IPython's changes.
     variables
-        Those of the cell.
+        The variables that a cell reads. A function brings its own.
     values
         Other values that the results depend on, by their names in reasons, such as "the seed".
     settings
-        See `read_settings`.
+        The settings of libraries that differ from their defaults, by module.
     is_named
-        Whether the user has given the name. Then a plain function may be replaced by any other one.
+        Whether the user has given the name. Then resume also accepts another plain function in place of this one.
     is_resumable
-        Whether the name tells this code from other code.
+        Whether the name identifies this code among the other runs. False for a cell without any name or id.
     depends_on, ignore
-        The options.
+        The user's options of these names.
     """
 
     name: str
@@ -86,16 +86,18 @@ class Subject:
 
 
 class Key(Struct, frozen=True, gc=False):
-    """Describes an input.
+    """The hashes of one input, by which its saved value is found.
 
     Attributes
     ----------
     name
-        A number or a short string itself, or else a hash in which code has only its name.
+        What must be equal: a number or a short string itself, or else a hash in which code counts only by its name.
     code
-        The hash of that code, and of `ValueHasher.sharing`.
-    strings, identities
-        See `ValueHasher`.
+        The hash of that code, such as the input's class, and of the objects that appear twice in the input.
+    strings
+        The strings in the input that may be paths of files.
+    identities
+        For the random identity of each class in the input or the variables, a substitute that survives a restart.
     doubt
         The reason why the cache cannot have its result, or "".
     cache_name
@@ -111,17 +113,24 @@ class Key(Struct, frozen=True, gc=False):
 
 
 class Fingerprint:
-    """All that the results of some code depend on, except its inputs and its files.
+    """The hashes of all that the results of some code depend on, except its inputs and its files.
 
-    Create it in the driver, while the variables are as in the snapshot. `streams` has the seed of each
+    Create it in the driver, while the variables are as in the snapshot. `streams` contains the seed of each
     generator by its id. The versions of packages are slow to find, so only the option `cache` adds them.
 
     Attributes
     ----------
-    variables, strings, identities, ignorable, cached_properties
-        See `PartHasher`. `ignore` removes nothing from them, because a later run may ignore other names.
+    variables
+        What resume compares: the hash of each part that is not code. It includes the ignored variables, because a
+        later run may ignore other names.
     parts, digest
-        All that the cache compares, and its hash.
+        What the cache compares: the hash of each part, and the hash of all of them.
+    strings
+        The strings in the code and the variables that may be paths, or else the paths of `depends_on`.
+    identities
+        For the random identity of each class that is sent with its code, a substitute that survives a restart.
+    ignorable, cached_properties
+        The names that `ignore` accepts, and the names of the variables' cached properties.
     doubt
         The reason why the cache cannot be used, or "".
     ignored_generators

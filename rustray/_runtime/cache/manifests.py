@@ -1,4 +1,7 @@
-"""Stores the manifests of runs in the table of results, and checks saved values against the present files."""
+"""Stores the manifests of runs in the cache, and checks saved values against the present files.
+
+A *manifest* lists the files that count for all values of a run. Each value refers to it by a key.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,7 @@ class Manifests:
         self._stored.update(manifests)
 
     def continue_runs(self, continued: Mapping[bytes, Continued]) -> None:
-        """Take over what another object has judged."""
+        """In the owner, take over the manifests of the values that the driver has reused."""
         for key, (manifest, folders) in continued.items():
             self._stored.setdefault(key, manifest)
             self.continued[key] = Continued(manifest, folders.copy())
@@ -72,7 +75,11 @@ class Manifests:
         *,
         with_code: bool = False,
     ) -> list[Verdict]:
-        """Judge saved values with at most one call of `look`. The other arguments are described at `Judge`."""
+        """Return the freshness of each saved value, with at most one file scan (`look`).
+
+        `inputs` returns the paths in the new map's inputs. Each of these files counts only for its own element. With
+        `with_code`, the modules that workers have imported must be unchanged too.
+        """
         new = self._load({files.manifest for files in evidence} - self._judges.keys())
         entries = {entry for files in evidence for entry in files.stamps}
         entries.update(*(manifest.entries() for manifest in new.values()))
@@ -104,7 +111,11 @@ class Manifests:
         return {key: self._stored[key] for key in keys}
 
     def update(self, run: RunFiles) -> None:
-        """Take the manifest of this run. Its writes are not changes for the earlier values that it has used either."""
+        """Take the present manifest of this run.
+
+        Also record its writes in the manifests of the values that it has reused. Otherwise a later map would see these
+        writes as changes, and compute those values again.
+        """
         self._write(run.key, run.manifest)
         for key, (manifest, folders) in self.continued.items():
             self._write(key, run.carried_over(manifest, folders))

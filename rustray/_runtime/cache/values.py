@@ -5,7 +5,10 @@ identities of classes. So `ValueHasher` visits the parts itself, with the reduce
 exactly the state that a task receives. Subclasses decide what to do with code.
 
 Each object has its own hash, which is computed once. So the hash of a value does not depend on the values before it,
-and `ignore` can leave one of them out. Only `sharing` shows which values have the very same objects.
+and `ignore` can leave one of them out. Only `sharing` shows which values contain the very same objects.
+
+A value is visited in two passes, which give the two halves of its hash. The *outside* stops at libraries' objects,
+because these may change when they are only used. The second pass hashes their *inside*.
 """
 
 from __future__ import annotations
@@ -45,16 +48,18 @@ from rustray._runtime.client.session import Session, current_or_none
 _MARSHALLED = ATOMS - {range}  # marshal cannot write a range
 _MARSHAL = 2  # later formats depend on reference counts
 FEW_STRINGS = 20
+"""In a longer list, a string such as "." is taken for a token of a text, and not for a folder."""
 MAX_PATH = 4096
 _MAX_DEPTH = 30
 """A deeper object waits in a queue. So a long chain of linked objects does not overflow the stack."""
 MAX_MEMBERS = 500
+"""An object with more attributes or keys is one part. `ignore` cannot name them one by one."""
 _MEMBER_NAME = re.compile(r"[\w-]{1,80}")
 _RECORDS = frozenset(
     {"argparse.Namespace", "collections.OrderedDict", "collections.defaultdict", "types.SimpleNamespace"}
 )
 DATA_CLASSES = "numpy.", "pandas.", "polars.", "pyarrow.", "scipy.sparse.", "torch.Tensor", "xarray."
-"""The inside of these classes is the user's data. After a change in it, resume computes without asking."""
+"""These objects contain the user's data. So a difference inside one is a certain change, and no doubt for resume."""
 _WITHOUT_STATE = frozenset(
     {
         *("_abc._abc_data", "_thread._local", "_thread.lock", "_thread.RLock", "os._Environ"),
@@ -69,7 +74,10 @@ _sessions: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
 
 
 class _Link(NamedTuple):
-    """Stands for an object without its own hash, because it is in a cycle or very deep. The value `name` has it."""
+    """A reference to an object that has no hash of its own, because it is in a cycle or very deep.
+
+    `name` is the value whose hash covers the object.
+    """
 
     name: str
     number: int
@@ -80,15 +88,18 @@ _Hashed = tuple[bytes, Sequence[object]]
 
 
 class ValueHasher(ABC):
-    """Hashes values, and collects what they refer to. `streams` has the seed of each random generator, by its id.
+    """The base of the hashers for variables and inputs. It also collects the paths and classes that values refer to.
+
+    `streams` contains the seed of each random generator, by its id.
 
     Attributes
     ----------
     strings
         The strings in the values that may be paths.
     identities
-        Pickles contain a random identity for each marker and for each class that is sent with its code. This maps each
-        identity to a substitute that is the same in every process. It is replaced, and never changed.
+        Pickles contain a random identity for each marker, such as `object()`, and for each class that is sent with
+        its code. This maps each identity to a substitute that is the same in every process. A new identity replaces
+        the dict, because keys of earlier inputs still refer to the old one.
     doubts
         The reasons why the cache cannot rely on hashes, by the names of their values.
     sharing
@@ -120,7 +131,7 @@ class ValueHasher(ABC):
         return ", ".join(dict.fromkeys(self.doubts.values()))
 
     def digest(self, name: str, value: object) -> bytes:
-        """Return the hash of a value. If there is none, return random bytes, and add the reason to `doubts`."""
+        """Return both halves of a value's hash. If that fails, return a unique hash, and add the reason to `doubts`."""
         self._name = name
         self._count = 0
         self._links = 0
@@ -189,6 +200,7 @@ class ValueHasher(ABC):
                 self._add_once(value, kind)
 
     def _note_place(self, value: object) -> None:
+        """Record where an object appears. If it has appeared before, add both places to `sharing`."""
         self._count += 1
         place = value, self._name, self._count
         first = self._places.setdefault(id(value), place)
@@ -351,6 +363,7 @@ class ValueHasher(ABC):
             self._add_items("object", (*reduced[:3], *iterators, *reduced[5:]))
 
     def _substitute(self, identity: bytes) -> bytes:
+        """Return the stable substitute for the random identity of a class or marker."""
         if identity not in self.identities:
             # It depends on the name of the value, and not on other values. So it survives an edit of other code.
             substitute = os.fsencode(self._name)

@@ -8,8 +8,8 @@ the actor by its name. The actor never unpickles variables or results.
 - The results of a blocking run are dropped when its kernel has them. If no kernel takes them, they are also saved.
 - Background results stay for the next kernel, until a run of the same name replaces them. Beyond `HELD_BYTES`, they
   stay only on the disk.
-- The actor ends if no cell is running and no kernel has been connected for some time. A kernel that is disconnected is
-  still connected. Before its end, the actor saves the remaining results. If that fails, it does not end.
+- The actor ends if no cell is running and it has had no kernel for some time. A kernel whose gateway is only
+  disconnected still counts. Before its end, the actor saves the remaining results. If that fails, it does not end.
 """
 
 from __future__ import annotations
@@ -260,7 +260,7 @@ class CellServer:
         return report
 
     async def report_with_refs(self, cell: str, received: int, timeout: float, received_bytes: int) -> Report:
-        """Like `report`, but large values stay here: see `server_values`."""
+        """Like `report`, but large values stay here until the kernel reads them, because its link may be slow."""
         report = await self.report(cell, received, timeout)
         return await self._loop.run_in_executor(
             self._threads, without_large_values, self._session, report, received_bytes
@@ -344,7 +344,7 @@ class CellServer:
         self._cells[stored.run.id] = RestoredRecord(self._session, stored, loaded, self._loop)
 
     async def settle(self, cell: str, is_success: bool) -> Saved:
-        """A kernel has received the end of a cell. Complete its saved run."""
+        """Complete the saved run of a cell, now that a kernel has received its end."""
         record = self._cells.get(cell)
         saved = Saved()
         if record is None:
@@ -420,7 +420,7 @@ class CellServer:
             self._loop.run_in_executor(self._threads, record.keep_on_disk)
 
     def _replace(self, name: str) -> None:
-        """A new run begins. Drop the received results of its name, and the oldest cells."""
+        """Make room for a new run: drop the received results with its name, and the oldest cells without results."""
         ended = [cell for cell in self._cells.values() if cell.ended.is_set()]
         for cell in ended:
             if cell.delivery in (*_TRIMMED, Delivery.ON_DISK) and cell.job.layout.name == name:

@@ -18,7 +18,10 @@ from rustray._runtime.maps.records import Outcome, Piece, Report, StoredValue, d
 
 
 def without_large_values(session: Session, report: Report, received_bytes: int) -> Report:
-    """`received_bytes` is the size of the results in earlier reports. This may wait for the disk."""
+    """Return the report with a `StoredValue` in place of each large value. This may wait for the disk.
+
+    `received_bytes` is the size of the results in earlier reports.
+    """
     pieces = []
     for piece in report.pieces:
         outcome = decode(piece.outcome)

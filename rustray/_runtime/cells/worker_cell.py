@@ -51,20 +51,22 @@ CARRIED = (
 
 
 class ReturningCell:
-    """The `maps.worker.shared.Build` of a cell without `--map` and `-w`. It returns its variables, however it ends.
+    """A cell without `--map` and `-w`, as the worker runs it. It returns its variables also after an error or a stop.
+
+    The worker creates it from the variables of the snapshot, and calls it like the function of a map with one element.
 
     Parameters
     ----------
     wanted
         The names of the option `-o`.
     waited_for
-        Whether the notebook waits for the cell. Then the cell continues the notebook's random numbers and settings,
-        and its value does not contain parts of figures: see `show_figures`.
+        Whether the notebook waits for the cell. Then the cell continues the notebook's random numbers and settings.
+        A value that contains only parts of figures becomes None, because the worker has shown these figures.
 
     Attributes
     ----------
     results
-        The value, and then the results of `records.result_names`, by their positions among the results of the task.
+        The results of the task, by their positions: the value, the `Returned`, the stored bundles, the large buffers.
     cache_report
         None, unless the cell has `--cache` and has succeeded.
     """
@@ -210,7 +212,7 @@ def _report_end(task: Running, traceback_text: str) -> None:
 
 
 def _refusal_after_stop() -> str:
-    """A training loop may catch the interrupt, and end early. That is a success, but not the result of the code."""
+    """Return why a stopped cell is not cached, or "". A training loop may catch the interrupt, and end early."""
     task = running.get()
     if task is not None and task.is_cancelled:
         return "the cell was stopped"
@@ -222,9 +224,9 @@ def _is_data(name: str, value: object) -> bool:
 
 
 class MappedCell:
-    """The `maps.worker.shared.Build` of a cell with `--map`. The elements of a worker share the notebook's variables.
+    """A cell with `--map`, as the worker runs it: one call for each element. These share the notebook's variables.
 
-    Each element begins without the variables in `own`, so none can read the value of another (`carried_variables`).
+    `own` names the cell's own variables. Each element begins without them, so none can read the value of another.
     """
 
     def __init__(

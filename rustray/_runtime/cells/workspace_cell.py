@@ -31,7 +31,9 @@ CHANGED = (
 
 
 class WorkspaceCell:
-    """The `maps.worker.shared.Build` of a cell with `-w`. The parameters are those of `worker_cell.ReturningCell`.
+    """A cell with `-w`, as one rank runs it. The variables that it assigns stay in the workspace.
+
+    `wanted` are the names of the option `-o`, and `waited_for` is whether the notebook waits for the cell.
 
     Attributes
     ----------

@@ -17,7 +17,11 @@ _LIVE = re.compile("|".join(map(re.escape, LIVE_VALUES)).encode())
 
 
 class Finished(NamedTuple):
-    """Elements that have ended. `report` is None after a crash. `keys` may be empty if the inputs are numbers."""
+    """Ended elements before they are stamped.
+
+    `report` lists the files that they have used, and is None after a crash. `keys` describe their inputs, and may be
+    empty if these are numbers.
+    """
 
     piece: Piece
     report: FileReport | None
@@ -43,12 +47,17 @@ class Finished(NamedTuple):
 
 
 class Stamped(NamedTuple):
+    """Ended elements, each with the recorded files that a later map compares before it reuses the value."""
+
     finished: Finished
     evidence: list[Evidence]
 
 
 def live_part(item: Item) -> str:
-    """Return one of `LIVE_VALUES` that a value contains, or "". The owner of a large result does not know its refs."""
+    """Return a text such as "an ObjectRef" if a value contains something whose state is not in its pickle, or "".
+
+    This searches the bytes of the pickle, because the owner of a large result does not know its refs.
+    """
     if live := _LIVE.search(item.pickle):
         return LIVE_VALUES[live[0].decode()]
     return ""
@@ -60,7 +69,11 @@ def needs_cluster(item: Item) -> bool:
 
 
 def with_identities(value: object, identities: Mapping[bytes, bytes], is_saved: bool) -> object:
-    """Return a value as it is saved, or a saved value with the driver's present classes. See `ValueHasher`."""
+    """Return an encoded value with other identities of classes, so that it can be loaded after a restart.
+
+    The pickle of a class from the notebook contains a random identity, which differs in each process. `identities` maps
+    each one to a stable substitute. With `is_saved`, the result contains the substitutes, and otherwise the identities.
+    """
     if type(value) is not Item:
         return value
     data = bytes(value.pickle)

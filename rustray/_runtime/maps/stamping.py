@@ -1,4 +1,8 @@
-"""Completes the evidence of finished elements. It does the I/O for `RunFiles`, and a running map never waits for it."""
+"""Records the files on which finished elements depend, so that a later map notices a changed file.
+
+`RunFiles` decides which files count. It does no I/O itself, but yields each file scan that it needs (a `Look`). This
+module runs these scans. If workers see other files, a scan is a task, and the running map does not wait for it.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +18,18 @@ from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.saved import Finished, Stamped
 
 LAST_LOOK_S = 60.0
-"""At its end, a map waits this long for a task that looks at files. Then it saves the remaining values as doubtful."""
+"""At its end, a map waits this long for a task that scans files. Then it saves the remaining values as doubtful."""
 MAX_PAUSE_S = 5.0
-"""Updating the manifest takes one part in `SLOW_SHARE` of the time, unless values would wait longer than this."""
+"""Pauses keep the updates of the manifest to 5 % of the time. But no pause is longer, because values wait for it."""
 
 
 class Stamper:
-    """Turns `Finished` into `Stamped`. Each map has one, in the owner of its tasks.
+    """The queue that turns `Finished` elements into `Stamped` ones. Each map has one, in the owner of its tasks.
 
     Attributes
     ----------
     ready
-        The results. The caller saves the `manifests` before them, and removes them.
+        The stamped elements, until the caller removes them. They depend on the `manifests`, so save these first.
     """
 
     def __init__(self, files: RunFiles, access: FileAccess, *, may_pause: bool = True) -> None:
@@ -36,7 +40,7 @@ class Stamper:
         self._access = access
         self._waiting: list[Finished] = []
         self._needs_last_look = False
-        # The steps that wait for a look, and this look.
+        # The generator that waits for a file scan, and that scan.
         self._paused: tuple[Steps[None], Any] | None = None
         self._due = 0.0
 
@@ -57,7 +61,7 @@ class Stamper:
             # New steps repeat the work of the paused ones, and need fewer round trips than both.
             self._paused = self._steps(is_last), None
             self._continue(waits=True)
-        if is_last:  # a later look would take the user's next changes for writes of the run
+        if is_last:  # a later scan would mistake the user's next changes for writes of the run
             self._needs_last_look = False
 
     def _continue(self, waits: bool) -> None:
@@ -104,7 +108,7 @@ class Stamper:
         del self._waiting[: len(waiting)]
 
     def _release_in_doubt(self) -> None:
-        """The cluster cannot look at files. These values get a manifest that is always missing."""
+        """Release the waiting elements after a failed file scan. Their manifest is missing, so they stay in doubt."""
         for finished in self._waiting:
             evidence = [Evidence({}, version=1)] * len(finished.piece.indices)
             for at, element in finished.elements().items():

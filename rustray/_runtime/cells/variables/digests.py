@@ -18,10 +18,12 @@ from rustray._pickling.serialization.pickler import DigestPickler
 from rustray._storage.store.copy_on_write import origin_of
 
 MAX_BUILTIN_BYTES = 64 << 20
-"""Without a memo, a shared part is hashed again for each use. So that way ends after this many bytes."""
+"""The limit of `_BuiltinDigest`. It works without pickle's memo, so it hashes a shared part again for each use."""
 
 
 class _Hasher(DigestPickler):
+    """A pickler that hashes a variable. It leaves out what changes by mere use, such as the caches of a library."""
+
     ignores_generators = True
 
     def reducer_override(self, value: Any) -> object:
@@ -98,9 +100,9 @@ class _OriginHash:
 
 
 def digest(value: object, *, with_generators: bool = False) -> object | None:
-    """Return what stays equal until this object changes, or None if it cannot be pickled.
+    """Return a value that compares equal until this object changes, or None if the object cannot be pickled.
 
-    The states of random generators count only `with_generators`.
+    The states of random generators count only if `with_generators` is True.
     """
     if is_large_container(value):
         with contextlib.suppress(ValueError, RuntimeError):  # RuntimeError: too deep, or a thread changes it

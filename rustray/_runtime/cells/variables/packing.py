@@ -36,7 +36,10 @@ _MISSING = object()
 
 
 class Packer:
-    """Records the variables before a cell runs, and packs what has changed afterwards.
+    """The collector of a cell's variables. Create it before the cell runs, and call `pack` afterwards.
+
+    A variable returns if it has another object, if the cell's syntax assigns a part of it (`df["b"] = 1`), or if its
+    hash has changed (`model.fit(X)`). With `-o`, exactly the named variables return, so nothing is hashed.
 
     Parameters
     ----------
@@ -86,7 +89,10 @@ class Packer:
         return digest(self._before[name], with_generators=name in self._forwarded)
 
     def pack(self, value: object) -> tuple[Returned, list[object]]:
-        """Call this once, after the cell has ended with this value. Return the results of `records.result_names`."""
+        """Pack the variables, once the cell has ended with this value.
+
+        Return the `Returned`, and the task's further results: the stored bundles, and the sources of large buffers.
+        """
         returned = self._returned
         after = _variables(self._space)
         chosen = after.keys() | self._before.keys()
@@ -101,6 +107,7 @@ class Packer:
         returned.in_place = returned.changed - rebound - returned.deleted
         imports = self._pack_imports(after)
 
+        # The notebook's modules, classes and imported objects are never replaced by copies. A note names their changes.
         fixed = {name for name in returned.in_place if issubclass(type(after[name]), type | ModuleType)}
         fixed |= imports & self._targets.edited
         if lost := (fixed - self._used_for_settings(fixed)) | self._process.changes():
@@ -128,6 +135,7 @@ class Packer:
         return [stored, *sources]
 
     def _changed(self) -> set[str]:
+        """Return the received variables whose objects have changed, or cannot be compared."""
         edited = {id(self._space[name]) for name in self._targets.edited if name in self._space}
         changed = set()
         for name, old in self._before.items():
@@ -169,7 +177,11 @@ class Packer:
         return imports
 
     def _pack_values(self, assigned: set[str], forwarded: set[str]) -> None:
-        """An unchanged variable of `forwarded` is packed again if it shares an object with an assigned one."""
+        """Pickle the `assigned` variables: for the notebook if they fit, or else to wait on the cluster.
+
+        An unchanged variable of `forwarded` is packed again if it shares an object with an assigned one, so that the
+        two stay connected.
+        """
         if not assigned:
             return
         parts = {name: parts_of({name: self._space[name]}) for name in sorted(assigned | forwarded)}
@@ -183,7 +195,7 @@ class Packer:
         wanted = [group for group in groups if not assigned.isdisjoint(group)]
 
         def bundles_of(names: list[str]) -> list[Bundle]:
-            # Numbers and strings are apart, so that they arrive even if the kernel cannot load the other values.
+            # Numbers and strings get their own bundle, so they arrive even if the kernel cannot load the other values.
             simple = [name for name in names if type(self._space[name]) in ATOMS]
             others = [name for name in names if name not in simple]
             return [self._bundle(some, allows_gpu=False) for some in (simple, others) if some]
@@ -259,7 +271,10 @@ class Packer:
 
 
 def _content_hash(bundle: Bundle) -> bytes:
-    """Return `Stayed.content`. Equal values may have different pickles, but then a map only computes again."""
+    """Return the hash by which the cache and resume compare a waiting value, or b"" if there is none.
+
+    Equal values may have different pickles, but then a map only computes again.
+    """
     content = fast_hash()
     for item in filter(None, (bundle.item, bundle.copies)):
         # The pickle of a ref or of a writable memory map does not show its state.

@@ -29,22 +29,26 @@ Path = tuple[Any, ...]
 
 
 class Part(NamedTuple):
+    """A mutable object in a variable, and the way to it."""
+
     value: object
     path: Path
 
 
 @stable_name("Place")
 class Place(NamedTuple):
-    """Where another process finds a part, and the name of the part's class."""
+    """A `Part` without its object, for another process: its path, and the name of its class."""
 
     path: Path
     kind: str
 
 
 class _Role(Enum):
+    """How the search treats the instances of a class."""
+
     IGNORED = auto()
     CLOSED = auto()  # a part that is not entered
-    OPEN = auto()
+    OPEN = auto()  # a part that is entered
     TRANSPARENT = auto()  # it is immutable, but may contain parts
     VALUE = auto()  # it is probably immutable, and is entered only if it is known to have changed
 

@@ -82,7 +82,7 @@ class _Pickler(ByValuePickler):
 
 
 class _ReferringPickler(_Pickler):
-    """Writes a number in place of some objects. It is slower, because it looks at each object."""
+    """Writes a number in place of each object that the notebook already has. It is slower, as it checks each object."""
 
     candidates: Collection[int]
     numbers: dict[int, int]
@@ -102,7 +102,11 @@ class Writer:
         self.classes: set[type] = set()
 
     def bundle(self, names: Sequence[str], originals: Sequence[Part] = (), *, allows_gpu: bool) -> Bundle:
-        """Pickle variables together. The notebook has the `originals`. Raises OnGpu, or any error of pickle."""
+        """Pickle variables together, so that they keep their shared objects. Raises OnGpu, or any error of pickle.
+
+        `originals` are the objects in them that the notebook already has, such as the weights of an unchanged model in
+        a new optimizer. The pickle only refers to these, so that the notebook's variables stay connected.
+        """
         by_id = {id(part.value): part for part in originals if place_of(part)}
         item, pickler = self._dump({name: self._space[name] for name in names}, by_id, allows_gpu)
         bundle = Bundle(
@@ -148,7 +152,7 @@ def load(
 ) -> dict[str, object]:
     """Return the variables of a bundle. Their functions use the global variables `space`, which do not change.
 
-    `originals` is the result of `find_originals`.
+    `originals` are the receiver's objects at `bundle.places`. If it lacks them (None), the bundle's copies are used.
     """
     builtins = space.get("__builtins__")
     token = _receiver.set(space)

@@ -1,4 +1,7 @@
-"""Notices what a cell has changed outside its variables, as `config.load()` or `os.chdir` do. It is for a message."""
+"""Notices what a cell has changed outside its variables, as `config.load()` or `os.chdir` do.
+
+Such changes do not reach the notebook, so a message names them.
+"""
 
 from __future__ import annotations
 

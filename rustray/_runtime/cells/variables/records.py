@@ -44,7 +44,7 @@ class Import(NamedTuple):
 
 
 class Targets(NamedTuple):
-    """What the syntax of a cell says about its variables.
+    """The variables that a cell may assign, according to its syntax.
 
     Attributes
     ----------
@@ -70,7 +70,7 @@ class CacheRules(NamedTuple):
 
 
 class ReturnRules(NamedTuple):
-    """What the kernel tells the worker of a cell about the return of its variables.
+    """The kernel's instructions to the worker of a cell: which variables return, and how many bytes of them.
 
     Attributes
     ----------
@@ -83,7 +83,7 @@ class ReturnRules(NamedTuple):
     remote_bytes
         The same limit for workers on other nodes.
     new_sources
-        See `buffers.NEW_SOURCES`.
+        The number of the task's results that are reserved for new large buffers.
     cache
         None without the option `--cache`.
     """
@@ -99,7 +99,10 @@ class ReturnRules(NamedTuple):
 
 @stable_name("Extent")
 class Extent(NamedTuple):
-    """Where a large part of an `Item` is stored: see `buffers`. Part 0 is the pickle, and the buffers follow."""
+    """Where a large part of an `Item` is stored: at `position` in the result of the task with the number `source`.
+
+    `part` 0 is the pickle of the item, and its buffers follow.
+    """
 
     part: int
     source: int
@@ -163,14 +166,14 @@ class Reason(Enum):
 
 @stable_name("Stayed")
 class Stayed(NamedTuple):
-    """Variables that have stayed on the cluster together. It has all that the kernel must know without their bundle.
+    """Variables that have stayed on the cluster together, with all that the kernel must know without their bundle.
 
     Attributes
     ----------
     position
         The index of their bundle among the stored ones, or None if they have none.
     reads, size, places, has_generators
-        As in their `Bundle`.
+        Copied from their `Bundle`, so that the kernel need not download it.
     sources
         The numbers of the sources that have its large buffers.
     content
@@ -215,7 +218,7 @@ class Returned:
     value_name
         A variable that has the same object as the value of the cell, or "".
     settings
-        The result of `cell_settings.recording_changes`.
+        The settings of libraries that the cell has changed, as pickles.
     """
 
     bundles: list[Bundle] = field(default_factory=list)
@@ -243,13 +246,13 @@ class Forwarded(NamedTuple):
     bundles, position
         An encoded list of bundles or its ref, and the index in this list.
     sources
-        See `buffers`.
+        The results of the earlier cell that contain the large buffers of the bundle, by their numbers.
     originals
         The notebook's objects at the `Bundle.places`, or None if the notebook does not have them.
     lost_text
         The message of the error if the value is lost.
     content
-        The hash of the bundle, as in `Stayed`.
+        The hash of the bundle for the cache and for resume, or b"" if it has none.
     """
 
     names: tuple[str, ...]

@@ -92,9 +92,8 @@ def report_separation(shared: Iterable[SharedPart], variables: Mapping[str, obje
         try:
             if find(first, variables) is not find(second, variables):
                 names |= {first.path[0], second.path[0]}
-        except (
-            LookupError
-        ):  # the variable has not arrived, or its pickle leaves this part out, such as a cache
+        except LookupError:
+            # The variable has not arrived, or its pickle leaves this part out, such as a cache.
             continue
     if not names:
         return

@@ -46,7 +46,7 @@ class CachedCell(NamedTuple):
 
 
 class CellReuse(Reuse):
-    """The `Reuse` of a `CachedCell`. The other arguments are those of `Reuse`."""
+    """The look-up of one cell in the cache. The arguments after `cell` are passed to `Reuse`."""
 
     def __init__(self, cell: CachedCell, *args: Any, **kwargs: Any) -> None:
         self._cell = cell

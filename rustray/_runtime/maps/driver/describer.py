@@ -1,7 +1,7 @@
 """Gives the owner of a map the hashes that resume will compare. Only the driver has the variables and the inputs.
 
-A quick map must not pay for this. So while the driver waits, and cannot change them, nothing is hashed before it is
-needed.
+A quick map must not pay for hashing. While the driver waits for the map, the user cannot change the variables or the
+inputs. So they are hashed only when a save needs them.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from rustray._runtime.maps.history.messages import Description, InputKeys
 HASHING_S = 0.05
 """The CPU time for hashing inputs between two saves."""
 Send = Callable[[Description], bool]
-"""See `RunSaver.describe`."""
+"""Sends hashes to the owner. Returns whether the run may replace an older attempt, for which it needs all hashes."""
 
 
 @dataclass

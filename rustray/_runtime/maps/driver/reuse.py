@@ -1,8 +1,12 @@
 """Finds the values that a map need not compute. The package `history` saves the values that it computes.
 
-The cache is a look-up by all parts of the fingerprint, the input and its random stream. `resume` is the same look-up
-without the code, in the unfinished runs of the function or cell. Both use the same records and the same verdicts. They
-differ in a case of doubt: the cache computes the value again, and resume stops.
+Both sources, the cache and the earlier runs, store the same records, and check their files in the same way.
+
+- The cache needs the same code, variables, input and random stream. In a case of doubt, it computes the value again.
+- `resume` does not compare the code, because the user has usually just fixed it. It searches the unfinished runs of
+  the function or cell. In a case of doubt, it raises ResumeError, so that the user decides and no value is lost.
+- `resume=results` matches the given results by their inputs, and checks nothing else. It is for a fix that changes a
+  variable, such as a higher limit of iterations.
 """
 
 from __future__ import annotations
@@ -79,15 +83,19 @@ class Reuse:
 
     Parameters
     ----------
-    store, series
-        Reaches the machine that has the runs and the cache. The series of the map's attempts there.
+    store
+        Calls a function on the machine that stores the runs and the cache.
+    series
+        The name under which all attempts of this function or cell are stored there.
     can_defer_hashing
-        Whether the variables and the inputs stay as they are until the map's end.
+        Whether the variables and the inputs stay as they are until the map's end. Then a quick map is never hashed.
+    calls_service
+        Whether a repeated call may cost money, as in an async map or with a rate limit.
 
     Attributes
     ----------
     describe
-        Gives the key of an input that must be described as soon as it is read. None if that can wait.
+        The function that hashes an input as soon as it is read. None if hashing can wait.
     """
 
     def __init__(
@@ -190,9 +198,11 @@ class Reuse:
         return False
 
     def _continue_generators(self) -> Verdict:
-        """Use the streams of an unfinished run if only that run has moved the generators on. Return why not, or `SAME`.
+        """Repeat the random streams of an unfinished run, if the generators are exactly as that run has left them.
 
-        This needs an edit of the code. Otherwise the map may be the next replicate in a loop, which needs new numbers.
+        A map draws its seeds from the user's generators. So a second attempt would get other seeds, and could keep no
+        value. The streams are repeated only after an edit of the code. Otherwise the map may be the next replicate in a
+        loop, which needs new numbers. Return the refusal in that case, and otherwise `SAME`.
         """
         if not self._splitter.seeds:
             return SAME
@@ -223,7 +233,7 @@ class Reuse:
         return SAME
 
     def note_success(self) -> None:
-        """The map has succeeded. The next one may be another replicate, which must not get the same values."""
+        """Mark the resumed values and streams as used. The next map may be a replicate, which needs its own."""
         this_script.used_runs |= self._continued_runs
         if self._cache is None:  # with the cache, the user expects the same values
             self._runs.note_success()
@@ -242,9 +252,8 @@ class Reuse:
         if before and before != fingerprint.parts:
             self._state.notes[f"Not from the cache: {self._reason_for_miss(before)}"] = None
         self._cache = cache
-        store = (
-            self._store
-        )  # a reference to this object would keep the variables until the next garbage collection
+        # The lambda must not refer to `self`. That cycle would keep the variables until the next garbage collection.
+        store = self._store
         self._cache_manifests = Manifests(lambda keys: in_store(store, cache.load_manifests, keys))
         self.chunk_size = CACHED_CHUNK
 
@@ -263,7 +272,10 @@ class Reuse:
         return f" {condition}, use {option}."
 
     def _open_runs(self, of_generators: Verdict) -> Verdict:
-        """Return why no saved run can be used, or `SAME`. The result of `_continue_generators` is more helpful."""
+        """Read the earlier runs. Return why none can be used, or `SAME`.
+
+        `of_generators` is the result of `_continue_generators`. It is preferred, because its advice is more specific.
+        """
         refusal = self._runs.open(self._signature(), self._fingerprint().compare, is_forced=self._is_forced)
         if self._runs.has_earlier:
             return SAME
@@ -277,6 +289,7 @@ class Reuse:
         return refusal
 
     def _refuse_run(self, refusal: Verdict) -> None:
+        """Report that the saved run is not used. An interactive cell stops, so that the user can add `--ignore`."""
         reason = (
             f"{refusal.cause}.{self._ignore_advice('If the values do not depend on this', refusal.names)}"
         )
@@ -315,6 +328,7 @@ class Reuse:
         return chunk
 
     def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
+        """Return the chunk without the inputs that have a value: from the cache, or else from an earlier run."""
         indices = inputs.indices
         keys = inputs.keys_of(indices)
         if not inputs.is_numeric:
@@ -379,6 +393,7 @@ class Reuse:
         return dict(zip(inputs.indices, addresses_of(streams, inputs.indices, names), strict=True))
 
     def _from_cache(self, cache: MapCache, addresses: dict[int, bytes], keys: list[Key]) -> dict[int, Record]:
+        """Return the valid cached records by index. Keep the keys of the misses, for the owner to save them."""
         wanted = {}
         for (index, address), key in zip(addresses.items(), keys, strict=True):
             if key.doubt:
@@ -404,6 +419,7 @@ class Reuse:
     def _from_runs(
         self, addresses: dict[int, bytes], keys: dict[int, Key]
     ) -> dict[Origin, dict[int, Record]]:
+        """Return the records that resume keeps. Raises ResumeError if a value of an unfinished run is in doubt."""
         records: dict[Origin, dict[int, Record]] = defaultdict(dict)
         judge = functools.partial(self._verdicts, self._runs.manifests, list(keys.values()))
         for index, candidate in self._runs.take(addresses, keys, judge).items():
@@ -423,7 +439,7 @@ class Reuse:
 
     def _from_given(self, indices: range, shown: Sequence[object], skipped: set[int]) -> dict[int, Record]:
         records = {}
-        # Nobody knows whether these elements have drawn, so all generators move on.
+        # The results do not record which generators an element has drawn from, so all generators move on.
         drawn = range(len(self._splitter.seeds))
         for index, given in zip(indices, shown, strict=True):
             if index not in skipped and (rows := self._given.get(self._given_name(given))):
@@ -435,6 +451,8 @@ class Reuse:
     def _verdicts(
         self, manifests: Manifests, keys: list[Key], evidence: list[Evidence], *, with_code: bool = False
     ) -> list[Verdict]:
+        """Compare the recorded files of saved values with the present files, as the tasks would see them."""
+
         def look(function: Look) -> Any:
             started: Any = self._access.start(function)
             # A cluster may have no worker yet. The elements would wait as long.
@@ -447,7 +465,7 @@ class Reuse:
         return {short(string) for key in keys for string in key.strings}
 
     def _note(self, source: str, verdict: Verdict) -> None:
-        """Name the first file because of which a value does not come from this source."""
+        """Tell the user why a value does not come from this source. Only the first reason is shown."""
         notes = self._state.notes
         if source not in self._explained:
             self._explained.add(source)
@@ -526,11 +544,11 @@ class Reuse:
                     self._describer.send(send, count=self._ended_count())
 
     def _ended_count(self) -> int:
-        """Return how many of the first inputs include all ended elements."""
+        """Return the index after the last ended element. Later inputs need no hashes yet."""
         return max((indices[-1] + 1 for indices in self._state.order if indices), default=0)
 
     def _completing(self, send: Send) -> Send:
-        """Return a function that adds what the inputs of a description have in common, and sends it."""
+        """Wrap `send`, so that each description also carries the map's identity, cache keys and manifests."""
 
         def complete(description: Description) -> bool:
             if not self._is_identified:

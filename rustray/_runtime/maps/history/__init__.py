@@ -1,6 +1,7 @@
 """Saves finished values in their run and in the cache, and reads them again.
 
-`_storage/durable/runs.py` describes the folder of a run. `driver/` and `job/` import this package, never the reverse.
+`_storage/durable/runs.py` describes the folder of a run. An *attempt* is one of the runs of the same function or cell.
+`driver/` and `job/` import this package, never the reverse.
 
 ```
  driver                       owner of the tasks                                          on disk
@@ -11,9 +12,11 @@
 
 1. Only the owner of the tasks writes values, so saving continues without a kernel. It unpickles nothing. It records the
    files of each element once, and passes the element to the cache and to the run.
-2. A quick, successful run writes nothing, unless it follows an unsuccessful attempt. Nothing is hashed for it.
+2. A quick, successful run writes nothing and hashes nothing, so that small maps stay fast. After an unsuccessful
+   attempt it does write, because otherwise the list of runs would still show the failure.
 3. A run also saves the values that it has reused. So it needs no other run, and no cache.
-4. An attempt replaces the values of an older one once it has values for all its saved inputs, with equal variables.
-5. A successful run keeps all values if it has `resume`, for `scripts`. Other runs keep some if they took long.
-6. A problem of the disk never fails a run. The run keeps what is saved, and reports the problem once.
+4. An attempt replaces an older one only if it has equal variables, and a value for each saved input of the older one.
+   So the user can try a fix on a few inputs without losing the other values.
+5. A successful run with `resume` keeps all values, because its script may still die (`scripts`). Other successful
+   runs keep some values if they took long, so that the user can look at them later.
 """

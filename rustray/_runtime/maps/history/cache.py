@@ -25,7 +25,7 @@ NOT_SAVED = "Not saved in the cache"
 
 @contextlib.contextmanager
 def noting(notes: dict[str, None], what: str) -> Iterator[None]:
-    """Turn an error of a store into a note that begins with `what`. The map itself can continue."""
+    """Add an error of a store to `notes`, after the words `what`. The map continues, and shows the note to the user."""
     try:
         yield
     except (RustRayError, OSError) as error:
@@ -35,8 +35,8 @@ def noting(notes: dict[str, None], what: str) -> Iterator[None]:
 class CacheSink:
     """Writes stamped elements to the cache. An error of the disk becomes one of the `notes` for the user.
 
-    `identities` has the substitutes for the random identities of the driver's classes: see `with_identities`.
-    A cell without `--map` has a `recorder`.
+    `identities` maps the random identity of each of the driver's classes to a substitute that survives a restart.
+    `recorder` is only for a cell without `--map`, whose variables and output are cached too.
 
     Attributes
     ----------

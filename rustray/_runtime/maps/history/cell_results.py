@@ -33,18 +33,21 @@ from rustray._storage.durable.results import CacheEntry, ResultTable
 
 
 class CellSummary(NamedTuple):
-    """What the driver needs of a cached cell.
+    """The small row of a cached cell, with which the driver decides about a hit.
 
     Attributes
     ----------
     value
         The encoded value of its element: the names of its variables.
     token
-        Random bytes that its `CellContent` also has. The table may lose the newest version of either row.
+        Random bytes that its `CellContent` also contains. The table may lose the newest version of either row, so
+        the token shows whether the two rows come from the same run.
     ended
         When it was computed, in seconds since the epoch.
-    global_generators, generator_states
-        As in `CellReport` and `Outcome`.
+    global_generators
+        The hash of each global random generator that the cell has used, as it was before the cell.
+    generator_states
+        The states in which the cell has left the generators in its variables. A hit sets them again.
     """
 
     value: object
@@ -57,8 +60,8 @@ class CellSummary(NamedTuple):
 class CellContent(NamedTuple):
     """The results and the output of a cached cell.
 
-    `identities` has the substitutes for the identities of the notebook's classes: see `ValueHasher`. `own_classes` has
-    the identities of the classes that the cell has defined.
+    `identities` maps the random identity of each of the notebook's classes to a substitute that survives a restart.
+    `own_classes` contains the identities of the classes that the cell has defined.
     """
 
     token: bytes
@@ -69,9 +72,10 @@ class CellContent(NamedTuple):
 
 
 class CellHit(NamedTuple):
-    """The driver has found a valid `CellSummary` under `key`. `piece` is the cell's element, if its content exists too.
+    """A valid `CellSummary` that the driver has found under `key`, and sends to the cell server.
 
-    `identities` has the substitutes for the identities of the driver's present classes.
+    `piece` is the cell's finished element. It is used only if `load` finds the content too. `identities` maps the
+    identities of the driver's present classes to their substitutes.
     """
 
     cache: MapCache

@@ -36,7 +36,11 @@ SEGMENT_ELEMENTS = 10_000
 
 @dataclass
 class _Inputs:
-    """The inputs of a chunk. `names` has the first of them, as far as the driver has sent their hashes."""
+    """What the owner knows about the inputs of one chunk, which begins at the index `first`.
+
+    `labels` arrive with the chunk. `names` (each a `Key.name`) arrive when the driver has hashed the inputs, so this
+    list may be shorter. `evidence` contains the recorded files of the reused values, by index.
+    """
 
     first: int
     labels: Sequence[object] | Rows
@@ -58,10 +62,10 @@ def _pick(column: Sequence[Any], first: int, indices: Sequence[int]) -> Sequence
 
 
 class ElementSaver:
-    """Takes each ended element through two steps. The methods raise OSError and RustRayError.
+    """The writer of one job's ended elements, to the cache and to the run. The methods raise OSError and RustRayError.
 
-    First, the element is *stamped*: it gets the evidence of its files. The cache gets it at once. Later, it is written
-    to the run. This step may wait, because most runs succeed and then need none of their values.
+    Each element takes two steps. First, it is *stamped*: the signatures of its files are recorded, and the cache gets
+    it at once. Later, it is written to the run. This step may wait, because most runs succeed and then need no values.
 
     Attributes
     ----------
@@ -72,7 +76,9 @@ class ElementSaver:
     most_bytes
         No further segment is written once the values have this size.
     can_resume
-        Whether a value is saved with its hashes. has_omitted: whether a value is left out because it has refs.
+        Whether at least one value is saved with its hashes.
+    has_omitted
+        Whether a value is left out because it contains refs or actor handles, which work only in their cluster.
     reasons
         Why some values cannot be resumed.
     """
@@ -176,7 +182,7 @@ class ElementSaver:
             self.cache.flush()
 
     def save_some(self, most: int) -> int:
-        """Bring about this many of the oldest elements towards the run, without waiting. Return their number."""
+        """Stamp and write about `most` of the oldest elements, without waiting. Return their number."""
         written = self._write_stamped(most)
         begun = self.stamp_some(max(0, most - written))
         return written + max(begun, self._write_stamped(most - written))
@@ -185,7 +191,7 @@ class ElementSaver:
         """Do `stamp_all`, and write these elements to the run."""
         self.stamp_all(is_last=is_last)
         if self.stamper is not None and self._writer.exists:
-            self._write_manifests(self.stamper)  # the last look changes them, also without new elements
+            self._write_manifests(self.stamper)  # the last file scan changes them, also without new elements
         self._write_stamped(self._count)
 
     def _described(self, piece: Piece) -> int:
@@ -194,6 +200,7 @@ class ElementSaver:
         return bisect_left(piece.indices, inputs.first + len(inputs.names))
 
     def _begin(self, stamper: Stamper, most: int) -> int:
+        """Give up to `most` waiting elements to the stamper, until one lacks its hash. Return their number."""
         begun = 0
         while self.waiting:
             piece, report = self.waiting[0]
@@ -333,7 +340,7 @@ class ElementSaver:
                     self.reasons[reason] = None
 
     def _labels(self, indices: Sequence[int]) -> Sequence[object]:
-        """Large inputs are left out. They have their position instead."""
+        """Return the inputs as they are saved. A large input is replaced by a text such as "element 7"."""
         inputs = self._inputs_of(indices[0])
         if isinstance(inputs.labels, Rows):
             self._save_rows(inputs, inputs.labels)

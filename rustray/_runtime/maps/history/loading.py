@@ -15,9 +15,10 @@ from rustray._storage.durable.runs import RELEASED, VALUES, RunStore, StoredRun
 
 
 class LoadedRun(NamedTuple):
-    """`labels` and `report` are as in a `MapJob`. An input without a saved element has the label None.
+    """A saved run in memory, in the form in which a `MapJob` reports a live one.
 
-    `results` is described at `segments.RESULTS`. `missing_note` is "" unless an ended run lacks some of its values.
+    `labels` are its inputs, with None for each input without a saved element. `results` contains the results of a cell
+    without `--map`, each an `Item` or a packed error. `missing_note` is "" unless an ended run lacks some values.
     """
 
     layout: Layout
@@ -45,7 +46,7 @@ def waiting_runs(notebook: str, store: RunStore) -> list[StoredRun]:
 
 
 def load_run(stored: StoredRun) -> LoadedRun:
-    """Raises OSError."""
+    """Read the values, inputs and output of a run from its folder. Raises OSError."""
     labels: dict[int, object] = {}
     pieces = []
     rows: dict[int, Rows] = {}

@@ -32,18 +32,23 @@ class Identity(NamedTuple):
         The cache that gets the values too, or None.
     folder
         The working directory of the driver.
-    strings, is_declared
-        The strings in the code and the variables, which may be paths. With `is_declared`, the paths of `depends_on`.
+    strings
+        The strings in the code and the variables, which may be paths of input files.
+    is_declared
+        Whether the user has given `depends_on`. Then `strings` are its paths.
     identities
-        The substitutes for the random identities of the driver's classes: see `with_identities`.
+        For the random identity of each of the driver's classes, a substitute that survives a restart.
     resumed
         The ids of the earlier attempts whose variables the driver has accepted.
     resumes
-        Whether the map has `resume=True`. is_script: whether its driver is a script.
+        Whether the map has `resume=True` or `resume="force"`.
+    is_script
+        Whether the driver is a script. Then it holds its successful maps with `resume` until it ends.
     is_requested
-        Whether saving the run may take any share of the time.
+        Whether saving may take more than 5 % of the time: with `resume`, or if a repeated call may cost money.
     is_urgent
-        Whether a value is saved before the user sees it.
+        Whether each value is saved before the user sees it: if calls may cost money, or if a map with `resume` does
+        not block, and so cannot save at SIGTERM.
     is_copy
         Whether the tasks may work in copies of the driver's folder.
     """
@@ -68,10 +73,10 @@ class Identity(NamedTuple):
 
 
 class InputKeys(NamedTuple):
-    """Consecutive inputs of one chunk, from the index `first`. Numbers have only `names`, and no `keys`.
+    """The hashes of consecutive inputs of one chunk, from the index `first`. Numbers have only `names`, and no `keys`.
 
-    `evidence` has the files of the chunk's reused values, by index. `streams` is the hash of the seeds of the map,
-    or b"" if it has none.
+    `evidence` contains the recorded files of the chunk's reused values, by index. `streams` is the hash of the random
+    seeds of the map, or b"" if it has none.
     """
 
     first: int
@@ -83,7 +88,7 @@ class InputKeys(NamedTuple):
 
 @dataclass
 class Description:
-    """The hashes that the owner does not have yet.
+    """A message from the driver with the hashes that the owner does not have yet. The first one has the `identity`.
 
     Attributes
     ----------
@@ -94,7 +99,7 @@ class Description:
     exhausted
         None, unless the map continues a script that has died. Then the ids of the runs whose values it has all taken.
     saves_now
-        Whether the driver is about to be killed.
+        Whether the driver has received SIGTERM, so that the owner must save all finished values at once.
     """
 
     identity: Identity | None = None
@@ -117,7 +122,10 @@ class WatchedFiles(NamedTuple):
 
 
 class Saved(NamedTuple):
-    """The answer to a driver that has received the end of a run. It has `files` if `Identity.watches_files`."""
+    """The owner's report on saving, for a driver that has received the end of a run.
+
+    `notes` explain why values are not saved. `files` is None unless the map uses `resume` or the cache.
+    """
 
     can_resume: bool = False
     notes: Sequence[str] = ()

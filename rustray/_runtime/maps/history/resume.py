@@ -1,4 +1,12 @@
-"""Finds the values of earlier attempts for `resume`."""
+"""Finds the values of earlier attempts for `resume`. `driver/reuse.py` decides which of them are kept.
+
+`EarlierRuns.open` selects whole attempts, by their variables. `EarlierRuns.take` then finds a value for each input by
+its *address* (`segments.addresses_of`), and checks the files of that value.
+
+The values of a failed or stopped attempt survive an edit of the code, because the user has probably fixed the fault.
+The values of a successful run need unchanged code. They count only if its script has died since (an *orphan*, see
+`scripts`), or if both maps use `cache` and `resume`.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +51,7 @@ def in_local_store(function: Callable[[RunStore], T], /) -> T:
 
 
 def has_same_code(before: Signature, now: Signature) -> bool:
+    """Return whether the functions, classes and other parts of code that both runs use are unchanged."""
     common = before.parts.keys() & now.parts.keys()
     variables = before.variables.keys() & now.variables.keys()
     code = common - variables - {IGNORE_PART, SHARING}
@@ -50,12 +59,16 @@ def has_same_code(before: Signature, now: Signature) -> bool:
 
 
 def is_same_program(before: Signature, now: Signature) -> bool:
-    """Notebooks without a known file share their series. Their working directories count as variables."""
+    """Return whether two runs of one series come from the same script or notebook.
+
+    All notebooks without a known file share their series. So their runs also need the same kernel, a name from the
+    user, or the same code. Their working directories are compared later, as variables.
+    """
     return before.kernel == now.kernel or (before.is_named and now.is_named) or has_same_code(before, now)
 
 
 class Candidate(NamedTuple):
-    """A saved value. `code` is the `Key.code` of its input.
+    """A saved value that resume may keep. `code` is the hash of the code in its input, such as the input's class.
 
     `succeeded` is the run of the value if that run has succeeded. Such a value also needs unchanged code.
     """
@@ -135,7 +148,11 @@ class EarlierRuns:
     def open(
         self, own: Signature, compare: Callable[[Mapping[str, bytes]], Verdict], *, is_forced: bool
     ) -> Verdict:
-        """Read the values of the earlier runs. Return why the newest unusable run was left out, or `SAME`."""
+        """Read the attempts whose variables have not changed. Return why the newest other one was left out, or `SAME`.
+
+        `own` describes the new map, and `compare` judges the variables of an attempt. An attempt in doubt is read too,
+        because the user may keep its values with `resume="force"` (`is_forced`).
+        """
         refusal = SAME
         usable = []
         for stored in reversed(self._attempts):
@@ -233,7 +250,7 @@ class EarlierRuns:
         return missing
 
     def exhausted(self) -> Collection[str] | None:
-        """Return `Description.exhausted`."""
+        """Return the ids of the runs whose values the map has all taken, or None if it has used no orphan."""
         if self.orphan_start is None:
             return None
         return [id for id, calls in self._calls.items() if calls <= self._taken]
@@ -244,7 +261,11 @@ class EarlierRuns:
         keys: Mapping[int, Key],
         judge: Callable[..., list[Verdict]],
     ) -> dict[int, Candidate]:
-        """Return the best record for each index that has one. Each record is used once. See `Manifests.verdicts`."""
+        """Return the saved value with the best verdict for each index that has one. The caller acts on the verdict.
+
+        `judge` compares the recorded files of values with the present files. Each value is given out once, so that
+        equal inputs, such as the replicates of a simulation, keep their different results.
+        """
         wanted = set(addresses.values())
         if self._orphans or this_script.taken:
             self._read_orphans(wanted)
@@ -299,7 +320,7 @@ class EarlierRuns:
                 group[:] = [candidate for candidate in group if candidate.record.seconds != record.seconds]
 
     def other_notebooks_hint(self, name: str) -> str:
-        """Return the `adoption_hint` for the runs of a function or cell."""
+        """Return a hint for the user if another notebook has an unfinished run of this name."""
 
         def has_run(notebook: str) -> bool:
             runs = self._access(partial(_attempts, series_of(notebook, name)))
@@ -309,7 +330,10 @@ class EarlierRuns:
 
 
 def _call_of(address: bytes, candidate: Candidate) -> Call:
-    """A copy has the run and the duration of its original. If two calls have the same, one merely runs again."""
+    """Identify the call that has computed a value. A resumed copy has the manifest and the duration of its original.
+
+    If two different calls agree in all three, one of them merely runs again.
+    """
     return address, candidate.record.files.manifest, candidate.record.seconds
 
 
@@ -334,7 +358,7 @@ def _segments(folder: RunFolder, _store: RunStore) -> list[Segment]:
 
 
 def _manifests(series: str, store: RunStore) -> dict[bytes, Manifest]:
-    """A later attempt has added its own writes to the manifests that it has used."""
+    """Return the newest version of each manifest. A later attempt adds its own writes to those that it has used."""
     manifests: dict[bytes, Manifest] = {}
     for folder in reversed(store.attempts(series)):
         for key, manifest in segments.read_manifests(folder).items():

@@ -1,4 +1,4 @@
-"""Decides when the owner of a job saves its run, and what remains of it. The package has the rules."""
+"""Decides when the owner of a job saves its run, and what remains of it. `__init__.py` lists the rules."""
 
 from __future__ import annotations
 
@@ -37,10 +37,11 @@ TURN_S = 0.05
 """The job's thread saves for about this long, and then starts batches again."""
 LONG_S = 60.0
 FINISHED_BYTES = 100_000_000
-"""A successful run without `resume` keeps this many bytes of values, if it took longer than `LONG_S`."""
+"""Without `resume`, a success that took over `LONG_S` keeps this many bytes of values, for `rustray.runs`."""
 MAX_COMPARED = 20
 """An attempt can replace this many earlier ones, besides those that it resumes. A loop may have left thousands."""
 MAX_ATTEMPTS = 100
+"""An attempt with this many newer ones is removed, unless its values took `CHEAP_S` or more."""
 CHEAP_S = 1.0
 """Less work than this is not worth keeping: neither after a success with `resume`, nor beyond `MAX_ATTEMPTS`."""
 
@@ -55,6 +56,8 @@ class Stage(Enum):
 
 
 class Step(Enum):
+    """An event that changes the `Stage` of a run."""
+
     RECEIVE = auto()
     SAVE_ALL = auto()
     LOSE_VALUES = auto()
@@ -77,7 +80,11 @@ class Copies(Enum):
 
 
 class RunSaver:
-    """Saves one cell or map, and fills its cache. Any thread may call the methods, and they may wait for the disk."""
+    """The timing of saves for one cell or map. Any thread may call the methods, and they may wait for the disk.
+
+    The job calls `add` and `tick` while it runs, and then `end`. After that, `settle` follows if a driver receives the
+    results, and `keep` if they must wait on the disk for a later kernel. An `ElementSaver` does the writing.
+    """
 
     def __init__(
         self, session: Session, request: MapRequest, tracker: RunTracker, recorder: CellRecorder | None = None
@@ -87,7 +94,7 @@ class RunSaver:
         self._tracker = tracker
         self._outputs = request.layout.outputs
         self._is_listed = bool(request.program)
-        # The request has the variables, so it must not stay.
+        # Keep no reference to the request, because it contains the pickled variables.
         self._access = functools.partial(
             file_access, session, request.options, request.environment, request.process_context
         )
@@ -101,7 +108,7 @@ class RunSaver:
         self._element_s = 0.002  # the cost of saving one element, until it is measured
         self._stage = Stage.OPEN
         self._copies = Copies.NONE
-        self._exhausted: Collection[str] | None = None  # see `Description`
+        self._exhausted: Collection[str] | None = None  # the runs whose values it has all taken over
         self._previous: StoredRun | None = None  # the attempt before this one, once the job has ended
 
     @property
@@ -216,7 +223,7 @@ class RunSaver:
         return self._is_listed and is_notable
 
     def _save_affordable(self) -> None:
-        """Unless the user has asked for it, saving takes one part in `SLOW_SHARE` of the elements' own time."""
+        """Save for one turn. Unless the user has asked for it, saving takes at most 5 % of the elements' own time."""
         identity = self._identity
         elements = self._elements
         if self.problem and not self._watches_files:
@@ -268,7 +275,10 @@ class RunSaver:
     # -- after its end ---------------------------------------------------------------------------------
 
     def settle(self, is_success: bool, refs: Sequence[ObjectRef]) -> Saved:
-        """A driver has received the end of the run. `refs` are the results of a cell without `--map`."""
+        """Save or remove the values, now that a driver has received the end of the run.
+
+        `refs` are the results of a cell without `--map`.
+        """
         writer = self._writer
         with self._lock:
             if self._is_received:
@@ -392,12 +402,12 @@ class RunSaver:
         return self._is_kept
 
     def withdraw_receipt(self) -> None:
-        """The kernel has ended, and has had only the refs of this cell. So its values must not be evicted."""
+        """Protect the values of a cell from eviction, because its kernel has ended with only their refs."""
         with contextlib.suppress(OSError):
             self._writer.folder.remove_file(RECEIVED)
 
     def release(self) -> None:
-        """No later kernel needs this run."""
+        """Record that `%rustray attach` need not bring this run to a later kernel."""
         self._writer.mark(RELEASED)
 
     # -- older attempts --------------------------------------------------------------------------------
@@ -428,14 +438,21 @@ class RunSaver:
                 yield older
 
     def _remove_oldest(self) -> None:
-        """An optimiser may run thousands of tiny maps with failures. Each attempt passes this place in the list."""
+        """Remove the cheap attempts just beyond `MAX_ATTEMPTS`. An optimiser may run thousands of tiny failing maps.
+
+        A few positions are enough, because each attempt passes them as newer ones arrive.
+        """
         for older in read_all(self._writer.older_attempts()[MAX_ATTEMPTS : MAX_ATTEMPTS + 5]):
             is_cheap = older.is_received and older.run.kind == "map" and older.state.work_s < CHEAP_S
             if (is_cheap or not older.size) and not older.run.is_active:
                 older.folder.remove()
 
     def _replace_older(self, is_success: bool) -> None:
-        """After a success, the driver has all values. So unfinished attempts go even if this run keeps nothing."""
+        """Remove the values of each older attempt whose inputs all have values in this run.
+
+        These values must be on the disk first. Only after a success is the driver's copy enough to replace an
+        unsuccessful attempt.
+        """
         writer = self._writer
         on_disk = functools.cache(lambda: segments.saved_addresses(writer.folder))
         in_driver = functools.cache(self._elements.all_addresses)

@@ -42,7 +42,7 @@ def is_script() -> bool:
 
 
 class ScriptHolds:
-    """The holds of this process. Any thread may call the methods.
+    """The holds of this process: marker files in the folders of its successful runs. Any thread may call the methods.
 
     Attributes
     ----------

@@ -18,7 +18,11 @@ from rustray._storage.durable.runs import MANIFESTS, VALUES, RunFolder
 
 
 def addresses_of(streams: bytes, indices: Iterable[int], names: Iterable[Any]) -> list[bytes]:
-    """Return what must be the same for each element. Its index counts only if it selects random `streams`."""
+    """Return the *address* of each input: the bytes by which its saved value is found. `names` are from `Key.name`.
+
+    The index is not a part of the address, so the user may add or reorder inputs. A map with random seeds (`streams`)
+    is the exception, because there the index selects the element's random numbers.
+    """
     # Later formats of `marshal` depend on reference counts.
     if not streams:
         return [marshal.dumps(name, 2) for name in names]
@@ -27,18 +31,25 @@ def addresses_of(streams: bytes, indices: Iterable[int], names: Iterable[Any]) -
 
 @dataclass
 class Segment:
-    """Ended elements, as columns. A run of tiny calls cannot afford an object for each element. Dicts are by index.
+    """One record in the file of a run's values. It stores ended elements as columns, and its dicts are by index.
+
+    A run of tiny calls cannot afford an object for each element.
 
     Attributes
     ----------
     labels, values
         The inputs as the results show them, and the values. Both are encoded.
     names, streams, files
-        What resume compares: see `Key.name` and `Evidence`. They are empty if the driver has not sent the hashes.
-    codes, identities
-        See `Key`.
+        What resume compares: the `Key.name` of each input, the hash of the map's random seeds, and the recorded files
+        of each element. They are empty if the driver has not sent the hashes.
+    codes
+        The hash of the code in an input, such as its class.
+    identities
+        For the random identity of each class in a value's pickle, a substitute that survives a restart.
     unusable
-        The elements that resume must compute again. omitted: the elements whose values need their cluster.
+        The elements that resume must compute again, such as the failed ones.
+    omitted
+        The elements whose values are not stored, because they contain refs or actor handles.
     """
 
     indices: Sequence[int]
@@ -74,6 +85,7 @@ _ELEMENTS = "elements"
 
 
 def pack(content: Segment | Attachment) -> FileRecord:
+    """Return the record for the disk. The head of a segment is enough for a search that needs no values."""
     blobs: list[Any] = []
     if isinstance(content, Attachment):
         return FileRecord({"kind": content.kind, "values": _without_items(content.values, blobs)}, blobs)

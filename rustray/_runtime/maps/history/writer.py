@@ -1,4 +1,4 @@
-"""Writes the folder of one run. No method raises an error of the disk."""
+"""Writes the folder of one run. An error of the disk must not fail the run, so it becomes a note for the user."""
 
 from __future__ import annotations
 
@@ -27,12 +27,14 @@ _LAYOUT_FIELDS = "name", "total", "inputs", "outputs", "may_skip", "keeps_errors
 
 
 class RunWriter:
-    """Any thread may write the state, and one thread at a time may write values.
+    """The writer of one run's folder. Any thread may write the state, and one thread at a time may write values.
 
     Attributes
     ----------
     exists
-        Whether the run has a folder. size: the bytes of its values.
+        Whether the run has a folder.
+    size
+        The bytes of its saved values.
     problem
         The sentence that says why no further value is saved, or "".
     """
@@ -43,7 +45,7 @@ class RunWriter:
         self.exists = False
         self.size = 0
         self.problem = ""
-        self.work_s = 0.0  # see `SavedState`
+        self.work_s = 0.0  # the run times of its elements, including the reused ones
         self._destination = destination
         self._layout = layout
         self._tracker = tracker
@@ -129,7 +131,10 @@ class RunWriter:
             self.exists = True
 
     def append(self, record: FileRecord, *, is_copy: bool = False) -> bool:
-        """Save a record, and return whether it has fitted. A copy will replace its original, so it has no limit."""
+        """Save a record, and return whether it has fitted.
+
+        A copy of resumed values may exceed the size limit of the runs, because it will replace its original.
+        """
         if self.problem:
             return False
         with self.guarded():
