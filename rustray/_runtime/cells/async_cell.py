@@ -38,7 +38,7 @@ class _ElementVariables(dict[str, object]):
 
 
 class AsyncMappedCell(MappedCell):
-    """The `maps.worker.shared.Build` of such a cell."""
+    """A cell with `--map` and `await`, as the worker runs it. Each call is a coroutine with its own variables."""
 
     @cached_property
     def _private(self) -> frozenset[str]:

@@ -101,7 +101,7 @@ class CellClient:
         return refs
 
     def follow(self, cell: str, name: str, state: MapState | None) -> ObjectRef:
-        """Show the output of a submitted cell in the current notebook cell. `output_here` describes `state`.
+        """Show the output of a submitted cell in the current notebook cell. With `state`, lines name their inputs.
 
         The returned ref is ready after the last output.
         """

@@ -93,7 +93,7 @@ class ServerOwner:
         return saved
 
     def _save_or_download(self, is_success: bool) -> Saved:
-        """The values on the server must not end with its cluster: see `server_values`."""
+        """Let the server save the values that it has kept, or else download them. They must outlive the cluster."""
         saved: Saved
         saved, is_kept = result_of(self._client.server.settle_and_save.remote(self._id, is_success))
         if is_kept:

@@ -27,7 +27,7 @@ class MapKind:
     """Whether further tasks follow. Then workers keep the variables, and a failed `per_worker` stops the run."""
 
     def result_count(self, outputs: Sequence[str]) -> int:
-        """Return the number of results of a task. `outputs` is described at `Layout`."""
+        """Return the number of results of a task. `outputs` are the names of the results of a cell."""
         return 2
 
     def further_results(self, call: object, has_failed: bool) -> dict[int, object]:

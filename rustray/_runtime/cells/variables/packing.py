@@ -85,7 +85,7 @@ class Packer:
         """For each returned variable, its parts that belong to unchanged variables of the notebook."""
 
     def _digest(self, name: str) -> object | None:
-        # The notebook's own generators are moved on in another way: see `random_states`.
+        # The notebook's own generators get their new states separately, so a draw is no change.
         return digest(self._before[name], with_generators=name in self._forwarded)
 
     def pack(self, value: object) -> tuple[Returned, list[object]]:

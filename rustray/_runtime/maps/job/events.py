@@ -149,7 +149,7 @@ Event = (
 
 @dataclass(slots=True)
 class Submit:
-    """Start the task of a batch. `is_trial` is described at `Elements`."""
+    """Start the task of a batch. With `is_trial`, it ends at its first error, as no element has a value yet."""
 
     batch: Batch[Chunk]
     is_trial: bool

@@ -54,7 +54,7 @@ class Outbox:
             self._changed.notify_all()
 
     def read(self, received: int, timeout: float) -> Report:
-        """See `MapJob.report`."""
+        """Return the state, and the pieces after the first `received` ones. Wait up to `timeout` seconds for some."""
         with self._changed:
             if not self._keeps:
                 del self._pieces[: received - self._dropped]

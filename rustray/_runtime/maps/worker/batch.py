@@ -127,15 +127,15 @@ class BatchRunner:
         A string that makes the pickle different. Maps with equal pickles have one scheduling class, so a map can
         use the leases of the map before. Maps that run at once must not share it, or workers would load them in turns.
     shared
-        The snapshot, or None if each batch brings it: see `MapRequest`.
+        The snapshot, or None if each batch brings it, because it is small.
     seed, with_torch
         The option `seed`, and whether the driver has imported PyTorch.
     kind
-        See `Layout`.
+        Whether it is a map or a cell without `--map`.
     is_cached, has_rate
         Whether the map has the options `cache` and `max_rate`.
     is_copy
-        See `cache.stamps.Paths`.
+        Whether tasks work in copies of the driver's folder. Each copy has its own file times, so the content counts.
     """
 
     id: str

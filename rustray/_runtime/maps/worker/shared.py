@@ -18,11 +18,13 @@ from rustray._runtime.maps.random_numbers import SeededSnapshot
 Build = Callable[[Any], Callable[[Any], object]]
 """Creates the function that runs an element, from the value of the snapshot."""
 QUICK_S = 0.005
-"""A quick search for changes follows each batch. A slower one takes at most one part in `SLOW_SHARE` of the time."""
+"""A quick search for changes follows each batch. A slower one takes at most 5 % of the time."""
 
 
 class SharedCopy:
-    """Loads a snapshot. `cell` is the code of the cell, or None for a function. `is_watched`: see `change`.
+    """A worker's copy of the snapshot, which its elements share.
+
+    `cell` is the code of the cell, or None for a function. With `is_watched`, it notices changes to its variables.
 
     Attributes
     ----------
@@ -31,7 +33,7 @@ class SharedCopy:
     streams
         The number, the copy and the seed of each random generator.
     drawn
-        See `Outcome.drawn`. Each batch replaces it.
+        The numbers of the generators from which each element has drawn, by its index. Each batch replaces it.
     """
 
     def __init__(
