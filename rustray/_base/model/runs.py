@@ -33,12 +33,15 @@ class RunUsage(NamedTuple):
         The most bytes that one of these processes has had.
     peak_input
         The input that has caused this peak, if it was alone in its task. Otherwise "".
+    killed
+        The number of tasks whose workers were killed. They are not measured, and may have needed more memory.
     """
 
     cpu_seconds: Number = 0.0
     reserved_seconds: Number = 0.0
     peak_memory: Count = 0
     peak_input: str = ""
+    killed: Count = 0
 
     @property
     def busy(self) -> float | None:
@@ -54,6 +57,7 @@ class RunUsage(NamedTuple):
             reserved_seconds=self.reserved_seconds + other.reserved_seconds,
             peak_memory=larger.peak_memory,
             peak_input=larger.peak_input,
+            killed=self.killed + other.killed,
         )
 
 

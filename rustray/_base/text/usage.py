@@ -1,7 +1,7 @@
 """The line about what a run has used."""
 
 from rustray._base.model.runs import RunUsage
-from rustray._base.text import byte_size
+from rustray._base.text import byte_size, counted
 
 _UNITS = (("hours", 3600), ("minutes", 60), ("seconds", 1))
 
@@ -16,6 +16,8 @@ def usage_text(usage: RunUsage) -> str:
     if usage.peak_memory:
         source = f" ({usage.peak_input})" if usage.peak_input else ""
         parts.append(f"at most {byte_size(usage.peak_memory)}{source}")
+    if usage.killed:
+        parts.append(f"without {counted(usage.killed, 'killed task')}")
     return ", ".join(parts)
 
 

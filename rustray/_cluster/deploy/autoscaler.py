@@ -23,6 +23,8 @@ WAIT_S = 2.0
 """Tasks must wait for this time in seconds before nodes are started for them."""
 IDLE_S = 300.0
 """A node without actors and without tasks of its own launcher is released after this time in seconds, by default."""
+RELEASE_PAUSE_S = 60.0
+"""The pause in seconds after a failed release, for example because the controller of Slurm is overloaded."""
 MIN_PAUSE_S = 10.0
 MAX_PAUSE_S = 300.0
 """Pauses in seconds after a node that failed to start. Each failure doubles the pause."""
@@ -95,6 +97,7 @@ class Autoscaler:
         self._expected: dict[str, float] = {}  # the size of the latest node before it joined
         self._machines = 1  # of the latest node
         self._started = 0  # nodes that the latest step has started
+        self._drain_at = 0.0  # no node is released before this time
         self._pause = 0.0
         self.retry_at = 0.0
         """No node is started before this time."""
@@ -150,7 +153,7 @@ class Autoscaler:
         if missing > 0:
             self._started = missing if now >= self.retry_at else 0
             return ScalingPlan(start=self._started, failed=failed)
-        drain = self._surplus(now, active)
+        drain = self._surplus(now, active) if now >= self._drain_at else []
         self._draining.update(drain)
         return ScalingPlan(drain=tuple(drain), failed=failed)
 
@@ -159,6 +162,11 @@ class Autoscaler:
         self._started = 0
         self._pause = min(max(2 * self._pause, MIN_PAUSE_S), MAX_PAUSE_S)
         self.retry_at = now + self._pause
+
+    def on_failed_release(self, now: float, node_ids: Sequence[str]) -> None:
+        """Release these nodes again after a pause. Otherwise a job would stay idle until its time limit."""
+        self._draining.difference_update(node_ids)
+        self._drain_at = now + RELEASE_PAUSE_S
 
     def _track(self, nodes: Sequence[LaunchedNode]) -> int:
         """Record new and ended nodes. Return how many nodes have ended before they joined the cluster."""

@@ -460,7 +460,11 @@ class _ScaledPlace:
                     self.nodes = self.launcher.nodes(joined(self.launcher))
             if changes.drain:
                 log.info("draining %s", changes.drain)
-                self.launcher.stop([node for node in self.nodes if node.id in changes.drain], drain=True)
+                try:
+                    self.launcher.stop([node for node in self.nodes if node.id in changes.drain], drain=True)
+                except RustRayError:
+                    self.autoscaler.on_failed_release(now, changes.drain)
+                    raise
         except RustRayError as error:
             self._report(str(error))
             self.autoscaler.on_failure(now)

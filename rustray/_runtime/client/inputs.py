@@ -76,6 +76,8 @@ class _Outline(pickle.Unpickler):
             return pathlib.PosixPath
         if (module, name) == ("builtins", "range"):
             return range
+        if module.startswith("rustray.") and name == "Point":  # an input of `rustray.grid`
+            return dict
         if (module, name) == ("numpy", "dtype"):
             return _NumPyType
         if module.startswith("numpy") and name == "scalar":

@@ -289,7 +289,7 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
             core.cancel(ref)
         except ValueError as error:
             raise OptionError(f"%rustray cancel: {error}") from None
-    print(f"rustray: Cancelled {counted(len(refs), 'task')}. Finished tasks are not affected.")
+    print(f"rustray: Cancelled {counted(len(refs), 'task')}.")
 
 
 def _refs(value: object, what: str) -> list[ObjectRef | ObjectRefGenerator | str]:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import os
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -14,6 +16,7 @@ from pathlib import Path
 import pytest
 
 import rustray
+from rustray._base.text.usage import usage_text
 from rustray._storage.durable.runs import RunStore
 from rustray.errors import ActorDiedError, MapError
 from tests.integration.tasks.functions import CPUS
@@ -156,6 +159,17 @@ def test_a_run_is_saved_with_its_cpu_time_and_the_input_that_needs_the_most_memo
     assert rustray.runs("measured later")[0].peak_memory < run.peak_memory - (200 << 20)
     assert RunStore.here().find(run.id).run.usage.peak_memory == run.peak_memory
     assert re.search(r"CPU seconds, \d+ % busy, at most \d+ MiB \(large.csv\)", run._repr_html_())
+
+
+def test_the_usage_names_a_point_of_a_grid_and_counts_killed_tasks():
+    def fit(size):
+        if size == 0:
+            os.kill(os.getpid(), signal.SIGKILL)
+        return len(b"x" * (size << 20))
+
+    rustray.map(fit, rustray.grid(size=[300, 0]), name="killed", max_retries=0, errors="keep")
+    line = usage_text(run_named("killed", "failed").usage)
+    assert line.endswith("({'size': 300}), without 1 killed task"), line
 
 
 def test_programs_and_async_elements_count_for_the_cpu_time():

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import assert_never
 
+from rustray._base.model.runs import RunUsage
 from rustray._runtime.client import cancellation
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.inputs import outline
@@ -263,6 +264,8 @@ class MapJob:
     def _step(self, event: events.Event) -> None:
         if isinstance(event, events.BatchAnswered) and event.outcome.usage is not None:
             self._tracker.add_usage(event.outcome.usage, source=partial(self._only_input, event))
+        elif isinstance(event, events.BatchLost) and (event.is_crash or event.out_of_memory is not None):
+            self._tracker.add_usage(RunUsage(killed=1), source=lambda: "")
         for action in self._core.step(event, time.monotonic()):
             try:
                 self._carry_out(action)

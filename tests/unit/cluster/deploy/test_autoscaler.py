@@ -7,6 +7,7 @@ import pytest
 from rustray._cluster.deploy.autoscaler import (
     IDLE_S,
     MIN_PAUSE_S,
+    RELEASE_PAUSE_S,
     WAIT_S,
     Autoscaler,
     Launch,
@@ -75,6 +76,14 @@ def test_idle_nodes_above_the_minimum_are_released() -> None:
     assert scaler.step(0.0, nodes, []) == ScalingPlan()
     assert scaler.step(IDLE_S, nodes, []) == ScalingPlan(drain=("b", "a"))
     assert scaler.step(2 * IDLE_S, nodes, []) == ScalingPlan()
+
+
+def test_a_failed_release_is_repeated_after_a_pause() -> None:
+    scaler, nodes = Autoscaler(0, 0), [joined("a")]
+    assert scaler.step(0.0, nodes, []).drain == ("a",)
+    scaler.on_failed_release(0.0, ["a"])
+    assert scaler.step(1.0, nodes, []).drain == ()
+    assert scaler.step(RELEASE_PAUSE_S, nodes, []).drain == ("a",)
 
 
 def test_nodes_above_the_maximum_are_released() -> None:
