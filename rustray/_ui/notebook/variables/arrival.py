@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
 LOST = "The variables of {} are lost. The notebook keeps its earlier values."
+WAY_OUT = "Create it in the cell that uses it, or in a workspace (%%remote -w NAME)."
 CONFLICT = "the notebook has assigned or changed it since the start of {}"
 
 
@@ -222,8 +223,8 @@ def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:
             raise
         except Exception as error:  # the class of a value may raise any error
             raise DeserializationError(
-                f"`{name}` of {group.cell} cannot be loaded in the notebook: {_reason(error).rstrip('.')}. Use it in a "
-                f"cell with %%remote, or install what it needs.{table.older_advice(name)}"
+                f"`{name}` of {group.cell} cannot be loaded in the notebook: {_reason(error).rstrip('.')}. Install what it "
+                f"needs, or use it only in remote cells. {WAY_OUT}{table.older_advice(name)}"
             ) from None
         values = {other: value for other, value in loaded.items() if groups.get(other) is group}
         space.update(values)
@@ -347,10 +348,10 @@ def _stayed_sentences(
             stored.append(stayed)
         elif kept := [name for name in stayed.names if name in space]:
             sentences.append(
-                f"The notebook keeps its old {_listed(kept)}, because the new value cannot be pickled."
+                f"The notebook keeps its old {_listed(kept)}, because the new value cannot be pickled. {WAY_OUT}"
             )
         elif replaced := [name for name in stayed.names if name in leaving]:
-            sentences.append(f"The new {_listed(replaced)} cannot be pickled.")
+            sentences.append(f"The new {_listed(replaced)} cannot be pickled. {WAY_OUT}")
     if fixed:
         sentences.append(
             f"The changes to {_listed(sorted(fixed))} have not reached the notebook. Make them in a local cell, "
