@@ -223,8 +223,9 @@ def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:
             raise
         except Exception as error:  # the class of a value may raise any error
             raise DeserializationError(
-                f"`{name}` of {group.cell} cannot be loaded in the notebook: {_reason(error).rstrip('.')}. Install what it "
-                f"needs, or use it only in remote cells. {WAY_OUT}{table.older_advice(name)}"
+                f"`{name}` of {group.cell} cannot be loaded in the notebook: {_reason(error).rstrip('.')}. Use it in a "
+                f"cell with %%remote, or install what it needs. A workspace always works (%%remote -w NAME)."
+                f"{table.older_advice(name)}"
             ) from None
         values = {other: value for other, value in loaded.items() if groups.get(other) is group}
         space.update(values)
