@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from rustray._runtime.cache import LIVE_VALUES
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.observer import FileReport
 from rustray._runtime.cache.run_files import Element
 from rustray._runtime.cache.verdicts import Evidence
 from rustray._runtime.maps.records import Item, Piece
-
-_LIVE = re.compile("|".join(map(re.escape, LIVE_VALUES)).encode())
 
 
 class Finished(NamedTuple):
@@ -51,21 +47,6 @@ class Stamped(NamedTuple):
 
     finished: Finished
     evidence: list[Evidence]
-
-
-def live_part(item: Item) -> str:
-    """Return a text such as "an ObjectRef" if a value contains something whose state is not in its pickle, or "".
-
-    This searches the bytes of the pickle, because the owner of a large result does not know its refs.
-    """
-    if live := _LIVE.search(item.pickle):
-        return LIVE_VALUES[live[0].decode()]
-    return ""
-
-
-def needs_cluster(item: Item) -> bool:
-    """Return whether a value contains a ref or an actor handle."""
-    return any(name.startswith(b"_load") for name in _LIVE.findall(item.pickle))
 
 
 def with_identities(value: object, identities: Mapping[bytes, bytes], is_saved: bool) -> object:

@@ -97,6 +97,7 @@ NOTES_OF_THE_DAY = {
     "To compute only the rest, run it again with --resume. You may edit the code first.",
     "fits has the 2 finished values.",
     "This is the cluster of the previous kernel. To get its results: %rustray attach",
+    "rustray: From the cache: computed on TIME, in TIME.",
     "Only the computed elements show their prints and figures.",
     "Disconnected. This notebook's cluster has stopped.",
 }

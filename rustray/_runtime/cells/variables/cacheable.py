@@ -10,8 +10,7 @@ from rustray._base.text import byte_size
 from rustray._integrations.devices import is_on_gpu
 from rustray._runtime.cells.variables.pickles import Writer
 from rustray._runtime.cells.variables.records import Bundle, CacheRules, Reason, Returned
-from rustray._runtime.maps.records import Item
-from rustray._runtime.maps.saved import live_part
+from rustray._runtime.maps.records import Item, live_part
 
 USE_FILTER = "To cache the cell, name the variables that you need with -o"
 HIDE_VALUE = 'To cache the cell, end its last line with ";"'

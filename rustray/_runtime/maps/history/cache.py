@@ -12,10 +12,9 @@ from rustray._runtime.cache import Uncacheable, manifests
 from rustray._runtime.cache.entries import MapCache, plain_evidence
 from rustray._runtime.cache.verdicts import Manifest
 from rustray._runtime.maps.history.cell_results import CellRecorder
-from rustray._runtime.maps.records import Item, decode
+from rustray._runtime.maps.records import Item, decode, live_part
 from rustray._runtime.maps.saved import (
     Stamped,
-    live_part,
     with_identities,
 )
 from rustray._storage.durable.results import CacheEntry, ResultTable

@@ -27,8 +27,7 @@ from rustray._runtime.client.repeated_parts import read_parts
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import RecentOutput
 from rustray._runtime.maps.kinds import REUSED_BUFFERS
-from rustray._runtime.maps.records import Item, Outcome, Piece, decode
-from rustray._runtime.maps.saved import needs_cluster
+from rustray._runtime.maps.records import Item, Outcome, Piece, decode, needs_cluster
 from rustray._storage.durable.results import CacheEntry, ResultTable
 
 

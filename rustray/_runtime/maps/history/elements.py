@@ -25,8 +25,18 @@ from rustray._runtime.maps.history.cell_results import CellRecorder, stored_item
 from rustray._runtime.maps.history.messages import Description, Identity, WatchedFiles
 from rustray._runtime.maps.history.segments import Attachment, Segment
 from rustray._runtime.maps.history.writer import RunWriter
-from rustray._runtime.maps.records import KEPT_BYTES, Item, Origin, Outcome, Piece, Rows, decode
-from rustray._runtime.maps.saved import Finished, Stamped, live_part, needs_cluster
+from rustray._runtime.maps.records import (
+    KEPT_BYTES,
+    Item,
+    Origin,
+    Outcome,
+    Piece,
+    Rows,
+    decode,
+    live_part,
+    needs_cluster,
+)
+from rustray._runtime.maps.saved import Finished, Stamped
 from rustray._runtime.maps.stamping import Stamper
 
 SEGMENT_BYTES = 1 << 20

@@ -20,6 +20,7 @@ from typing import Any
 
 import pytest
 
+from rustray._base.system import shared_lock
 from rustray._storage.durable import store
 
 BLOCK = 4096
@@ -228,6 +229,8 @@ def failing_disk(root: str) -> Iterator[Disk]:
         patch.setattr(store, "os", system)
         for name in ("allocate", "sync_file", "sync_folder"):
             patch.setattr(store, name, getattr(system, name))
+        # A restored image has new files, so its killed holder looks like a process on another machine.
+        patch.setattr(shared_lock, "EXPIRY_S", 0.0)
         patch.setattr(store, "MAX_IN_INDEX", 100)
         patch.setattr(store, "RESERVE_BYTES", 16 * BLOCK)
         yield disk
