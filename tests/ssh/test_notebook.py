@@ -162,7 +162,11 @@ def test_a_random_day(notebook: LaptopNotebook) -> None:
 def test_a_failed_map_is_saved_on_the_server_and_resumed(hosts: Hosts, notebook: LaptopNotebook) -> None:
     line = "%%remote --map 'x in range(4)' -o shares"
     assert "--resume" in notebook.run(f"{line}\n60 // helper.scaled(x)[1]").error
-    assert "shares" not in hosts("run", "laptop", f"{RUSTRAY} runs")
+    # The laptop lists the runs of its connected clusters too, but its own disk has no value of this one.
+    assert (
+        "To fetch" not in (shown := hosts("run", "laptop", f"{RUSTRAY} runs shares"))
+        and "--resume" not in shown
+    )
     notebook.restart()
     notebook.ok("%load_ext rustray\nimport helper, rustray\n%rustray init ssh://srv1")
     assert notebook.ok("rustray.runs('shares')[0].results[1:]") == "[6, 3, 2]"

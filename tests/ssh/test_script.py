@@ -70,7 +70,7 @@ def test_everything_is_in_one_folder_until_it_is_cleaned(hosts: Hosts) -> None:
     assert "a cluster is running" in hosts("run", "laptop", clean, status=1)
     hosts("run", "laptop", f"{PYTHON} -m rustray stop ssh://srv1")
     assert "stay in /home/ann/.rustray/data" in hosts("run", "laptop", clean)
-    assert [path.name for path in home.glob(".rustray/ssh-*/*")] == ["lock"]
+    assert {path.name for path in home.glob(".rustray/ssh-*/*")} == {"lock", "lock.holder"}
     assert list(home.glob(".rustray/data/projects/*/files/**/where.py"))
 
 

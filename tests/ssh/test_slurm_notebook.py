@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import ast
-import shutil
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from tests.launchers.conftest import require
-from tests.ssh.hosts import PIP_INSTALL, PYTHON, WHEELS, Hosts, LaptopNotebook
+from tests.ssh.hosts import Hosts, LaptopNotebook
 from tests.support import BINDFS, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -86,21 +84,16 @@ def notebook(hosts: Hosts) -> Iterator[LaptopNotebook]:
     hosts("run", "login", f"umask 077; mkdir -p {DATA}")
     for host in ("c1", "c2"):  # each gets its own locks
         hosts("run", f"root@{host}", f"{BINDFS} {DATA} {DATA} >/dev/null 2>&1")
-    added = [wheel for wheel in WHEELS.glob("scikit-learn/*.whl") if not (WHEELS / wheel.name).exists()]
-    for wheel in added:
-        hosts.publish(Path(shutil.copy(wheel, hosts.shared / "wheels")))
-    names = " ".join(wheel.name.partition("-")[0] for wheel in added)
-    hosts("run", "laptop", f"{PIP_INSTALL} {names}")
-    notebook = LaptopNotebook(hosts, "partitions")
-    notebook.cell_s = 600
-    try:
-        yield notebook
-    finally:
-        notebook.close()
-        (hosts.home("login") / ".bashrc").unlink()
-        for host in ("c1", "c2"):
-            hosts("run", f"root@{host}", f"umount --lazy {DATA}")
-        hosts("run", "laptop", f"/mnt/uv pip uninstall -q --python {PYTHON} {names}")
+    with hosts.extra_wheels("*.whl"):
+        notebook = LaptopNotebook(hosts, "partitions")
+        notebook.cell_s = 600
+        try:
+            yield notebook
+        finally:
+            notebook.close()
+            (hosts.home("login") / ".bashrc").unlink()
+            for host in ("c1", "c2"):
+                hosts("run", f"root@{host}", f"umount --lazy {DATA}")
 
 
 def test_each_piece_of_work_gets_the_job_that_it_needs(hosts: Hosts, notebook: LaptopNotebook) -> None:
