@@ -19,7 +19,6 @@ from rustray._pickling import serialization
 from rustray._pickling.serialization import classes
 from rustray._pickling.serialization.hashing import fast_hash
 from rustray._pickling.serialization.pickler import OnArrival
-from rustray._runtime.cache import LIVE_VALUES
 from rustray._runtime.cells.variables import buffers
 from rustray._runtime.cells.variables.cacheable import refusal_of_variables
 from rustray._runtime.cells.variables.digests import digest
@@ -29,7 +28,7 @@ from rustray._runtime.cells.variables.process_changes import ProcessWatch
 from rustray._runtime.cells.variables.records import Bundle, Import, Reason, Returned, ReturnRules, Stayed
 from rustray._runtime.cells.variables.sharing import shared_parts
 from rustray._runtime.client.session import current
-from rustray._runtime.maps.records import Item
+from rustray._runtime.maps.records import Item, live_part
 from rustray.stable import stable_name
 
 _MISSING = object()
@@ -278,7 +277,7 @@ def _content_hash(bundle: Bundle) -> bytes:
     content = fast_hash()
     for item in filter(None, (bundle.item, bundle.copies)):
         # The pickle of a ref or of a writable memory map does not show its state.
-        if any(name.encode() in item.pickle for name in LIVE_VALUES):
+        if live_part(item):
             return b""
         content.update(repr(sorted(serialization.versions_for(item.pickle)["packages"].items())).encode())
         for part in (item.pickle, *item.buffers):

@@ -1,0 +1,30 @@
+"""Values that cannot be saved are recognised by their pickles."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+
+from rustray._runtime.maps.records import Item, encode, live_part, needs_cluster
+
+
+def encoded(value: object) -> Item:
+    item = encode(value, "the result")
+    assert isinstance(item, Item)
+    return item
+
+
+def test_similar_names_of_the_user_are_not_refs_or_handles() -> None:
+    class Aligner:
+        def _load_reference(self) -> None: ...
+
+        def _load_handlers(self) -> None: ...
+
+    item = encoded([Aligner(), "time_to_load_ref"])
+    assert (live_part(item), needs_cluster(item)) == ("", False)
+
+
+def test_a_writable_memory_map_is_live_but_needs_no_cluster(tmp_path: Path) -> None:
+    item = encoded(np.memmap(tmp_path / "array", mode="w+", shape=3))
+    assert (live_part(item), needs_cluster(item)) == ("a writable memory map", False)
