@@ -1,7 +1,7 @@
 """The few settings of libraries that change results. Each task and each new actor gets them as they are at its call.
 
-Reading them would cost more than a call. So calls and tasks only compare a `Watch`. This file imports none of the
-libraries.
+Reading them would cost more than a call. So calls and tasks only compare a `SettingsCheck`.
+This file imports none of the libraries.
 """
 
 from __future__ import annotations
@@ -175,9 +175,9 @@ LIBRARIES: dict[str, Callable[[ModuleType], Access]] = {
 }
 OF_THREAD = frozenset({"decimal", "numpy", "sklearn"})
 """Each thread has its own settings of these libraries."""
-Watch = tuple[int, Callable[[], object], object]
+SettingsCheck = tuple[int, Callable[[], object], object]
 """`count, mark, seen`. The settings are unchanged while `count == len(sys.modules) and mark() == seen`."""
-EXPIRED: Watch = -1, tuple, ()
+EXPIRED: SettingsCheck = -1, tuple, ()
 _frozen: ContextVar[str | None] = ContextVar("rustray_settings", default=None)
 
 
@@ -217,7 +217,7 @@ def snapshot() -> Context:
     return context
 
 
-def watch() -> Watch:
+def watch() -> SettingsCheck:
     count = len(sys.modules)
     libraries = [access(name) for name in LIBRARIES if sys.modules.get(name) is not None]
     marks = [library.mark for library in libraries if library]

@@ -84,7 +84,7 @@ class RemoteFunction:
             )
         self._session: Session | None = None
         self._placement_group: tuple[bytes, bool] | None = None
-        self._target: tuple[call_settings.Watch, Target | None] = call_settings.EXPIRED, None
+        self._target: tuple[call_settings.SettingsCheck, Target | None] = call_settings.EXPIRED, None
         """The settings of libraries and their class. Threads have their own settings, so this is one value."""
         self._origin: RemoteFunction | None = None  # the function whose `options()` has created this one
         self._pickled: _PickledFunction | None = None  # only the origin has it

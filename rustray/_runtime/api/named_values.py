@@ -407,7 +407,7 @@ def transact(function: Callable[[Transaction], T], *, retries: int = 5, namespac
             time.sleep(random.uniform(0, 0.05))
 
 
-class Watch(Iterator[ObjectRef]):
+class VersionIterator(Iterator[ObjectRef]):
     """Waits for the versions of a name. Use it in a ``for`` or an ``async for`` loop. See `watch`."""
 
     def __init__(self, session: Session, namespace: str, name: str, after: int) -> None:
@@ -422,7 +422,7 @@ class Watch(Iterator[ObjectRef]):
             self._accept(*self._fetch())
         return self._ready.popleft()
 
-    def __aiter__(self) -> Watch:
+    def __aiter__(self) -> VersionIterator:
         return self
 
     async def __anext__(self) -> ObjectRef:
@@ -452,7 +452,7 @@ class Watch(Iterator[ObjectRef]):
                 self._ready.append(_ref(self._session, _load(self._session, self._namespace, row)))
 
 
-def watch(name: str, *, after: int | None = None, namespace: str | None = None) -> Watch:
+def watch(name: str, *, after: int | None = None, namespace: str | None = None) -> VersionIterator:
     """Return the refs of the newest version of a name and of all later ones, for a ``for`` or ``async for`` loop.
 
     If a version was removed before it was read, raise VersionGoneError. Then continue with the oldest existing version.
@@ -473,7 +473,7 @@ def watch(name: str, *, after: int | None = None, namespace: str | None = None) 
     if after is None:
         last, rows = session.requests.query(queries.AwaitVersions(space, name, 0))
         after = rows[-1]["version"] - 1 if rows else last
-    return Watch(session, space, name, option_checks.count(least=0)("after", after))
+    return VersionIterator(session, space, name, option_checks.count(least=0)("after", after))
 
 
 # -- values --------------------------------------------------------------------------------------------

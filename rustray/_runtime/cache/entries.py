@@ -18,7 +18,7 @@ from rustray._storage.durable.results import Limit, ResultTable, size_limit
 _USES = {str(use): use for use in Use}
 
 
-class Record(Struct, frozen=True, gc=False):
+class SavedElement(Struct, frozen=True, gc=False):
     """The saved result of one element, in the cache or in a run.
 
     `value` is encoded, and `seconds` is its run time. `files` are its recorded dependencies. `drawn` contains the
@@ -62,7 +62,7 @@ class MapCache:
         """Return `parts` if the cache contains values for them, or else the parts of the last map with this name."""
         return ResultTable(self.folder).other_parts(self.name, self.digest)
 
-    def load(self, keys: Mapping[int, bytes]) -> dict[int, Record]:
+    def load(self, keys: Mapping[int, bytes]) -> dict[int, SavedElement]:
         """Return the records that exist for these keys, by index. Their files are not checked yet."""
         entries = ResultTable(self.folder).load(self.digest, list(keys.values()))
         records = {}
@@ -74,7 +74,7 @@ class MapCache:
                 if plain != previous:
                     previous = plain
                     files = evidence_from(*plain)
-                records[index] = Record(value, entry.seconds, files, drawn)
+                records[index] = SavedElement(value, entry.seconds, files, drawn)
         return records
 
     def load_manifests(self, keys: Collection[bytes]) -> dict[bytes, Manifest]:

@@ -121,7 +121,7 @@ TRANSITIONS = {
 """The next state for each event. Other states stay, because several kernels may report an event, also late."""
 
 
-class Record:
+class RunRecord:
     """A cell or a map that is running or has ended, with its output.
 
     Attributes
@@ -277,12 +277,12 @@ def _to_refs(session: Session, results: Sequence[Item | bytes]) -> list[ObjectRe
 
 def cached_record(
     session: Session, id: str, layout: Layout, hit: CellHit, loop: asyncio.AbstractEventLoop
-) -> Record | None:
+) -> RunRecord | None:
     """Load a cell from the cache, or return None if it is no longer there. This blocks, and raises RustRayError."""
     content = hit.load()
     if content is None:
         return None
-    record = Record(id, loop)
+    record = RunRecord(id, loop)
     report = Report(Status.DONE, [hit.piece])
     record.job = EndedMap(layout, [[None]], report, _to_refs(session, content.results), result_bytes=0)
     for notice in content.output:
@@ -290,7 +290,7 @@ def cached_record(
     return record
 
 
-class RestoredRecord(Record):
+class RestoredRecord(RunRecord):
     """A cell or a map from the disk."""
 
     def __init__(

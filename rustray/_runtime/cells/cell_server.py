@@ -37,8 +37,8 @@ from rustray._runtime.cells.cell_records import (
     Delivery,
     EndedMap,
     Handover,
-    Record,
     RestoredRecord,
+    RunRecord,
     cached_record,
     is_connected,
 )
@@ -51,7 +51,7 @@ from rustray._runtime.client.session import current
 from rustray._runtime.console.output import TaskLog, output_of
 from rustray._runtime.console.wait_warnings import WaitWarnings
 from rustray._runtime.maps.history.loading import load_run
-from rustray._runtime.maps.history.messages import Description, Saved
+from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.job.shell import MapJob
 from rustray._runtime.maps.records import (
     Chunk,
@@ -112,7 +112,7 @@ class CellServer:
         self._session = session = current()
         self._grace_s = grace_s
         self._loop = asyncio.get_event_loop()
-        self._cells: dict[str, Record] = {}
+        self._cells: dict[str, RunRecord] = {}
         self._refused: deque[str] = deque(maxlen=MAX_REFUSED)
         """Cells that were stopped before they arrived. Large cells arrive late, because they use the object store."""
         # These threads do not belong to a call, so their tasks continue when the kernel has stopped.
@@ -165,12 +165,12 @@ class CellServer:
         self._session.sharing.hold_now(item.refs)
         return [self._session.writer.put_pickled(Packed(item.pickle, item.buffers, item.refs), in_store=True)]
 
-    def _start(self, request: MapRequest) -> tuple[Record, MapJob | RanksJob]:
+    def _start(self, request: MapRequest) -> tuple[RunRecord, MapJob | RanksJob]:
         # Until this call ends, only the kernel holds the variables. They must survive its restart.
         self._session.sharing.hold_now(request.code.refs)
         self._replace(request.layout.name)
         cell_names.update(request.cell_names)
-        record = Record(request.id, self._loop)
+        record = RunRecord(request.id, self._loop)
         # A new context has no running call, so the tasks do not end with the kernel's call.
         kind: type[MapJob | RanksJob] = MapJob if request.ranks is None else RanksJob
         job: Any = contextvars.Context().run(
@@ -180,12 +180,12 @@ class CellServer:
         self._add(request, record)
         return record, job
 
-    def _add(self, request: MapRequest, record: Record) -> None:
+    def _add(self, request: MapRequest, record: RunRecord) -> None:
         if request.keeps_stored:
             record.delivery = Delivery.UNCLAIMED
         self._cells[request.id] = record
 
-    async def _open_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> Record | None:
+    async def _open_cell(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> RunRecord | None:
         """Take a cell from the cache, or start it. Return None if it was stopped before."""
         cached = None
         if chunk.hit is not None:
@@ -207,7 +207,7 @@ class CellServer:
             record.timer = self._loop.call_later(timeout, job.time_out)
         return record
 
-    def _running(self) -> list[Record]:
+    def _running(self) -> list[RunRecord]:
         return [cell for cell in list(self._cells.values()) if cell.job.is_busy]
 
     def _warn(self, line: str) -> None:
@@ -240,7 +240,7 @@ class CellServer:
         if isinstance(job := self._job(cell), MapJob):
             job.add(chunk)
 
-    async def describe(self, cell: str, description: Description) -> bool:
+    async def describe(self, cell: str, description: NewHashes) -> bool:
         job = self._job(cell)
         if not isinstance(job, MapJob):  # a cell from the cache
             return False
@@ -304,7 +304,7 @@ class CellServer:
                     await self.stop(cell.id)
             self._session.tasks.cancel(task, force, recursive)
 
-    def _cell_of(self, oid: bytes) -> Record | None:
+    def _cell_of(self, oid: bytes) -> RunRecord | None:
         return next((cell for cell in self._cells.values() if cell.number == ids.number_of(oid)), None)
 
     # -- queries of kernels ----------------------------------------------------------------------------
@@ -401,7 +401,7 @@ class CellServer:
 
     # -- the end ---------------------------------------------------------------------------------------
 
-    def _on_end(self, record: Record) -> None:
+    def _on_end(self, record: RunRecord) -> None:
         """Any thread can call this."""
 
         def end() -> None:
@@ -410,7 +410,7 @@ class CellServer:
 
         self._loop.call_soon_threadsafe(end)
 
-    def _on_no_receipt(self, record: Record) -> None:
+    def _on_no_receipt(self, record: RunRecord) -> None:
         record.timer = None
         if record.is_received:
             return

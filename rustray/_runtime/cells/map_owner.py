@@ -13,7 +13,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.console.cells import CellOutput
 from rustray._runtime.maps.driver.reuse import in_store
 from rustray._runtime.maps.driver.run import Owner
-from rustray._runtime.maps.history.messages import Description, Saved
+from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.records import Chunk, MapRequest, Report, Status
 from rustray._runtime.maps.state import MapState
@@ -75,7 +75,7 @@ class ServerOwner:
     def conclude(self, conclusion: Conclusion) -> None:
         self._client.server.conclude.remote(self._id, conclusion)
 
-    def describe(self, description: Description) -> bool:
+    def describe(self, description: NewHashes) -> bool:
         if self._request is not None:
             return False
         return bool(result_of(self._client.server.describe.remote(self._id, description)))

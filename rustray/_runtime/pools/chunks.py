@@ -36,7 +36,7 @@ class SentCode(NamedTuple):
     snapshot: SeededSnapshot
 
 
-class Chunk(NamedTuple):
+class CallChunk(NamedTuple):
     """Calls that a worker unpickles together, and runs one after another.
 
     Attributes

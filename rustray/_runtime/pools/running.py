@@ -18,7 +18,7 @@ from rustray._pickling.serialization.copies import Copy, add_cache
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import Elements, Outcome
 from rustray._runtime.maps.worker.batch import ElementLoop
-from rustray._runtime.pools.chunks import Answer, Call, Chunk
+from rustray._runtime.pools.chunks import Answer, Call, CallChunk
 from rustray._runtime.pools.variables import WorkerVariables
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.executor import arguments_text
@@ -45,7 +45,7 @@ class ChunkRunner:
         default_factory=dict
     )  # by thread, because Dask has several
 
-    def __call__(self, work: Chunk | Elements) -> Answer | Outcome:
+    def __call__(self, work: CallChunk | Elements) -> Answer | Outcome:
         """Run a chunk, or a batch whose items are chunks."""
         thread = threading.get_ident()
         variables = self._variables.get(thread)
@@ -56,7 +56,7 @@ class ChunkRunner:
             add_cache(self)
         try:
             with _command_line(self.argv):
-                if isinstance(work, Chunk):
+                if isinstance(work, CallChunk):
                     return _run_chunk(work, variables)
                 return _run_batch(work, variables)
         finally:
@@ -85,13 +85,13 @@ class PoolProcess:
         if self._has_own_process:
             name_process(name, number)
 
-    def start(self, initializer: Chunk) -> None:
+    def start(self, initializer: CallChunk) -> None:
         self._run(initializer, is_initializer=True)
 
-    def run(self, chunk: Chunk) -> Answer:
+    def run(self, chunk: CallChunk) -> Answer:
         return self._run(chunk, is_initializer=False)
 
-    def _run(self, chunk: Chunk, *, is_initializer: bool) -> Answer:
+    def _run(self, chunk: CallChunk, *, is_initializer: bool) -> Answer:
         try:
             with _command_line(self._argv):
                 return _run_chunk(chunk, self._variables, is_initializer=is_initializer)
@@ -130,7 +130,7 @@ def _run_batch(batch: Elements, variables: WorkerVariables) -> Outcome:
     return loop.outcome
 
 
-def _run_chunk(chunk: Chunk, variables: WorkerVariables, *, is_initializer: bool = False) -> Answer:
+def _run_chunk(chunk: CallChunk, variables: WorkerVariables, *, is_initializer: bool = False) -> Answer:
     task = running.get()
     assert task is not None
     task.has_prefix = False  # the original libraries print lines as they are, and scripts use them as data
@@ -158,7 +158,9 @@ def _run_chunk(chunk: Chunk, variables: WorkerVariables, *, is_initializer: bool
     return Answer(values, seconds, variables.change())
 
 
-def _load(chunk: Chunk, variables: WorkerVariables) -> tuple[list[Call], list[tuple[object, Seed]], float]:
+def _load(
+    chunk: CallChunk, variables: WorkerVariables
+) -> tuple[list[Call], list[tuple[object, Seed]], float]:
     """Return the calls, the random generators with their seeds, and the `perf_counter` after loading the function."""
     if chunk.authkey is not None:
         multiprocessing.current_process().authkey = chunk.authkey  # a proxy connects while it is unpickled

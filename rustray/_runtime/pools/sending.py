@@ -26,7 +26,7 @@ from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.records import INLINE_LIMIT
 from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps.random_numbers import Splitter
-from rustray._runtime.pools.chunks import Call, Chunk, Function, SentCode
+from rustray._runtime.pools.chunks import Call, CallChunk, Function, SentCode
 from rustray._runtime.pools.pickles import CodeById, PickledValue
 
 
@@ -62,7 +62,7 @@ class PackedChunk(NamedTuple):
         Keeps the pickle of the function in the `Sender` while this chunk waits.
     """
 
-    chunk: Chunk
+    chunk: CallChunk
     name: str
     recipes: tuple[bytes, ...]
     function: _PickledFunction | None
@@ -206,7 +206,7 @@ class Submission:
             sent_function = function.pickled.sent
             generators = generators + function.pickled.global_generators
         seeds = {id(generator): self._splitter.seed_of(generator) for generator in generators}
-        chunk = Chunk(
+        chunk = CallChunk(
             pickled.sent, sent_function, positions, code, seeds, self._settings, _authkey(), self._around
         )
         return PackedChunk(chunk, name_of(calls[0][0]), tuple(snapshot.taken.recipes), function)

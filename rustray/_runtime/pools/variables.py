@@ -23,7 +23,7 @@ from rustray._runtime.client.records import INLINE_LIMIT
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import COPIED_BYTES, Item, decode
 from rustray._runtime.maps.worker.shared import SharedCopy
-from rustray._runtime.pools.chunks import Chunk, SentCode, SentValue
+from rustray._runtime.pools.chunks import CallChunk, SentCode, SentValue
 
 HASH_SPEEDUP = 50
 """Hashing the bytes of an array is about this many times as fast as unpickling Python objects."""
@@ -79,7 +79,7 @@ class WorkerVariables:
     def copies(self) -> list[Copy]:
         return [loaded.shared.copy for loaded in list(self._loaded.values())]
 
-    def enter(self, chunk: Chunk) -> list[tuple[object, Seed]]:
+    def enter(self, chunk: CallChunk) -> list[tuple[object, Seed]]:
         """Use the snapshot and the settings of a chunk. Return the snapshot's random generators with their seeds."""
         code = chunk.code
         loaded = self._loaded.get(code.names)
@@ -164,7 +164,7 @@ class WorkerVariables:
         finally:
             _find_code.reset(token)
 
-    def unpickle_function(self, chunk: Chunk) -> Unpickled:
+    def unpickle_function(self, chunk: CallChunk) -> Unpickled:
         """Return an unchanged copy of the function of a chunk, in the fastest way.
 
         A large function, such as the method of a model, is in the object store. If it consists mostly of arrays, it is

@@ -35,7 +35,7 @@ _UNCHECKED: Stamp = (-1, 0, 0, 0)
 
 
 @dataclass
-class _Record:
+class _CopyState:
     """What the file server knows about the copy. A stamp is None if the path has no file. `id` is for `File.copy`."""
 
     version: Version = field(default_factory=Version)
@@ -44,7 +44,7 @@ class _Record:
     id: str = ""
 
 
-class Copy:
+class ProjectCopy:
     """`record` is as new as the last call of this process."""
 
     def __init__(self, name: str, server: FileServerClient) -> None:
@@ -52,7 +52,7 @@ class Copy:
         self.top = str(self._folder / "files")
         self._server = server
         self._lock = SharedLock(self._folder / "lock")
-        self.record = _Record()
+        self.record = _CopyState()
         self._changed: set[str] | None = None
         """The paths on this machine that may differ from the record. None means all."""
 
@@ -296,7 +296,7 @@ class Copy:
             with contextlib.suppress(OSError):  # its file server is running, or another worker is faster
                 if time.time() - folder.stat().st_mtime > UNUSED_S:
                     with SharedLock(folder / "keeper.lock", timeout=0):
-                        Copy(folder.name, self._server)._clear()
+                        ProjectCopy(folder.name, self._server)._clear()
 
     def _clear(self) -> None:
         """Remove the files that the program has sent, and the file server's files. Files of tasks stay."""

@@ -23,7 +23,7 @@ from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._pickling.serialization.modules import is_installed
 from rustray._runtime.project import files
-from rustray._runtime.project.copies import Copy
+from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.files import is_inside
 from rustray._runtime.project.folders import PRIVATE
 
@@ -43,7 +43,7 @@ class Guard:
     """`is_shared` has the program's folders. `own` is the folder of the session. `say` shows a line to the user."""
 
     def __init__(
-        self, copy: Copy, is_shared: Mapping[str, bool], own: str, say: Callable[[str], None]
+        self, copy: ProjectCopy, is_shared: Mapping[str, bool], own: str, say: Callable[[str], None]
     ) -> None:
         self._copy = copy
         self._is_shared = is_shared

@@ -20,7 +20,7 @@ from rustray._runtime.client.process_context import Changes
 from rustray._runtime.client.project import ProjectState
 from rustray._runtime.client.session import Session
 from rustray._runtime.project import files
-from rustray._runtime.project.copies import Copy
+from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.file_server import WAIT_S, FileServerClient, ProjectFileServer
 from rustray._runtime.project.folders import is_shared
 from rustray._runtime.project.guard import Guard
@@ -42,7 +42,7 @@ class WorkerFiles:
         self._entered: ProjectState | None = None
         self._is_shared: dict[str, bool] = {}
         self._server: FileServerClient | None = None
-        self._copy: Copy | None = None
+        self._copy: ProjectCopy | None = None
         self._announced = 0
         self._host = socket.gethostname()
 
@@ -91,7 +91,7 @@ class WorkerFiles:
     def _say(self, text: str) -> None:
         self._notify(Printed("stderr", text, os.getpid()))
 
-    def _announce(self, copy: Copy, notify: Notify) -> None:
+    def _announce(self, copy: ProjectCopy, notify: Notify) -> None:
         # Another worker may have sent the files of this worker's task.
         if self._announced != copy.record.written:
             self._announced = copy.record.written
@@ -127,7 +127,7 @@ class WorkerFiles:
             while (name := server.call(ProjectFileServer.wait_for, state.session, state.number)) is None:
                 self._ask(needs_files=True)
             if self._copy is None:
-                self._start_copy(Copy(name, server))
+                self._start_copy(ProjectCopy(name, server))
             assert self._copy is not None
             notes = self._copy.update(self._watch)
             if len(notes) > MAX_NOTES:
@@ -139,7 +139,7 @@ class WorkerFiles:
         importlib.invalidate_caches()
         return state
 
-    def _start_copy(self, copy: Copy) -> None:
+    def _start_copy(self, copy: ProjectCopy) -> None:
         self._watch = FolderWatch()
         self._copy = copy
         self._link.before_submit = self.after_task

@@ -36,7 +36,7 @@ from rustray._runtime.client.objects import (
 from rustray._runtime.client.records import ERROR, INTERRUPTED, VALUE, Entry, Sink, Task, inline
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate
-from rustray._runtime.maps.history.messages import Description, Saved
+from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.records import (
     Chunk,
@@ -196,7 +196,7 @@ class RanksJob:
     def conclude(self, conclusion: Conclusion) -> None:
         self._tracker.conclude(conclusion)
 
-    def describe(self, description: Description) -> bool:
+    def describe(self, description: NewHashes) -> bool:
         return self.saver.describe(description)
 
     def settle(self, is_success: bool) -> Saved:

@@ -55,7 +55,7 @@ describe_import(*request)
 """
 
 
-class _Description(NamedTuple):
+class _FreshNode(NamedTuple):
     """One node of the new process, without its object. In `state`, a `Token` replaces each part."""
 
     label: str
@@ -84,7 +84,7 @@ class _Answer(NamedTuple):
     """
 
     roots: dict[str, int]
-    descriptions: dict[int, _Description]
+    descriptions: dict[int, _FreshNode]
     errors: dict[str, str]
     opened: set[str]
     changed_by: dict[str, set[str]]
@@ -134,7 +134,7 @@ def describe_import(names: Sequence[str], sources: bytes) -> None:
         baseline.adopt_unseen()
         nodes = origins.nodes.copy()
         descriptions = {
-            key: _Description(
+            key: _FreshNode(
                 label=label_of(node),
                 cls=class_name(type(node.value)),
                 state=_with_tokens(
@@ -255,7 +255,7 @@ def _ask_new_process(subject: LocalModule, names: Sequence[str], sources: bytes,
     return described
 
 
-def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[Node, int]:
+def _pair(roots: dict[str, int], descriptions: dict[int, _FreshNode]) -> dict[Node, int]:
     """Match the objects of the two imports one to one, by their paths."""
     pairs = {}
     for name, key in roots.items():
@@ -283,7 +283,7 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _Description]) -> dict[
     return pairs
 
 
-def _correct_node(node: Node, fresh: _Description, pairs: dict[Node, int]) -> None:
+def _correct_node(node: Node, fresh: _FreshNode, pairs: dict[Node, int]) -> None:
     """Put `UNKNOWN` into each entry of a node's baseline that differs from the `fresh` import."""
 
     def token(value: object) -> Token:

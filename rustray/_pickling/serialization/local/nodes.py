@@ -157,7 +157,7 @@ def is_internal(name: str) -> bool:
 # -- kinds ---------------------------------------------------------------------------------------------------
 
 
-class Layout(NamedTuple):
+class InstanceLayout(NamedTuple):
     """Where the instances of a class keep their state.
 
     Attributes
@@ -182,17 +182,17 @@ class Layout(NamedTuple):
     is_local: bool
 
 
-_layouts: dict[int, tuple[type, Layout]] = {}
+_layouts: dict[int, tuple[type, InstanceLayout]] = {}
 """The known layouts, by the id of the class. The class is not the key, because a metaclass may define `__eq__`."""
 
 
-def layout_of(cls: type) -> Layout:
+def layout_of(cls: type) -> InstanceLayout:
     if id(cls) not in _layouts:
         _layouts[id(cls)] = cls, _read_layout(cls)
     return _layouts[id(cls)][1]
 
 
-def _read_layout(cls: type) -> Layout:
+def _read_layout(cls: type) -> InstanceLayout:
     bases = [base for base in cls.__mro__ if type(base) is not type or base not in _READABLE_BASES]
     slots: dict[str, MemberDescriptorType] = {}
     for base in reversed(bases):
@@ -203,7 +203,7 @@ def _read_layout(cls: type) -> Layout:
         base.__flags__ & _COMPILED_CLASS or type(vars(base).get("__new__")) is BuiltinFunctionType
         for base in bases
     )
-    return Layout(
+    return InstanceLayout(
         container=next((base for base in _CONTAINERS if issubclass(cls, base)), None),
         slots=slots,
         dict_descriptor=next(

@@ -16,7 +16,7 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 
 from rustray._base.text import clock, short_duration
-from rustray._runtime.cache.entries import MapCache, Record
+from rustray._runtime.cache.entries import MapCache, SavedElement
 from rustray._runtime.cache.fingerprints import KEY_BYTES, Key
 from rustray._runtime.cache.verdicts import SAME
 from rustray._runtime.maps.driver.describer import ChunkInputs
@@ -75,7 +75,7 @@ class CellReuse(Reuse):
         numbered = enumerate(self._splitter.seeds.items())
         return {number: seed for number, (generator, seed) in numbered if generator not in ignored}
 
-    def _is_valid(self, record: Record, keys: list[Key]) -> bool:
+    def _is_valid(self, record: SavedElement, keys: list[Key]) -> bool:
         """Compare the global generators and the files. Note the reason for a miss."""
         summary = record.value
         assert isinstance(summary, CellSummary)
@@ -100,7 +100,7 @@ class CellReuse(Reuse):
             self._note("the cache", verdict)
         return verdict is SAME
 
-    def _hit(self, cache: MapCache, key: bytes, record: Record) -> CellHit:
+    def _hit(self, cache: MapCache, key: bytes, record: SavedElement) -> CellHit:
         summary = record.value
         assert isinstance(summary, CellSummary)
         # Another cell with the same code may have saved it, while the last run of this cell had other code.

@@ -14,15 +14,15 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from rustray._base.model.atoms import NUMBERS
-from rustray._runtime.cache.entries import Record
+from rustray._runtime.cache.entries import SavedElement
 from rustray._runtime.cache.fingerprints import Fingerprint, Key
 from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.maps.history import saver
-from rustray._runtime.maps.history.messages import Description, InputKeys
+from rustray._runtime.maps.history.messages import InputKeys, NewHashes
 
 HASHING_S = 0.05
 """The CPU time for hashing inputs between two saves."""
-Send = Callable[[Description], bool]
+Send = Callable[[NewHashes], bool]
 """Sends hashes to the owner. Returns whether the run may replace an older attempt, for which it needs all hashes."""
 
 
@@ -56,12 +56,12 @@ class Describer:
     """
 
     def __init__(self, snapshot_s: float) -> None:
-        self._chunks: deque[tuple[ChunkInputs, Mapping[int, Record]]] = deque()
+        self._chunks: deque[tuple[ChunkInputs, Mapping[int, SavedElement]]] = deque()
         self._described = 0
         # Hashing large variables takes a few times as long as their snapshot.
         self._due = time.monotonic() + max(saver.SAVE_S, SLOW_SHARE * snapshot_s)
 
-    def add(self, inputs: ChunkInputs, reused: Mapping[int, Record]) -> None:
+    def add(self, inputs: ChunkInputs, reused: Mapping[int, SavedElement]) -> None:
         if inputs.indices:
             self._chunks.append((inputs, reused))
 
@@ -75,7 +75,7 @@ class Describer:
         self, send: Send, *, seconds: float = math.inf, count: float = math.inf, saves_now: bool = False
     ) -> bool:
         """Describe the first `count` inputs of the map, for at most `seconds`. After an interrupt, call it again."""
-        description = Description(saves_now=saves_now)
+        description = NewHashes(saves_now=saves_now)
         began = time.thread_time()
         described = self._described
         for inputs, reused in self._chunks:

@@ -26,7 +26,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._base.text import clock
 from rustray._integrations.ipykernel import is_interactive
 from rustray._runtime.cache.comparison import GENERATOR, differences, fewest_names, group_of, listed
-from rustray._runtime.cache.entries import MapCache, Record
+from rustray._runtime.cache.entries import MapCache, SavedElement
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject
 from rustray._runtime.cache.ignoring import changes_to_itself, check_names, option_text
@@ -41,7 +41,7 @@ from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.driver.options import Resume
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.history.cache import NOT_SAVED, noting
-from rustray._runtime.maps.history.messages import Description, Identity, WatchedFiles
+from rustray._runtime.maps.history.messages import Identity, NewHashes, WatchedFiles
 from rustray._runtime.maps.history.resume import EarlierRuns, StoreAccess, has_same_code
 from rustray._runtime.maps.history.scripts import is_script, this_script
 from rustray._runtime.maps.history.segments import addresses_of
@@ -319,7 +319,7 @@ class Reuse:
             chunk = Chunk(read.labels, [], indices, read.items, read.is_plain)
             self._describer.add(inputs, {})
 
-        def send_with_chunk(description: Description) -> bool:
+        def send_with_chunk(description: NewHashes) -> bool:
             chunk.description = description
             return False
 
@@ -336,12 +336,12 @@ class Reuse:
         addresses = dict(
             zip(indices, addresses_of(inputs.streams, indices, [key.name for key in keys]), strict=True)
         )
-        cached: dict[int, Record] = {}
+        cached: dict[int, SavedElement] = {}
         if self._cache is not None:
             with noting(self._state.notes, "The cache is not used"):
                 cached = self._from_cache(self._cache, self._cache_addresses(inputs, keys, addresses), keys)
         known = self._pieces(Origin.CACHE, cached, inputs)
-        earlier: dict[int, Record] = {}
+        earlier: dict[int, SavedElement] = {}
         if self._runs.has_earlier:
             self._runs.discard(cached, addresses)
             missing = {index: addresses[index] for index in indices if index not in cached}
@@ -392,7 +392,9 @@ class Reuse:
         names = [key.cache_name or key.name for key in keys]
         return dict(zip(inputs.indices, addresses_of(streams, inputs.indices, names), strict=True))
 
-    def _from_cache(self, cache: MapCache, addresses: dict[int, bytes], keys: list[Key]) -> dict[int, Record]:
+    def _from_cache(
+        self, cache: MapCache, addresses: dict[int, bytes], keys: list[Key]
+    ) -> dict[int, SavedElement]:
         """Return the valid cached records by index. Keep the keys of the misses, for the owner to save them."""
         wanted = {}
         for (index, address), key in zip(addresses.items(), keys, strict=True):
@@ -418,9 +420,9 @@ class Reuse:
 
     def _from_runs(
         self, addresses: dict[int, bytes], keys: dict[int, Key]
-    ) -> dict[Origin, dict[int, Record]]:
+    ) -> dict[Origin, dict[int, SavedElement]]:
         """Return the records that resume keeps. Raises ResumeError if a value of an unfinished run is in doubt."""
-        records: dict[Origin, dict[int, Record]] = defaultdict(dict)
+        records: dict[Origin, dict[int, SavedElement]] = defaultdict(dict)
         judge = functools.partial(self._verdicts, self._runs.manifests, list(keys.values()))
         for index, candidate in self._runs.take(addresses, keys, judge).items():
             verdict = candidate.verdict
@@ -437,7 +439,9 @@ class Reuse:
                 )
         return records
 
-    def _from_given(self, indices: range, shown: Sequence[object], skipped: set[int]) -> dict[int, Record]:
+    def _from_given(
+        self, indices: range, shown: Sequence[object], skipped: set[int]
+    ) -> dict[int, SavedElement]:
         records = {}
         # The results do not record which generators an element has drawn from, so all generators move on.
         drawn = range(len(self._splitter.seeds))
@@ -445,7 +449,7 @@ class Reuse:
             if index not in skipped and (rows := self._given.get(self._given_name(given))):
                 value, seconds = rows.pop()
                 value = encode(value, f"the earlier value of element {index}")
-                records[index] = Record(value, seconds, Evidence({}), drawn)
+                records[index] = SavedElement(value, seconds, Evidence({}), drawn)
         return records
 
     def _verdicts(
@@ -478,7 +482,7 @@ class Reuse:
     def _depends_on_option(self) -> str:
         return "--depends-on" if self._is_cell else "depends_on"
 
-    def _pieces(self, origin: Origin, records: dict[int, Record], inputs: ChunkInputs) -> list[Piece]:
+    def _pieces(self, origin: Origin, records: dict[int, SavedElement], inputs: ChunkInputs) -> list[Piece]:
         if not records:
             return []
         outcome = Outcome(seconds=array("d", [record.seconds for record in records.values()]))
@@ -550,7 +554,7 @@ class Reuse:
     def _completing(self, send: Send) -> Send:
         """Wrap `send`, so that each description also carries the map's identity, cache keys and manifests."""
 
-        def complete(description: Description) -> bool:
+        def complete(description: NewHashes) -> bool:
             if not self._is_identified:
                 description.identity = self._identity()
             description.cache_keys = self._cache_keys

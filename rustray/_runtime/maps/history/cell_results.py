@@ -1,7 +1,8 @@
 """The results of a cell without `--map`, on their way to its run or to the cache and back. No value is unpickled.
 
-A cached cell has two rows in the table. The first is the `Record` of its only element, whose value is a `CellSummary`.
-The driver reads it to decide about a hit. The second is its `CellContent`, which only the cell server reads.
+A cached cell has two rows in the table. The first is the `SavedElement` of its only element, whose value is a
+`CellSummary`. The driver reads it to decide about a hit. The second is its `CellContent`, which only the cell server
+reads.
 """
 
 from __future__ import annotations

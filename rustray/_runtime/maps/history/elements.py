@@ -22,7 +22,7 @@ from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.cache import CacheSink
 from rustray._runtime.maps.history.cell_results import CellRecorder, stored_item
-from rustray._runtime.maps.history.messages import Description, Identity, WatchedFiles
+from rustray._runtime.maps.history.messages import Identity, NewHashes, WatchedFiles
 from rustray._runtime.maps.history.segments import Attachment, Segment
 from rustray._runtime.maps.history.writer import RunWriter
 from rustray._runtime.maps.records import (
@@ -121,7 +121,7 @@ class ElementSaver:
         if identity.cache is not None:
             self.cache = CacheSink(identity.cache, identity.identities, recorder)
 
-    def add_keys(self, description: Description) -> None:
+    def add_keys(self, description: NewHashes) -> None:
         assert self.stamper is not None
         self.stamper.manifests.continue_runs(description.continued)
         if self.cache is not None:

@@ -87,7 +87,7 @@ class InputKeys(NamedTuple):
 
 
 @dataclass
-class Description:
+class NewHashes:
     """A message from the driver with the hashes that the owner does not have yet. The first one has the `identity`.
 
     Attributes

@@ -16,7 +16,7 @@ from functools import cached_property, partial
 from typing import NamedTuple, Protocol, TypeVar
 
 from rustray._runtime.cache.comparison import SHARING, differences, listed
-from rustray._runtime.cache.entries import Record
+from rustray._runtime.cache.entries import SavedElement
 from rustray._runtime.cache.fingerprints import IGNORE_PART, Key
 from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.verdicts import SAME, Manifest, State, Verdict, worst
@@ -73,7 +73,7 @@ class Candidate(NamedTuple):
     `succeeded` is the run of the value if that run has succeeded. Such a value also needs unchanged code.
     """
 
-    record: Record
+    record: SavedElement
     verdict: Verdict
     origin: Origin
     code: bytes
@@ -201,7 +201,7 @@ class EarlierRuns:
                     value = with_identities(
                         segment.values[at], segment.identities.get(index, {}), is_saved=True
                     )
-                    record = Record(
+                    record = SavedElement(
                         value, segment.seconds[at], segment.files[at], segment.drawn.get(index, ())
                     )
                     code = segment.codes.get(index, b"")
@@ -313,7 +313,7 @@ class EarlierRuns:
         """The map has succeeded. An attempt with further inputs stays on the disk, but these values are used up."""
         this_script.taken |= self._taken
 
-    def discard(self, cached: Mapping[int, Record], addresses: Mapping[int, bytes]) -> None:
+    def discard(self, cached: Mapping[int, SavedElement], addresses: Mapping[int, bytes]) -> None:
         """The cache has given these values. A further equal input must not get one of them again."""
         for index, record in cached.items():
             if group := self._earlier.get(addresses[index]):

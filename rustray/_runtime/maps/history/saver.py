@@ -22,7 +22,7 @@ from rustray._runtime.maps.file_access import file_access
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.cell_results import CellRecorder, saved_results
 from rustray._runtime.maps.history.elements import ElementSaver
-from rustray._runtime.maps.history.messages import Description, Identity, Saved
+from rustray._runtime.maps.history.messages import Identity, NewHashes, Saved
 from rustray._runtime.maps.history.resume import is_same_program
 from rustray._runtime.maps.history.scripts import this_script
 from rustray._runtime.maps.history.segments import Attachment
@@ -152,7 +152,7 @@ class RunSaver:
                 self._take(chunk.description)
                 chunk.description = None
 
-    def describe(self, description: Description) -> bool:
+    def describe(self, description: NewHashes) -> bool:
         """Take hashes from the driver. Return whether the run may replace an attempt, for which it needs all hashes."""
         with self._lock:
             self._take(description)
@@ -162,7 +162,7 @@ class RunSaver:
                 self._writer.write_state()
             return self._tracker.has_ended and any(not older.is_finished for older in self._comparable())
 
-    def _take(self, description: Description) -> None:
+    def _take(self, description: NewHashes) -> None:
         if self._is_received:  # another kernel has attached the run
             return
         if self._identity is None and (identity := description.identity) is not None:

@@ -22,7 +22,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.maps import paces
 from rustray._runtime.maps.failures import label
 from rustray._runtime.maps.history.cell_results import CellRecorder
-from rustray._runtime.maps.history.messages import Description, Saved
+from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.job import events
 from rustray._runtime.maps.job.async_tasks import AsyncTasks
@@ -159,7 +159,7 @@ class MapJob:
         self._tracker.conclude(conclusion)
         self.saver.update_state()
 
-    def describe(self, description: Description) -> bool:
+    def describe(self, description: NewHashes) -> bool:
         return self.saver.describe(description)
 
     def settle(self, is_success: bool) -> Saved:

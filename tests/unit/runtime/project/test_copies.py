@@ -10,7 +10,7 @@ import pytest
 
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import file_server, files
-from rustray._runtime.project.copies import Copy
+from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.file_server import ProjectFileServer, Version
 
 PATH = "/project/log.txt"
@@ -22,7 +22,7 @@ class Node:
     def __init__(self) -> None:
         self.server = ProjectFileServer("project")
         self.watch = FolderWatch()
-        self.copy = Copy("copy", self)
+        self.copy = ProjectCopy("copy", self)
         self.copy.update(self.watch)
         self.record = Path(self.copy.top).with_name("record")
         self.log = Path(self.copy.top + PATH)
@@ -57,7 +57,7 @@ def test_after_a_worker_was_killed_before_it_recorded_what_it_sent(node: Node, c
         node.record.write_bytes(before)
         if changes_again:
             log.write(b"2")
-        Copy("copy", node).update(node.watch)
+        ProjectCopy("copy", node).update(node.watch)
         log.write(b"3")
     node.copy.update(node.watch)
     content = b"123" if changes_again else b"13"

@@ -14,7 +14,7 @@ import pytest
 
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import files, folders
-from rustray._runtime.project.copies import Copy
+from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.folders import (
     AT_HOME,
     IGNORED,
@@ -108,7 +108,7 @@ def test_a_folder_is_listed_completely_or_not_at_all(tmp_path: Path, monkeypatch
 def test_a_write_does_not_cause_a_walk_of_the_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
     sent, listed = [], []
-    copy = Copy("copy", SimpleNamespace(call=lambda _method, writes, _contents: sent.extend(writes)))
+    copy = ProjectCopy("copy", SimpleNamespace(call=lambda _method, writes, _contents: sent.extend(writes)))
     top = Path(copy.top)
     listdir = os.listdir
     monkeypatch.setattr(os, "listdir", lambda path: listed.append(path) or listdir(path))
@@ -146,7 +146,7 @@ def test_a_copy_of_a_folder_is_not_shared(tmp_path: Path) -> None:
 
 def test_unused_copies_keep_only_the_files_of_tasks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
-    copies = {name: Copy(name, SimpleNamespace()) for name in ("old", "written", "recent")}
+    copies = {name: ProjectCopy(name, SimpleNamespace()) for name in ("old", "written", "recent")}
     for name, copy in copies.items():
         with copy._locked():
             create(Path(copy.top), "p/sent", *["p/result"] * (name == "written"))
@@ -173,7 +173,7 @@ def test_a_folder_with_two_names_is_listed_under_both(tmp_path: Path) -> None:
 
 def test_a_deleted_folder_leaves_the_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
-    copy = Copy("copy", SimpleNamespace())
+    copy = ProjectCopy("copy", SimpleNamespace())
     with copy._locked():
         create(Path(copy.top), "pkg/__pycache__/a.pyc", "out/.done", "busy/new")
         (note,) = copy._apply(dict.fromkeys(["/pkg/", "/out/", "/busy/"]))
