@@ -227,8 +227,8 @@ case "$*" in
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
             || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
+        add_pytorch  # first, because the extra `libraries` would bring the default build
         install jupyter,examples,test,docs,libraries,test-engines,release
-        add_pytorch
         add_old_versions colab
         add_old_versions lowest
         add_ssh_wheels
