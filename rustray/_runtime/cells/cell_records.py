@@ -1,4 +1,4 @@
-"""What the cell server knows about each cell and each map."""
+"""The cell server's records of cells and maps: their state, their output, and who still needs their results."""
 
 from __future__ import annotations
 
@@ -33,16 +33,18 @@ def is_connected(channel: object) -> bool:
 
 
 class CellState(NamedTuple):
-    """Describes a cell or a map.
+    """The summary of a cell or a map that the cell server sends to a kernel.
 
     Attributes
     ----------
     cell
-        The id of this run. name: the name that the user sees.
+        The id of this run.
+    name
+        The name that the user sees.
     started, ended
         In seconds since the epoch. `ended` is None while the cell runs.
     wanted
-        The variables of `-o`.
+        The names of its results after the value. For a map, these are the variables of `-o`.
     mapped
         Whether it is a map of the user, and not a cell without `--map`.
     has_results
@@ -61,7 +63,7 @@ class CellState(NamedTuple):
 
 @dataclasses.dataclass
 class EndedMap:
-    """What a new kernel needs of a `MapJob` from the disk."""
+    """The stand-in for the `MapJob` of a saved run or a cached cell. It has results from the disk, and no tasks."""
 
     layout: Layout
     labels: list[Sequence[object] | Rows]
@@ -83,10 +85,10 @@ class Delivery(Enum):
     """Who has the results of a cell or a map, and who may still need them."""
 
     AWAITED = auto()  # its kernel waits for them
-    RECEIVED = auto()  # its kernel has the end, and is loading them
+    RECEIVED = auto()  # its kernel has received the last report, and is loading them
     UNCLAIMED = auto()  # they are for a background cell or a later kernel, and no kernel has them yet
     HELD = auto()  # a kernel has them, but they stay for a later kernel
-    ON_DISK = auto()  # the same, but they have left the memory
+    ON_DISK = auto()  # like HELD, but they are no longer in the server's memory
     ATTACHED = auto()  # a later kernel has found the ended cell, and is loading them
     SEEN = auto()  # that kernel has them, so they need not be saved
     RELEASED = auto()  # no kernel needs them, and they are dropped
@@ -97,7 +99,7 @@ class Handover(Enum):
 
     TAKE_OVER = auto()  # a later kernel follows a cell whose results it does not get at once
     ATTACH = auto()  # a later kernel gets the results of an ended cell
-    RECEIVE = auto()  # a kernel has the end
+    RECEIVE = auto()  # a kernel has received the last report
     TRIM = auto()  # the memory is needed for newer results
     RELEASE = auto()  # a kernel has loaded the results, or a newer run has replaced them
 
@@ -118,24 +120,24 @@ TRANSITIONS = {
     Handover.TRIM: {Delivery.HELD: Delivery.ON_DISK, Delivery.SEEN: Delivery.RELEASED},
     Handover.RELEASE: dict.fromkeys(Delivery, Delivery.RELEASED),
 }
-"""The next state for each event. Other states stay, because several kernels may report an event, also late."""
+"""The next state for each event. In other states, the event is ignored, because kernels may report it twice or late."""
 
 
 class Record:
-    """A cell or a map that is running or has ended, with its output.
+    """The cell server's record of one running or ended cell or map, with its recent output.
 
     Attributes
     ----------
     job
-        The creator of the record sets it.
+        The job that runs it, or an `EndedMap` with results from the disk. The creator of the record sets it.
     timer
-        Stops a cell with `--timeout`. After its end, it saves the results that no kernel takes.
+        While a cell runs, the timer for `--timeout`. After the end, the timer that saves results that no kernel takes.
     number
         The number of the task of a cell without `--map`, once a kernel has its refs.
     delivery
-        Only `advance` changes it, once the cell has started.
+        Who has the results. Once the cell has started, only `advance` changes it.
     reader
-        The channel of the kernel that has the last report, and may be loading the values.
+        The channel of the kernel that has received the last report, and may be loading the values.
     """
 
     job: MapJob | RanksJob | EndedMap
@@ -186,7 +188,7 @@ class Record:
 
     @property
     def is_received(self) -> bool:
-        """Whether a kernel has got its end."""
+        """Whether a kernel has confirmed that it has the last report."""
         return self.delivery not in (Delivery.AWAITED, Delivery.UNCLAIMED, Delivery.ATTACHED)
 
     @property
@@ -207,7 +209,7 @@ class Record:
         return job.saver.keep(job.labels, job.pieces, job.refs, self.log())
 
     def _release(self) -> None:
-        """No later kernel needs its results from the disk."""
+        """Mark the saved run, so that `%rustray attach` does not bring its results to a later kernel."""
         if not isinstance(self.job, EndedMap):
             self.job.saver.release()
 
@@ -218,7 +220,7 @@ class Record:
             self.timer.cancel()  # the timer holds a reference to the cell
 
     def show(self, notice: Notice, _name: str, _task: Task | None) -> None:
-        """Handle output of one of its tasks (see `console.output`). Any thread can call this."""
+        """Keep the output of one of its tasks, and send it to the kernels that follow it. Any thread can call this."""
         with self._lock:
             self._output.add(notice)
             self._missed += 1
@@ -241,7 +243,7 @@ class Record:
     def followed(self) -> Iterator[None]:
         """Send the missed and all new output to the running call, until the end of the block.
 
-        After a restart of the kernel, the notebook still shows the output that the earlier kernel has received.
+        Output that an earlier kernel has received is not sent again, because the notebook still shows it.
         """
         call = running.get()
         assert call is not None
@@ -264,7 +266,7 @@ class Record:
 
 
 def _to_refs(session: Session, results: Sequence[Item | bytes]) -> list[ObjectRef]:
-    """Store the saved results of a cell. Each is an `Item` or a packed error."""
+    """Return a ref for each saved result of a cell. A result is an `Item` or a packed error."""
     refs = []
     for result in results:
         if isinstance(result, Item):
@@ -291,7 +293,7 @@ def cached_record(
 
 
 class RestoredRecord(Record):
-    """A cell or a map from the disk."""
+    """The record of a cell or a map that an earlier cell server has saved to the disk."""
 
     def __init__(
         self, session: Session, stored: StoredRun, loaded: LoadedRun, loop: asyncio.AbstractEventLoop

@@ -1,4 +1,7 @@
-"""In a kernel, the cell server owns the tasks of a map. So the map continues through a restart of the kernel."""
+"""The kernel's connection to a map in the cell server.
+
+In a notebook, the cell server owns the tasks of a map, so that the map continues through a restart of the kernel.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +28,10 @@ OUTPUT_S = 2.0
 
 
 class ServerOwner:
-    """The proxy of a `MapJob` in a cell server. It shows the output of the map in the present notebook cell.
+    """The kernel's proxy of a `MapJob` in the cell server. It shows the map's output in the present notebook cell.
 
-    With a `request`, the map starts with its first chunk.
+    With a `request`, the first call of `add` starts the map. Without one, the server already has the map.
+    `is_attached` means that an earlier kernel has started it.
     """
 
     def __init__(
@@ -52,7 +56,7 @@ class ServerOwner:
             result_of(server.add_inputs.remote(self._id, chunk))
             return
         result_of(server.start_map.remote(request, chunk))
-        self._request = None  # it has the variables
+        self._request = None  # this also frees the pickled variables
         self.show_output()
 
     def report(self, received: int, timeout: float) -> Report:
@@ -81,12 +85,13 @@ class ServerOwner:
         return bool(result_of(self._client.server.describe.remote(self._id, description)))
 
     def settle(self, is_success: bool) -> Saved:
+        """Let the server save or remove the values of the run, now that this kernel has received its end."""
         if self._request is not None or not self._is_connected:
             return Saved()
         if self._state.is_on_server:
             return self._save_or_download(is_success)
         is_quick = is_success and not self._state.report.uses_disk
-        # `drop_results` follows for a blocking run, and one call is enough.
+        # A blocking run calls `drop_results` next, which also settles it. That saves one call to the server.
         if is_quick and not (self._state.keeps_stored or self.is_attached):
             return Saved()
         saved: Saved = result_of(self._client.server.settle.remote(self._id, is_success))
@@ -103,6 +108,7 @@ class ServerOwner:
         return saved
 
     def drop_results(self) -> None:
+        """Let the server free the results, because this kernel has them."""
         if self._is_connected:
             self._client.server.delivered.remote(self._id)
 
@@ -112,14 +118,14 @@ class ServerOwner:
 
 
 def saved_runs_of(session: Session) -> StoreAccess:
-    """Behind a gateway, the cell server saves the runs on its own machine."""
+    """Return the access to the saved runs. Behind a gateway, they are on the cell server's machine."""
     if session.info.get("on_gateway"):
         return cell_client(session).in_store
     return in_local_store
 
 
 def cache_entry_limit(session: Session) -> int:
-    """Return the most bytes of a cached cell. The settings of the machine with the cache decide that."""
+    """Return the size limit of a cached cell, in bytes. It is a setting of the machine that has the cache."""
     return in_store(saved_runs_of(session), size_limit).entry
 
 
@@ -131,4 +137,5 @@ def uploader(session: Session) -> Keep | None:
 
 
 def start_in_server(session: Session, request: MapRequest, state: MapState) -> Owner:
+    """Return the proxy for a new map, which starts in the notebook's cell server with its first chunk."""
     return ServerOwner(cell_client(session), request.id, state, request)

@@ -31,6 +31,7 @@ def without_large_values(session: Session, report: Report, received_bytes: int) 
 
 
 def _with_refs(session: Session, piece: Piece, outcome: Outcome, received_bytes: int) -> Piece:
+    """Return the piece with a `StoredValue` for each large value. Its outcome is put into the store if necessary."""
     if outcome.size < STORED_BYTES:
         return piece
     positions = [at for at, item in enumerate(outcome.values) if stays_stored(item, received_bytes)]

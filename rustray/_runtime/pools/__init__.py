@@ -10,8 +10,8 @@ A script must behave as with the original library, after a change of the import.
    behind `functools.lru_cache` is loaded once, and a large global table costs nothing for each call.
 2. A variable that the initializer uses, or that a call has assigned, belongs to the worker. No snapshot replaces it.
 3. All other values are fresh for each chunk: the inputs, the arguments of a partial, and the object of a method.
-4. The joblib backend has the rule of loky, which is joblib's default backend, in the place of the first rule. The
-   global variables of a script are fresh for each chunk too.
+4. Instead of the first rule, the joblib backend follows loky, which is joblib's default backend. There, the global
+   variables of a script are fresh for each chunk too.
 5. Each call gets its own stream from each global random generator. The driver draws one seed for a submission, and the
    position of the call selects the stream. So the numbers depend neither on the worker nor on `chunksize`.
 

@@ -28,7 +28,7 @@ from rustray._runtime.pools.sending import PackedChunk, Submission, name_of
 from rustray._runtime.pools.workers import TaskWorkers, Workers
 
 GROUP_S = 0.005
-"""Seconds for which chunks are pickled before they start. So the plan can divide all chunks of a small map evenly."""
+"""Seconds for which pickled chunks are collected before they start, so that the plan can divide a small map evenly."""
 
 
 class BatchedMap:
@@ -149,6 +149,7 @@ class BatchedMap:
             self._changed.notify_all()
 
     def _run_batch(self, batch: Batch[None], chunks: list[PackedChunk]) -> None:
+        """Run a batch, wait for it, and record the results of its finished chunks."""
         if batch.is_alone:
             answer = self._workers.run(self._stops, chunks[0])
             with self._changed:

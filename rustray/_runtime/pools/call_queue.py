@@ -37,7 +37,7 @@ class Work(Protocol):
 
 
 class _Call(NamedTuple):
-    """Work that calls `function`, and reports its value or its error through `future`."""
+    """A queued call of `function`, which reports its value or its error through `future`."""
 
     future: Future[Any]
     function: Callable[[], object]
@@ -59,9 +59,10 @@ class _Call(NamedTuple):
 
 
 class CallQueue:
-    """Runs work in at most `limit` threads, first in, first out.
+    """A queue that runs its work in at most `limit` threads, first in, first out.
 
-    While work waits, the queue regularly calls `find_limit`, and takes its result as the limit if it is larger.
+    The cluster may grow while work waits. So the queue regularly calls `find_limit`, and takes a larger result as its
+    new limit.
     """
 
     def __init__(self, limit: int, find_limit: Callable[[], int] | None = None) -> None:
@@ -148,6 +149,7 @@ class CallQueue:
             return self.waiting.popleft()
 
     def _resize(self) -> None:
+        """Raise the limit as the cluster grows, until no work waits. This runs in its own thread."""
         assert self._find_limit is not None
         while True:
             time.sleep(RESIZE_S)

@@ -26,7 +26,7 @@ class SentCode(NamedTuple):
         The names of these functions and classes. A worker keeps one copy for each such string. So a script can call
         two functions in turns, and a worker still loads each of them once.
     version
-        Differs after the driver has changed a variable. The new version replaces the worker's copy.
+        An id that is new after the driver has changed a variable. A new version replaces the worker's copy.
     snapshot
         The snapshot, with the seeds that this submission has drawn from the generators in it.
     """
@@ -42,7 +42,7 @@ class Chunk(NamedTuple):
     Attributes
     ----------
     calls
-        The function, the arguments and the items of the keyword arguments of each call.
+        One pickle with the function, the arguments and the keyword arguments of each call.
     function
         The function of all calls, if it has its own pickle. Then the functions in `calls` are None.
     positions

@@ -28,15 +28,15 @@ from rustray._runtime.pools.variables import find_code
 CodeById = dict[int, Any]
 """Functions, classes and modules, by their ids."""
 _WITHOUT_IDENTITY = (str, bytes, tuple, type, Enum, FunctionType, BuiltinFunctionType, ModuleType)
-"""It does no harm if two pickles both contain such an object. Its mutable parts count separately."""
+"""The types whose objects may be in two pickles without harm. Their mutable parts are checked separately."""
 
 
 class _Pickler(ByValuePickler):
-    """Finds the functions and classes that a worker cannot import, and adds them to `own_code`.
+    """A pickler that collects in `own_code` the functions and classes that a worker cannot import.
 
     The standard pools pickle only the name of such code, and a process looks it up in its own `__main__`. In the same
-    way, this pickler writes a reference into the worker's copy of the snapshot. If it `is_like_loky`, it writes the
-    code itself, with its variables.
+    way, this pickler writes a reference into the worker's copy of the snapshot. With `is_like_loky`, it writes the
+    code itself, with its variables, as joblib does.
     """
 
     def __init__(
@@ -114,7 +114,7 @@ class PickledValue:
         for ref in packed.refs:
             if isinstance(ref, ObjectRef):
                 definitions.update(definitions_of(ref))
-        # A worker imports local modules itself, but it needs the driver's changes of them.
+        # A worker imports local modules itself, but it needs the driver's edits to them.
         self.code: CodeById = {id(definition): definition for definition in definitions}
         if not is_like_loky:
             self.code |= self._pickler.own_code
@@ -123,7 +123,7 @@ class PickledValue:
 
     @functools.cached_property
     def sent(self) -> SentValue:
-        """The value for a chunk. From the first use of this attribute, changes of its arrays have no effect."""
+        """The pickle as a chunk carries it. Its arrays are copied at the first use, so later changes have no effect."""
         item = self._item
         if self.size >= INLINE_LIMIT:
             return auto_init().tasks.arguments.put(item)
@@ -134,7 +134,7 @@ class PickledValue:
         """The random generators in this pickle that its code reaches through variables, and not through arguments."""
         if not (self._generators and self._pickler.own_code):
             return []
-        # A snapshot of only the code finds them by the same rule as a map, which leaves out those of estimators.
+        # A snapshot of only the code finds them as a map does. That leaves out the generators inside estimators.
         of_code = snapshot.take(list(self._pickler.own_code.values()), self._name).generators
         in_pickle = dict(self._generators)
         return [generator for generator in of_code if id(generator) in in_pickle]

@@ -31,7 +31,8 @@ class ChunkRunner:
     Attributes
     ----------
     key
-        Makes the pickle different, because tasks with equal pickles share their leases and this object.
+        A string that only serves to make the pickle different. Tasks with equal pickles share their leases and this
+        object, and so they would share their variables.
     is_like_loky
         Whether the pool is the joblib backend, whose chunks bring their own global variables.
     argv
@@ -41,9 +42,8 @@ class ChunkRunner:
     key: str
     is_like_loky: bool
     argv: Sequence[str]
-    _variables: dict[int, WorkerVariables] = field(
-        default_factory=dict
-    )  # by thread, because Dask has several
+    # By thread, because a Dask worker runs tasks in several threads.
+    _variables: dict[int, WorkerVariables] = field(default_factory=dict)
 
     def __call__(self, work: Chunk | Elements) -> Answer | Outcome:
         """Run a chunk, or a batch whose items are chunks."""
@@ -79,9 +79,8 @@ class PoolProcess:
     def __init__(self, name: str, number: int, is_like_loky: bool, argv: Sequence[str]) -> None:
         self._argv = argv
         self._variables = WorkerVariables(is_like_loky=is_like_loky, in_actor=True)
-        self._has_own_process = (
-            current().backend.is_native
-        )  # on Dask, an actor shares a process with other work
+        # On Dask, an actor shares a process with other work.
+        self._has_own_process = current().backend.is_native
         if self._has_own_process:
             name_process(name, number)
 
@@ -102,7 +101,7 @@ class PoolProcess:
 
 @contextlib.contextmanager
 def _command_line(argv: Sequence[str]) -> Iterator[None]:
-    """The processes of the standard pools have the driver's `sys.argv`, so an initializer may parse it again."""
+    """Use the driver's `sys.argv` in this block, as the standard pools do. An initializer may parse it again."""
     with contextlib.ExitStack() as stack:
         # The threads of a Dask worker share this list with other work.
         if threading.current_thread() is threading.main_thread():
@@ -131,6 +130,7 @@ def _run_batch(batch: Elements, variables: WorkerVariables) -> Outcome:
 
 
 def _run_chunk(chunk: Chunk, variables: WorkerVariables, *, is_initializer: bool = False) -> Answer:
+    """Unpickle the calls of a chunk, and run them in order. The first error ends the chunk."""
     task = running.get()
     assert task is not None
     task.has_prefix = False  # the original libraries print lines as they are, and scripts use them as data

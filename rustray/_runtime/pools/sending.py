@@ -31,7 +31,10 @@ from rustray._runtime.pools.pickles import CodeById, PickledValue
 
 
 class _Snapshot(NamedTuple):
-    """A snapshot of `code`, which is valid until `watch` finds a change. Workers know its `names` and `version`."""
+    """The driver's record of a snapshot of `code`. It is valid until `watch` finds a change.
+
+    Workers find their copy by `names`, and replace it if its `version` differs.
+    """
 
     code: CodeById
     names: str
@@ -69,7 +72,7 @@ class PackedChunk(NamedTuple):
 
 
 class Sender:
-    """Remembers what one pool has pickled, so that a later submission sends again only what has changed.
+    """The snapshots and the pickled functions of one pool. A later submission reuses them unless they have changed.
 
     Parameters
     ----------
@@ -126,7 +129,7 @@ class Sender:
         return PickledValue(value, name, is_like_loky=self._is_like_loky, namespaces=namespaces)
 
     def release(self) -> None:
-        """Let a closed pool no longer keep the values of the script's variables alive."""
+        """Drop the snapshots, so that a closed pool does not keep the values of the script's variables alive."""
         self._snapshots = {}
 
 
@@ -142,13 +145,13 @@ class Submission:
     is_initializer
         Whether the call is an initializer. It gets the random generators as they are, and not its own streams.
     around
-        The attribute `around` of its chunks: a pickled function that returns a context manager.
+        A pickled function that returns a context manager for the calls. With it, joblib configures nested calls.
 
     Attributes
     ----------
     context
-        The context in which to start its tasks. A task gets some settings from the thread that starts it, and a thread
-        of the pool does not have those of the user's thread.
+        The context in which to start its tasks. A task gets some settings from the thread that starts it. That is a
+        thread of the pool, which lacks the settings of the user's thread.
     """
 
     def __init__(
@@ -183,7 +186,10 @@ class Submission:
         self._code: tuple[_Snapshot, SentCode] | None = None
 
     def look_at(self, calls: Sequence[Call]) -> None:
-        """Take the snapshot and draw the seeds now, for calls like these. Another thread will pack them later."""
+        """Take the snapshot and draw the seeds now, for calls like these.
+
+        `Pool` packs its chunks later in another thread, when the script may already have changed its variables.
+        """
         self._code_for(self._pickle(calls, with_functions=False), calls)
 
     def pack(self, calls: Sequence[Call], positions: Sequence[int] | None = None) -> PackedChunk:
@@ -196,7 +202,8 @@ class Submission:
         function = self._function
         pickled = self._pickle(calls, with_functions=function is None)
         if function is not None and pickled.shares_objects_with(function.pickled):
-            # As in `pool.map(graph.degree, graph.nodes)`. In a separate pickle, a node would not be in the graph.
+            # Pickle them together, for a call such as `pool.map(graph.degree, graph.nodes)`. A node from a separate
+            # pickle would be a copy that is not in the graph.
             function = None
             pickled = self._pickle(calls, with_functions=True)
         snapshot, code = self._code_for(pickled, calls)
@@ -212,7 +219,7 @@ class Submission:
         return PackedChunk(chunk, name_of(calls[0][0]), tuple(snapshot.taken.recipes), function)
 
     def _code_for(self, pickled: PickledValue, calls: Sequence[Call]) -> tuple[_Snapshot, SentCode]:
-        """Return the snapshot for the pickle of some calls. Only code that earlier inputs lack needs another one."""
+        """Return the snapshot for the pickle of some calls. The last one is reused if it contains all their code."""
         code: CodeById = {}
         if self._code is not None:
             earlier = self._code[0].code
@@ -246,7 +253,7 @@ class Submission:
 
 
 def _raise_clear_error(calls: Sequence[Call]) -> None:
-    """Pickle each part of the calls by itself, because such an error names the variable or the parameter."""
+    """Raise a SerializationError that names the variable or the parameter, by pickling each part of the calls alone."""
     try:
         for function, args, kwargs in calls:
             serialization.serialize(function, f"function {name_of(function)}")
@@ -282,6 +289,7 @@ def _is_inner_function(code: object) -> bool:
 
 
 def _authkey() -> bytes | None:
+    """Return the key that the proxies of a `multiprocessing.Manager` need, or None if the driver uses no managers."""
     if imported("multiprocessing.managers"):
         return bytes(multiprocessing.current_process().authkey)
     return None

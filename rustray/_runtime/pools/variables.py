@@ -38,7 +38,7 @@ def find_code(id_in_driver: int) -> object:
 
 
 class _LoadedCode(NamedTuple):
-    """A worker's copy of one `version` of a snapshot. `arrived` has the global variables that it has brought."""
+    """A worker's copy of one `version` of a snapshot. `arrived` contains the global variables that came with it."""
 
     version: str
     shared: SharedCopy
@@ -46,7 +46,11 @@ class _LoadedCode(NamedTuple):
 
 
 class _KeptFunction(NamedTuple):
-    """The last large function. `value` is its pickle, or the unpickled function if `watch` can show its changes."""
+    """The last large function that a worker has received. It is kept so that the next chunk need not fetch it again.
+
+    Without a `watch`, `value` is its pickle. Otherwise `value` is already unpickled, and is reused until `watch` finds
+    that a call has changed it.
+    """
 
     ref: bytes
     code: _LoadedCode
@@ -91,7 +95,7 @@ class WorkerVariables:
             self._namespaces.restore(loaded.arrived)
         self._active = loaded
         self._enter_settings(chunk.settings)
-        # The seeds of the copy are those of the submission that has loaded it.
+        # Use the seeds of this chunk. The copy may have been loaded for an earlier submission, with other seeds.
         pairs = zip(loaded.shared.copy.generators, code.snapshot.seeds, strict=True)
         return [(generator, seed) for generator, (_number, seed) in pairs]
 
@@ -110,7 +114,7 @@ class WorkerVariables:
                 is_addition=self._in_actor,
             )
         )
-        # The copies of an actor stay active by themselves. Without its copy, a local module would be reset.
+        # In an actor, a new copy does not replace the old one. Leave the old one, unless that resets a local module.
         if old_copy is not None and not _keeps_modules(old_copy, shared.copy):
             old_copy.leave()
         if not self._is_like_loky:
@@ -143,7 +147,7 @@ class WorkerVariables:
                 self._using_settings.enter_context(keeping_changes())
 
     def leave_settings(self) -> None:
-        """Restore the worker's own settings, for the tasks of others."""
+        """Restore the worker's own settings, because its next task may not belong to this pool."""
         using, self._using_settings = self._using_settings, None
         if using is not None:
             using.close()

@@ -42,7 +42,7 @@ _actor_numbers = itertools.count(1)
 
 
 class Workers:
-    """The workers of one pool.
+    """The driver's access to the workers of one pool. Subclasses run the chunks as tasks or in actors.
 
     Attributes
     ----------
@@ -61,7 +61,7 @@ class Workers:
         self._noted: set[str] = set()
 
     def run(self, stops: int, packed: PackedChunk) -> Answer:
-        """Run a chunk and wait for its result. `stops` is the attribute of this name at the chunk's submission."""
+        """Run a chunk and wait for its result. `stops` is the value of `self.stops` when the chunk was submitted."""
         raise NotImplementedError
 
     def values_of(self, packed: PackedChunk) -> Callable[[], list[Any]]:
@@ -75,6 +75,7 @@ class Workers:
         return lambda: values()[0]
 
     def _wait(self, stops: int, packed: PackedChunk, start: Callable[[], ObjectRef]) -> Any:
+        """Start a task with `start`, unless the pool was stopped meanwhile, and wait for its result."""
         with self._lock:
             if stops != self.stops:
                 raise errors.TaskCancelledError("The call did not start, because its pool was stopped.")
@@ -94,7 +95,7 @@ class Workers:
         return result
 
     def _note_change(self, function: str, variable: str) -> None:
-        """Print one line for each variable. It is not a warning, because many notebooks hide all warnings."""
+        """Print once for each variable that a call has changed it. A warning would be hidden in many notebooks."""
         with self._lock:
             if variable in self._noted:
                 return
@@ -117,7 +118,7 @@ class Workers:
 
 
 class TaskWorkers(Workers):
-    """Runs each chunk, or each batch of chunks, as a task with these `options`.
+    """The workers of a pool that runs each chunk, or each batch of chunks, as a task with these `options`.
 
     With `is_like_loky`, each chunk gets fresh global variables, as joblib's users expect.
 
@@ -131,8 +132,8 @@ class TaskWorkers(Workers):
         super().__init__(Sender(is_like_loky=is_like_loky, has_actors=False))
         self._options = sizes.task_options(options)
         self._is_like_loky = is_like_loky
-        # Two executors must not share their variables. The calls of joblib keep none, and an optimiser makes hundreds
-        # of calls. So each of them can use the leases of the call before.
+        # Two executors must not share their variables, so each has its own id. joblib keeps no variables in workers,
+        # and an optimiser may call `Parallel` hundreds of times. Without an id, each call reuses the last one's leases.
         self._id = ""
         if not is_like_loky:
             self._id = uuid.uuid4().hex
@@ -176,10 +177,10 @@ class TaskWorkers(Workers):
 
 
 class ActorWorkers(Workers):
-    """Runs the chunks in `count` actors with these `options`. Each actor first calls `initializer(*initargs)`.
+    """The workers of a pool that runs its chunks in `count` actors with these `options`.
 
-    An actor is replaced if it dies, and after `max_chunks` chunks. With `is_like_loky`, each chunk gets fresh global
-    variables, except for those of the initializer.
+    Each actor first calls `initializer(*initargs)`. It is replaced if it dies, and after `max_chunks` chunks. With
+    `is_like_loky`, each chunk gets fresh global variables, except for the variables of the initializer.
 
     Attributes
     ----------
@@ -212,7 +213,7 @@ class ActorWorkers(Workers):
         self._name = f"RustRayPool{self._session.client}Worker"
         self._is_like_loky = is_like_loky
         self._max_chunks = max_chunks
-        self._idle = queue.SimpleQueue[tuple[ActorHandle, int]]()  # with the numbers of their chunks so far
+        self._idle = queue.SimpleQueue[tuple[ActorHandle, int]]()  # each with the number of chunks it has run
         self._is_ended = False
         self._killed: set[str] = set()  # the ids of the actors whose processes may still exist
         self.started: dict[ActorHandle, ObjectRef] = {}
@@ -277,9 +278,8 @@ class ActorWorkers(Workers):
             return
         deadline = time.monotonic() + EXIT_S
         pause_s = EXIT_POLL_S
-        with contextlib.suppress(
-            errors.RustRayError
-        ):  # without a session or a head, no process can be watched
+        # Without a session or a head, no process can be watched.
+        with contextlib.suppress(errors.RustRayError):
             while self._killed and self._session.ended is None and time.monotonic() < deadline:
                 alive = {row["actor"] for row in self._session.requests.query(ListWorkerLoads())}
                 with self._lock:

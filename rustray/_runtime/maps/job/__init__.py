@@ -1,4 +1,5 @@
-"""The part of a map that runs in the owner of its tasks. It forms batches, submits them and reports their results.
+"""The part of a map that runs in its owner: the driver, or the cell server of a notebook.
 
-Start with `core.MapCore`, which decides. `shell.MapJob` carries out its actions.
+It forms batches, submits them as tasks, and reports their results. Start with `core.MapCore`, which makes the
+decisions. `shell.MapJob` carries them out.
 """

@@ -1,7 +1,9 @@
-"""The tasks of a map with async elements. Each batch has one call, and is a call of an async actor: a *host*.
+"""Submits the elements of a map whose function is async, such as the requests to a web service.
 
-So each element has its own answer, output, time limit and cancellation, on every backend. One host can wait for
-thousands of elements. A further host starts only when the CPUs of the others are busy.
+The elements run in async actors, which are called *hosts*. Each batch is one call of the user's function, and one call
+of a host. So each element has its own result, output, time limit and cancellation, on every backend.
+
+One host can wait for thousands of elements. A further host starts only when the CPUs of the others are busy.
 """
 
 from __future__ import annotations
@@ -32,7 +34,19 @@ IDLE_S = 5.0
 
 @dataclass(eq=False)
 class _Host:
-    """An actor. `calls` has the monotonic time at which each was sent, until its threads have ended too."""
+    """The owner's record of one host.
+
+    Attributes
+    ----------
+    calls
+        The monotonic time at which each open call was sent. A call stays here until its threads have ended too.
+    ready_at
+        The time at which the actor has started, or None until then.
+    used_at
+        The time at which its last call has ended.
+    is_busy
+        Whether it needed most of a CPU, according to its last answer.
+    """
 
     handle: ActorHandle
     calls: dict[Batch[Chunk], float] = field(default_factory=dict)
@@ -42,7 +56,7 @@ class _Host:
 
 
 class AsyncTasks(BatchTasks):
-    """Sends each batch to the host with the fewest calls."""
+    """The tasks of an async map. Each batch goes to the host with the fewest open calls."""
 
     def _prepare(self) -> None:
         self._hosts: list[_Host] = []
@@ -50,7 +64,7 @@ class AsyncTasks(BatchTasks):
 
     def _send(self, batch: Batch[Chunk], template: TaskTemplate, arguments: tuple[object, ...]) -> Any:
         self._hosts = [host for host in self._hosts if host.handle._channel.dead is None]
-        # A new host is not busy, so at most one waits for resources.
+        # A new host does not count as busy, so at most one host waits for resources.
         if all(host.is_busy and host.calls for host in self._hosts):
             self._hosts.append(self._start_host())
         host = min(self._hosts, key=lambda host: (host.ready_at is None, len(host.calls)))
@@ -65,7 +79,7 @@ class AsyncTasks(BatchTasks):
         request = self._request
         concurrency = request.options.max_concurrency
         assert concurrency is not None
-        # The core limits the elements. The further places are for the host's other methods.
+        # The core already limits the elements. The two extra calls are for the host's other methods, such as `cancel`.
         options = ActorOptions(
             **request.options.placement(), max_concurrency=concurrency + 2, namespace=MAP_HOST_NAMESPACE
         )
@@ -91,12 +105,15 @@ class AsyncTasks(BatchTasks):
         return host
 
     def _call(self, host: _Host, method: str, *arguments: object) -> Any:
-        """Call a method under a name that the dashboard does not show."""
+        """Call a helper method of a host, under a name that the dashboard does not show."""
         template = TaskTemplate(method=f"{method}@@{MAP_HOST_CALL}")
         return self._session.tasks.submit(host.handle._channel, template, arguments, {})
 
     def _release(self, host: _Host) -> None:
-        """End a host. If it is idle, it ends with its handle, and closes its files as a program does."""
+        """End a host.
+
+        An idle host exits normally when its handle is dropped, so it closes its files. Any other host is killed.
+        """
         self._hosts.remove(host)
         if self._session.ended is not None:
             return
@@ -105,6 +122,7 @@ class AsyncTasks(BatchTasks):
             host.handle._channel.kill(no_restart=True)
 
     def activity(self) -> Activity:
+        """Release the hosts that were idle for `IDLE_S`, and return what is running now."""
         earliest = time.monotonic() - IDLE_S
         for host in self._hosts.copy():
             if not host.calls and host.ready_at is not None and max(host.used_at, host.ready_at) < earliest:
@@ -165,7 +183,7 @@ class AsyncTasks(BatchTasks):
         if event.is_crash and isinstance(error := unpack_error(packed), ActorError):
             if error.__cause__ is not None:  # the constructor has failed
                 return events.SetupFailed(batch, packed)
-            # The user has not created an actor.
+            # The user has not created an actor, so the error speaks of a worker.
             name = self._request.layout.name
             reason = str(error).removeprefix(f"Actor {name} is dead: ")
             event.error = pack_system_error(

@@ -8,9 +8,11 @@
 1. An element is delivered at most once. If the map ends as DONE, each element was delivered.
 2. Batches start only while the map is RUNNING.
 3. Answers still count while the map is STOPPING, so a stop keeps finished work. An interrupted element has not failed.
-4. After the end, all events are ignored. A task that could not be stopped may answer at any time.
-5. All limits hold for the whole map, and retries count. An element waits for its retry here, and not in a worker.
-6. Async calls share a worker, so a crash loses many. They run again in smaller company, until one crashes alone.
+4. After the end, all events are ignored, because a task that could not be stopped may answer at any time.
+5. `max_concurrency` and `max_rate` hold for the whole map, including retries, because a service counts all requests.
+   An element waits for its retry here, so the workers can run other elements meanwhile.
+6. Async calls share a worker, so one crash loses many of them. They run again with fewer calls at the same time,
+   until one call crashes alone.
 7. An element that runs out of memory is retried once, on a larger node if the cluster has or can start one.
 
 `plan.Plan` decides which elements form a batch. `shell.MapJob` carries out the actions.
@@ -53,9 +55,12 @@ ONLY_THREADS = (
 )
 MOVED = "Elements that have run out of memory run again on a larger node."
 COMPANY_DIVISOR = 8
+"""Each crash divides the *company* of a lost async call by this: the number of calls that may be open while it runs."""
 
 
 class Phase(Enum):
+    """The states in the diagram at the top of this file."""
+
     RUNNING = auto()
     STOPPING = auto()
     ENDED = auto()
@@ -75,28 +80,35 @@ PRECEDENCE = (
     Status.NOT_LOADED,
     Status.TIMED_OUT,
 )
-"""If a map has several reasons to end, the last of these is its status."""
+"""The statuses from the weakest to the strongest. A map with several reasons to end gets the strongest."""
 
 
 class Supply(Enum):
     """Whether further inputs can arrive."""
 
     OPEN = auto()
-    COMPLETE = auto()
-    ABANDONED = auto()
+    COMPLETE = auto()  # the last chunk has arrived
+    ABANDONED = auto()  # inputs or elements are missing, so the map cannot end as DONE
 
 
 class MapCore:
-    """Decides what one map does next. `max_retries` is the option, and `seed` is for the jitter of retries.
+    """The state machine that decides what one map does next.
+
+    Parameters
+    ----------
+    max_retries
+        How often one call may be retried. A negative number means no limit.
+    seed
+        The seed for the jitter of the delays before retries.
 
     Attributes
     ----------
     status
-        Final when `phase` is ENDED.
+        Why the map has ended. It is final when `phase` is ENDED.
     retries
         The number of calls that were retried, or that wait for their retry.
     next_tick
-        The time at which a tick is needed, even without another event.
+        The time at which the core needs a `Tick`, even if no other event arrives.
     """
 
     def __init__(
@@ -119,7 +131,7 @@ class MapCore:
         self._actions: list[events.Action] = []
 
     def step(self, event: events.Event, now: float) -> list[events.Action]:
-        """Handle an event at the monotonic time `now`."""
+        """Handle an event at the monotonic time `now`, and return the actions that it causes."""
         if self.phase is Phase.ENDED:
             return []
         match event:
@@ -185,12 +197,13 @@ class MapCore:
     # -- events ----------------------------------------------------------------------------------------
 
     def _on_tick(self, workers: int, now: float) -> None:
+        """Start the batches that may start now. End the map if nothing is left to run."""
         if self.phase is not Phase.RUNNING:
             return
         plan = self.plan
         if plan.gives_up:
             self.next_tick = math.inf
-            # Open calls of a service are paid for, and a value from one of them lets the map continue.
+            # Wait for the open async calls. The user may have paid for them, and one value lets the map continue.
             if not (plan.overlap and plan.batches):
                 self._stop(Status.GAVE_UP)
             return
@@ -231,6 +244,10 @@ class MapCore:
             self._actions.append(events.Submit(batch, is_trial=plan.may_give_up))
 
     def _must_pause(self, waiting: Batch[Chunk]) -> bool:
+        """Return whether the halves of a failed group must wait, because all recent calls have failed.
+
+        If the quota of a service is used up, dividing the groups would only cause many more failing calls.
+        """
         if waiting.cause is None or not self._halving.is_paused:
             return False
         # The errors of the first elements let a hopeless map give up, which saves more calls than the pause.
@@ -260,6 +277,7 @@ class MapCore:
             self._actions.append(events.Note(ABANDONED))
 
     def _on_stalled(self, event: events.BatchStalled) -> None:
+        """Deliver the elements before a long one. The plan offers the elements behind it to other workers."""
         # On an engine, a notice can arrive after the answer of its task.
         if event.batch not in self.plan.batches:
             return
@@ -268,6 +286,7 @@ class MapCore:
             self._deliver(event.batch, positions, event.before)
 
     def _on_answered(self, event: events.BatchAnswered, now: float) -> None:
+        """Deliver the finished elements of a batch, or hold its failed call for a retry."""
         outcome = event.outcome
         self._on_begun(event.batch, now)
         if outcome.has_threads:
@@ -281,7 +300,7 @@ class MapCore:
             # All workers fail to load in the same way, so only the first error is shown.
             is_repeated = outcome.has_failed_to_load and self.status is Status.NOT_LOADED
             if event.is_cancelled or is_repeated or outcome.failed_group:
-                finished -= 1
+                finished -= 1  # the element that has raised remains unfinished
             elif event.error is not None:
                 outcome.errors[finished - 1] = event.error
         if finished > len(outcome.errors):
@@ -301,13 +320,14 @@ class MapCore:
             self._stop(Status.STOPPED)
 
     def _on_lost(self, event: events.BatchLost, now: float) -> None:
+        """Run a batch without an outcome again, whole or in parts. If that is not allowed, its element fails."""
         batch = event.batch
         self._on_begun(batch, now)
         if event.out_of_memory is not None:
             self._on_out_of_memory(batch, event.out_of_memory)
             return
         if event.is_infeasible and batch.out_of_memory is not None:
-            # A job of unknown size has turned out not to be larger.
+            # The element has waited for a new node of unknown size, which has turned out not to be larger.
             self._on_out_of_memory(batch, batch.out_of_memory)
             return
         if event.is_crash and self._repeat_after_crash(batch):
@@ -322,6 +342,7 @@ class MapCore:
         self._fail(batch, self.plan.on_lost(batch, overdue, event.error), event.error)
 
     def _on_out_of_memory(self, batch: Batch[Chunk], failure: OutOfMemory) -> None:
+        """Retry an element that has run out of memory. The second time, it fails."""
         if batch.out_of_memory is not None or not self._hold_for_retry(batch):
             self._halving.on_failure()
             self._fail(batch, self.plan.on_lost(batch), failure.error)
@@ -344,7 +365,7 @@ class MapCore:
     # -- retries ---------------------------------------------------------------------------------------
 
     def _hold_for_retry(self, batch: Batch[Chunk]) -> bool:
-        """Hold a batch of one call. Return False if it has no retry left."""
+        """Count a retry of a batch with one call, and hold the batch back. Return False if it has no retry left."""
         if batch.retries >= self._max_retries:
             return False
         batch.retries += 1
@@ -353,7 +374,11 @@ class MapCore:
         return True
 
     def _repeat_after_crash(self, batch: Batch[Chunk]) -> bool:
-        """Return whether the batch runs again as it is."""
+        """Queue a crashed batch again without dividing it, if it may be retried. Return whether it was queued.
+
+        This is only for async maps and maps with `max_rate`. In other maps, a task repeats itself after a crash. Here,
+        that would need the dead host, or bypass the rate limit.
+        """
         if not (self._rules.core_retries_crashes and self._max_retries):
             return False
         company = batch.company or self.plan.concurrency or 1
@@ -370,13 +395,14 @@ class MapCore:
     # -- results ---------------------------------------------------------------------------------------
 
     def _fail_paused(self) -> None:
+        """Give each paused group the error of its last call, because no further call has succeeded."""
         for group in self._halving.paused:
             assert group.cause is not None
             self._fail(group, self.plan.end_held(group), group.cause)
             self._actions.append(events.Note(NOT_HALVED))
 
     def _fail(self, batch: Batch[Chunk], positions: range, error: bytes) -> None:
-        """End elements for which no worker has returned an outcome."""
+        """End elements with an error, although no worker has returned an outcome for them."""
         count = len(positions)
         outcome = Outcome(
             values=[None] * count,
@@ -390,7 +416,7 @@ class MapCore:
         self, batch: Batch[Chunk], positions: range, outcome: Outcome, ref: ObjectRef[Outcome] | None = None
     ) -> None:
         """End the elements at these positions of the chunk. The outcome begins at the position `batch.first`."""
-        # A stopped cell has no ended element, but it has moved the notebook's generators on.
+        # A stopped cell has no ended element, but the notebook still needs the new states of its random generators.
         if not (positions or outcome.generator_states):
             return
         chunk = batch.chunk
@@ -409,7 +435,7 @@ class MapCore:
 
 
 def changed_note(name: str) -> str:
-    """`name` is the name of a variable, or a description of several words."""
+    """Return the note that an element has changed a variable. `name` may also be a description of several words."""
     what = name if " " in name else f"`{name}`"
     return (
         f"An element has changed {what}, but only in its worker. Your program and other workers do not see the change, "

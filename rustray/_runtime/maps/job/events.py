@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class InputsAdded:
+    """The driver has sent the next chunk of inputs."""
+
     chunk: Chunk
 
 
@@ -25,21 +27,27 @@ class InputsAbandoned:
 
 @dataclass(slots=True)
 class Tick:
-    """All earlier events are handled, and this many workers have a batch. Only a tick starts batches."""
+    """A chance to start batches, after all earlier events are handled. No other event starts batches.
+
+    `workers` is the number of workers that have a batch.
+    """
 
     workers: int
 
 
 @dataclass(slots=True)
 class BatchBegun:
-    """The worker has made the call. Only a map with a rate limit gets this event."""
+    """The call of a batch has had the time to send its request. Only a map with `max_rate` gets this event."""
 
     batch: Batch[Chunk]
 
 
 @dataclass(slots=True)
 class BatchStalled:
-    """The element after the first `finished` ones takes long. `before` has their results, if they could be sent."""
+    """An element of a batch takes long.
+
+    `finished` is the number of elements before it. `before` contains their results, if the worker could send them.
+    """
 
     batch: Batch[Chunk]
     finished: int
@@ -53,7 +61,7 @@ class BatchAnswered:
     Attributes
     ----------
     error
-        The packed error of the task: see `Outcome.has_raised`.
+        The packed error with which the last element has ended the task, or None.
     is_cancelled
         Whether this error is an interrupt.
     ref
@@ -99,7 +107,10 @@ class BatchLost:
 
 @dataclass(slots=True)
 class ThreadsEnded:
-    """The threads of an ended call have ended too: see `Outcome.has_threads`."""
+    """The threads that an ended async call had left running have ended too.
+
+    Until now, the call has counted for `max_concurrency`. `asyncio.to_thread` leaves such a thread after a time limit.
+    """
 
 
 @dataclass(slots=True)
@@ -126,7 +137,7 @@ class Aborted:
 
 @dataclass(slots=True)
 class TasksStopped:
-    """`StopTasks` is done. The answers that have arrived meanwhile come before this event."""
+    """The action `StopTasks` is complete. The answers that have arrived meanwhile come before this event."""
 
 
 Event = (
@@ -149,7 +160,11 @@ Event = (
 
 @dataclass(slots=True)
 class Submit:
-    """Start the task of a batch. With `is_trial`, it ends at its first error, as no element has a value yet."""
+    """Start the task of a batch.
+
+    With `is_trial`, no element of the map has a value yet. The task then ends early if its first element fails, so that
+    a map with a broken function can give up soon.
+    """
 
     batch: Batch[Chunk]
     is_trial: bool
@@ -157,7 +172,7 @@ class Submit:
 
 @dataclass(slots=True)
 class Deliver:
-    """Elements have ended. `chunk` has their inputs."""
+    """Pass ended elements to the driver, and save them. `chunk` contains their inputs."""
 
     piece: Piece
     outcome: Outcome
@@ -166,7 +181,7 @@ class Deliver:
 
 @dataclass(slots=True)
 class DeliverKnown:
-    """Elements have ended without a task, because they have a saved value."""
+    """Pass on elements that need no task, because the cache or an earlier attempt has their values."""
 
     piece: Piece
 
@@ -180,7 +195,7 @@ class Note:
 
 @dataclass(slots=True)
 class StopTasks:
-    """Stop all tasks, and then send `TasksStopped`. This many elements have not ended."""
+    """Stop all tasks, and then send `TasksStopped`. `unfinished` is the number of elements that have not ended."""
 
     unfinished: int
 

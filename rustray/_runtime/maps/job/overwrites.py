@@ -1,10 +1,14 @@
-"""Notices when elements in different workers replace the same file, such as a chunk of a Zarr array."""
+"""Notices when elements in different workers replace the same file, because some of their writes may be lost.
+
+For example, `out[i] = row` replaces the file of a whole chunk of a Zarr array, including the rows of other elements.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 MAX_FILES = 100_000
+"""The most paths to remember. Beyond it, the record starts again, so that its memory stays bounded."""
 NOTE = (
     "Elements in different workers have replaced the file {}, so some of their writes may be lost. Give each element "
     "its own file, or its own chunks of a Zarr array. Or return the values, and write them in your program."
@@ -12,6 +16,8 @@ NOTE = (
 
 
 class Overwrites:
+    """The first worker that has replaced each file, for one map."""
+
     def __init__(self) -> None:
         self._writers: dict[str, str] = {}
         self._has_note = False

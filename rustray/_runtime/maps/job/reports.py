@@ -1,4 +1,4 @@
-"""Where the results of a `shell.MapJob` go: to the driver, and to the dashboard."""
+"""The reports of a `shell.MapJob`: its results for the driver, and its counts for the dashboard."""
 
 from __future__ import annotations
 
@@ -15,14 +15,17 @@ from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
 
 
 class Outbox:
-    """Passes reports from the job's thread to the driver. With `keeps`, another kernel can read all pieces again.
+    """The buffer that passes reports and finished pieces from the job's thread to the driver.
+
+    A piece is dropped once the driver has received it. With `keeps`, all pieces stay, so that a restarted kernel can
+    read them again.
 
     Attributes
     ----------
     state
         The last report, without pieces.
     notes
-        The sentences for the next report.
+        The sentences for the user, as an ordered set. Each report contains all of them.
     """
 
     def __init__(self, keeps: bool) -> None:
@@ -47,6 +50,7 @@ class Outbox:
         return {index for piece in self._unpublished for index in piece.indices}
 
     def publish(self, state: Report) -> None:
+        """Make a new state and the added pieces visible to `read`, and wake its callers."""
         with self._changed:
             self._pieces += self._unpublished
             self._unpublished = []
@@ -81,7 +85,7 @@ class Outbox:
 
 
 class ElementCounter:
-    """Counts the elements for the dashboard and the metrics, as `state.MapState` does for the card."""
+    """The counts of a map's elements for the dashboard and the metrics. The driver counts separately for the card."""
 
     def __init__(self, layout: Layout) -> None:
         self._name = layout.name
@@ -110,7 +114,7 @@ class ElementCounter:
         self._last_piece = time.monotonic()
 
     def take_row(self, running: Counter[Any], retries: int, has_ended: bool) -> OwnerMetrics:
-        """Return the present state, and the changes since the last call. `running` has the batches by node."""
+        """Return the progress, and the changes since the last call. `running` counts the batches on each node."""
         now = time.monotonic()
         total = max(self._inputs, self._total or 0)
         count = Count(total, self._done, self._failed, running.total())

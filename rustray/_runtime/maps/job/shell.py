@@ -1,4 +1,4 @@
-"""Runs one map. A thread passes events to `core.MapCore`, and carries out its actions."""
+"""The job of one map. Its thread passes events to `core.MapCore`, and carries out the actions that it returns."""
 
 from __future__ import annotations
 
@@ -35,20 +35,25 @@ from rustray._runtime.maps.tracker import Conclusion, RunTracker
 from rustray._runtime.maps.worker.batch import STALL_S
 
 TICK_S = 0.1
+"""The longest wait for an event. After it, the job publishes its progress anyway."""
 GROWING_S = 0.01
 """The time between two ticks while further workers take batches."""
 COLLECT_S = 0.04
+"""The time for which the job collects answers before its next report."""
 MANY_BATCHES = 16
-"""With more batches, the thread collects their ends for a moment. Waiting batches keep the workers busy meanwhile."""
+"""With more batches than this, a report after each answer would cost too much, so the job collects several answers."""
 
 
 def _pace_key(request: MapRequest) -> bytes | str:
-    """Optimisers pass a partial or a callable object, which has no `content`."""
+    """Return the key under which `paces` remembers the run time of this function's elements.
+
+    Optimisers pass a partial or a callable object, which has no `content`. Its name is the key then.
+    """
     return request.content or request.layout.name
 
 
 def _slots(session: Session, request: MapRequest) -> int:
-    """Return how many elements fit on this node. Further nodes are found as their workers take batches."""
+    """Return how many batches can run at once on this node. Further nodes are found as their workers take batches."""
     offered = session.info.get("node_resources", {})
     needed = request.options.resource_request()
     fitting = [offered.get(name, 0) / amount for name, amount in needed.items()]
@@ -73,7 +78,9 @@ def _new_core(request: MapRequest, slots: int) -> MapCore:
 
 
 class MapJob:
-    """Owns the tasks of one map. Any thread may call the public methods.
+    """One map in its owner. It submits the tasks, saves the values, and reports to the driver.
+
+    The constructor starts the job's thread. Any thread may call the public methods.
 
     Parameters
     ----------
@@ -82,12 +89,14 @@ class MapJob:
     on_end
         Called in the job's thread when the map has ended.
     keeps
-        Keep all labels and results for another kernel. Otherwise they are dropped after their report.
+        Whether all results and the labels of the inputs stay here, so that a restarted kernel can get them. Otherwise
+        a result is dropped once the driver has received it.
 
     Attributes
     ----------
     refs
-        See `MapKind.user_refs`. They exist once `has_started` is set.
+        For a cell without `--map`, the refs of its value and its variables. They exist once `has_started` is set.
+        For a map, the list is empty.
     result_bytes
         The size of the pickled values of the elements.
     """
@@ -132,7 +141,7 @@ class MapJob:
         self._post(events.InputsAdded(chunk))
 
     def abandon(self) -> None:
-        """The driver has ended. If it has not sent all inputs, the map ends after the others."""
+        """Record that the driver has ended. The map finishes the inputs that it has, and waits for no further ones."""
         self._post(events.InputsAbandoned())
 
     def report(self, received: int, timeout: float) -> Report:
@@ -140,7 +149,10 @@ class MapJob:
         return self._outbox.read(received, timeout)
 
     def stop(self) -> Stopped:
-        """Stop the map within a few seconds. The finished elements stay. A cell may need longer, and is then `left`."""
+        """Stop the map within a few seconds, and keep its finished elements.
+
+        A cell without `--map` may need longer. The result then counts it as `left`, which means still running.
+        """
         self._request_stop()
         timeout = None
         if not self.layout.kind.has_several_tasks:
@@ -155,14 +167,16 @@ class MapJob:
         self._post(events.StopRequested(Status.STOPPED))
 
     def conclude(self, conclusion: Conclusion) -> None:
-        """Complete the entry in the list of runs."""
+        """Complete the entry in the list of runs with what only the driver knows, such as the names of inputs."""
         self._tracker.conclude(conclusion)
         self.saver.update_state()
 
     def describe(self, description: Description) -> bool:
+        """Take the driver's hashes for saving values. Return whether this run may replace an earlier attempt."""
         return self.saver.describe(description)
 
     def settle(self, is_success: bool) -> Saved:
+        """Save or remove the values of the run, now that the driver has received its end."""
         return self.saver.settle(is_success, self.refs)
 
     def time_out(self) -> None:
@@ -175,6 +189,7 @@ class MapJob:
 
     @property
     def is_busy(self) -> bool:
+        """Whether elements are running or waiting to run. A map that only waits for inputs is not busy."""
         return not (self._outbox.has_ended or self._core.plan.is_empty)
 
     @property
@@ -199,8 +214,9 @@ class MapJob:
                 self._step(events.Aborted(error))
         element_s = self._core.plan.element_s
         if self._has_kept_files:
-            # All files of a worker's first element may be in a variable that it has loaded, so they count for the whole
-            # run. Without a pace, these elements are the first inputs in each run, and not inputs from the middle.
+            # A worker's first element may have loaded its files into a variable, so they count for the whole run.
+            # Without a known run time, batches start with one element. Then the workers begin with the first inputs in
+            # each run, and not with inputs from the middle.
             element_s = None
         paces.remember(pace_key, element_s)
         try:
@@ -230,7 +246,7 @@ class MapJob:
             # The run time is unknown while elements take long.
             self._tasks.set_backlog(plan.waiting, plan.element_s or STALL_S)
         self._publish(self._progress(activity), activity)
-        # A small map then needs only one more report.
+        # Once all batches are submitted, collecting their answers lets a small map end with only one more report.
         has_submitted_all = core.supply is Supply.COMPLETE and not plan.waiting
         if batches_before > MANY_BATCHES or has_submitted_all:
             self._collect(activity.workers)
@@ -240,13 +256,13 @@ class MapJob:
         self._handle_events(GROWING_S if is_growing or self._outbox.has_unpublished else TICK_S)
 
     def _collect(self, workers: int) -> None:
-        """Let a moment pass without a report, because a report looks at all batches."""
+        """Let answers accumulate for a moment, because each report has to look at all batches."""
         core = self._core
         if core.plan.concurrency is None and core.plan.waiting:
-            time.sleep(GROWING_S)
+            time.sleep(GROWING_S)  # the queued batches keep the workers busy meanwhile
             return
-        # With a limit, no batch may be waiting at the workers. So each ended batch is replaced at once.
-        # The last batch must also end the map at once.
+        # With `max_concurrency`, there may be no queued batches, so each ended batch must be replaced at once.
+        # Likewise, the last batch must end the map at once.
         until = time.monotonic() + COLLECT_S
         while core.phase is Phase.RUNNING and (seconds := until - time.monotonic()) > 0:
             self._handle_events(seconds)
@@ -262,6 +278,7 @@ class MapJob:
                 pending = self._events.get_nowait()
 
     def _step(self, event: events.Event) -> None:
+        """Pass an event to the core, and carry out the resulting actions."""
         if isinstance(event, events.BatchAnswered) and event.outcome.usage is not None:
             self._tracker.add_usage(event.outcome.usage, source=partial(self._only_input, event))
         elif isinstance(event, events.BatchLost) and (event.is_crash or event.out_of_memory is not None):
@@ -304,6 +321,7 @@ class MapJob:
     # -- reports ---------------------------------------------------------------------------------------
 
     def _input_text(self, chunk: Chunk, index: int) -> str:
+        """Describe the input of a failed element for the list of runs."""
         position = chunk.indices.index(index)
         text = self._tasks.input_text(chunk, position, position + 1)
         is_number = text and chunk.source is None and isinstance(chunk.items[position], int | float)
@@ -312,7 +330,10 @@ class MapJob:
         return text
 
     def _only_input(self, answer: events.BatchAnswered) -> str:
-        """Return the name of the input if a task has run only one, and no other task has shared its worker."""
+        """Return the name of the input to which a task's usage belongs.
+
+        It is "" if the task has run several elements, or has shared its worker with other async calls.
+        """
         if len(answer.outcome.values) != 1 or self._core.plan.overlap:
             return ""
         chunk = answer.batch.chunk
@@ -354,6 +375,7 @@ class MapJob:
         )
 
     def _publish(self, report: Report, activity: Activity) -> None:
+        """Send the progress to the dashboard and the list of runs, save what is due, and then report to the driver."""
         has_ended = report.status is not Status.RUNNING
         row = self._counter.take_row(activity.batches, self._core.retries, has_ended)
         self._session.tasks.count_map(self._id, row)

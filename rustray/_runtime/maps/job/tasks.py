@@ -56,21 +56,24 @@ from rustray._runtime.maps.records import (
 )
 
 LINE_OVERDUE_S = 2.5
-"""If a worker does not report the line of a long element for this many seconds, its node is asked."""
+"""If a worker does not report the current line of a long element for this many seconds, the job asks its node."""
 STORED_BYTES = 2048
-"""A smaller outcome needs less memory than its entry in the object store."""
+"""The smallest outcome that moves to the object store. A smaller one needs less memory than its entry there."""
 OLDEST = 3
 """The number of tasks that `rustray.explain` describes."""
 
 PendingEvent = Callable[[], events.Event]
-"""Creates an event in the job's thread. The thread that receives messages must not wait for a stored outcome."""
+"""A function that creates an event when the job's thread calls it.
+
+Creating the event may read an outcome from the object store, and the thread that receives messages must not wait.
+"""
 
 
 @dataclass(eq=False)
 class _SentBatch:
-    """The task of a batch. `task` is None if it has ended at once.
+    """The task of a submitted batch. `task` is None if it has ended at once.
 
-    `line` is the line of its long element, as the worker has reported it at the monotonic time `line_at`.
+    `line` is the line of code at which its long element is. The worker has reported it at the monotonic time `line_at`.
     """
 
     task: Task | None
@@ -81,7 +84,17 @@ class _SentBatch:
 
 @dataclass
 class Activity:
-    """The `elements` that are known to run, the running `batches` by node, and the `workers` that have a batch."""
+    """What a map is running at one moment.
+
+    Attributes
+    ----------
+    elements
+        The elements that are known to run: the only element of a batch, or one that was reported as long.
+    batches
+        The number of running batches on each node.
+    workers
+        The number of workers that have a batch.
+    """
 
     elements: list[RunningElement] = field(default_factory=list)
     batches: Counter[Any] = field(default_factory=Counter)
@@ -89,7 +102,17 @@ class Activity:
 
 
 class BatchTasks:
-    """Only the job's thread calls the methods. `post` queues an event. `MapJob` describes `output` and `keeps`."""
+    """The submitted tasks of one map, one for each batch. Only the job's thread calls the public methods.
+
+    Parameters
+    ----------
+    output
+        Receives the output of the elements.
+    post
+        Queues an event for the job's thread. Any thread may call it.
+    keeps
+        Whether the job keeps all results for a restarted kernel. Then stored outcomes stay in the object store.
+    """
 
     def __init__(
         self,
@@ -142,7 +165,7 @@ class BatchTasks:
         )
 
     def submit(self, action: events.Submit) -> list[ObjectRef]:
-        """Start the task of a batch, and return its results."""
+        """Start the task of a batch, and return its refs. The first is the outcome, and the second shows an error."""
         request = self._request
         layout = request.layout
         batch = action.batch
@@ -170,7 +193,7 @@ class BatchTasks:
         return self._session.tasks.submit(target, template, arguments, {})
 
     def _task_retries(self, batch: Batch[Chunk]) -> int:
-        """Return how often the task repeats itself after a crash."""
+        """Return how often the task may repeat itself after a crash. -1 means no limit."""
         # The plan divides a larger batch instead, to find the element that crashes.
         if not batch.is_alone or self._request.rules.core_retries_crashes:
             return 0
@@ -184,6 +207,7 @@ class BatchTasks:
         return max(-1, options.max_retries - batch.retries)
 
     def _elements(self, action: events.Submit) -> Elements | bytes:
+        """Return the argument of a batch's task, already pickled if the inputs are simple values."""
         batch = action.batch
         chunk = batch.chunk
         elements = Elements(
@@ -203,7 +227,7 @@ class BatchTasks:
         return elements
 
     def input_text(self, chunk: Chunk, start: int, stop: int) -> str:
-        """Describe some inputs of a chunk, for `Task.input`."""
+        """Return a short text that names some inputs of a chunk, for errors and the dashboard."""
         if not self._request.layout.kind.shows_elements:
             return ""
         if chunk.source is None:
@@ -218,7 +242,7 @@ class BatchTasks:
             stopped = finish_stop(stop, time.monotonic())
         else:
             stopped = finish_cell_stop(stop, lambda: self._has_code_ended)
-        # Finished elements stay, so the job now waits for their outcomes.
+        # A stop keeps finished elements. So the job must also read the outcomes that are still being copied.
         with self._session.objects.lock:
             for batch in list(self._fetching):
                 self._on_fetched(batch)
@@ -227,7 +251,7 @@ class BatchTasks:
         return dataclasses.replace(stopped, dropped=max(0, unfinished - started))
 
     def stored(self, delivery: events.Deliver) -> Piece:
-        """Return the piece of a delivery. Move its values to the object store if too many are in memory."""
+        """Return the piece of a delivery. Its values move to the object store if a background map has many results."""
         piece = delivery.piece
         size = delivery.outcome.size
         self._result_bytes += size
@@ -244,7 +268,7 @@ class BatchTasks:
         return piece
 
     def close(self) -> None:
-        """Release the inputs and the shared variables. Failed tasks and the cell server keep this object."""
+        """Release the inputs and the shared variables, because failed tasks and the cell server keep this object."""
         self._ended_retries = self.retries
         self._sent.clear()
         self._release_workers()
@@ -262,6 +286,7 @@ class BatchTasks:
         return self._ended_retries + sum(sent.task.attempt - 1 for sent in self._sent.values() if sent.task)
 
     def activity(self) -> Activity:
+        """Return what is running now."""
         activity = Activity()
         runners = set()
         offered = 0
@@ -289,6 +314,7 @@ class BatchTasks:
         return activity
 
     def set_backlog(self, calls: int, call_s: float) -> None:
+        """Notify the backend of the calls that are not submitted yet, each of which is expected to take `call_s`."""
         self._session.backend.set_backlog(self._target, calls, call_s)
 
     def _slots(self) -> int:
@@ -299,7 +325,7 @@ class BatchTasks:
         return task.sent_to.run_s(task)
 
     def oldest(self) -> list[tuple[str, int | None]]:
-        """Return `Report.tasks`."""
+        """Return the ids of the oldest tasks, each with the index of its running element if that is known."""
         return [
             (task_id(self._session.client, sent.task.number), _running_element(batch))
             for batch, sent in islice(self._sent.items(), OLDEST)
@@ -309,7 +335,10 @@ class BatchTasks:
     # -- events ----------------------------------------------------------------------------------------
 
     def _on_notice(self, batch: Batch[Chunk], notice: Notice, name: str, task: Task | None) -> None:
-        """Called in the thread that receives messages."""
+        """Turn a notice of a running task into an event, or pass it on as output.
+
+        The thread that receives messages calls this.
+        """
         if isinstance(notice, CodeEnded):
             self._has_code_ended = True
             if task is not None:
@@ -324,7 +353,10 @@ class BatchTasks:
             self._output(notice, name, task)
 
     def _fetch(self, batch: Batch[Chunk], outcome: ObjectRef[Outcome]) -> None:
-        """Called in any thread. If the job's thread waited for each outcome, a slow link would limit the map."""
+        """Copy the outcome of an ended task to this machine in the background, and then post its event.
+
+        Any thread may call this. If the job's thread waited for each outcome, a slow link would limit the map.
+        """
         self._fetching[batch] = partial(self._ended, batch)
         fetch(outcome, partial(self._on_fetched, batch))
 
@@ -343,6 +375,7 @@ class BatchTasks:
         return events.BatchStalled(batch, stall.position, before)
 
     def _ended(self, batch: Batch[Chunk]) -> events.Event:
+        """Return the event for a batch whose task has ended, with or without an outcome."""
         sent = self._sent.pop(batch)
         if sent.task is not None:
             self._ended_retries += sent.task.attempt - 1
@@ -366,6 +399,7 @@ class BatchTasks:
         return answer
 
     def _lost(self, batch: Batch[Chunk], packed: bytes, task: Task | None) -> events.Event:
+        """Return the event for a task that has ended with the error `packed`, and without an outcome."""
         is_retryable = includes_error(self._request.options.retry_exceptions, packed)
         lost = events.BatchLost(batch, packed, is_crash=False, is_retryable=is_retryable)
         # An exception of the user's code is not a crash, and unpickling it may import the user's modules.
@@ -381,13 +415,14 @@ class BatchTasks:
         return lost
 
     def _larger_memory(self, task: Task) -> int:
+        """Return the option `memory` that would move a task to a larger node, or 0 if there is none."""
         try:
             return self._session.requests.query(FindLargerMemory(task.target.key, task.lost_on))
         except RustRayError:  # the loss of the head must not end the map
             return 0
 
     def _report_errors(self, task: Task, batch: Batch[Chunk], outcome: Outcome) -> None:
-        """The task has succeeded, but the dashboard must show the errors of its elements."""
+        """Report the failed elements of a batch to the dashboard, which would otherwise see only a successful task."""
         for offset, error in outcome.errors.items():
             position = batch.first + offset
             text = self.input_text(batch.chunk, position, position + 1)

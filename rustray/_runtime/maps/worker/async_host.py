@@ -1,4 +1,7 @@
-"""Runs the async elements of a map in a worker: see `job.async_tasks`. The results are the same as in `batch`."""
+"""The *host*: the async actor that runs the elements of an async map.
+
+`job.async_tasks` starts the hosts and calls them. A call returns an `Outcome`, as the batch of any other map does.
+"""
 
 from __future__ import annotations
 
@@ -41,15 +44,15 @@ from rustray._runtime.worker.executor import PartialFailure
 from rustray._runtime.worker.time_limits import Clock
 
 LINE_EVERY_S = 2.0
-"""A long element reports its line at this interval."""
+"""The time between two reports of the line of code at which a long element waits."""
 SEARCH_EVERY_S = 1.0
 """The time between two searches for changed variables."""
 SPARE_THREADS = 32
-"""An element may use several threads at once."""
+"""The threads that a host has beyond `max_concurrency`, because an element may use several at once."""
 
 
 class AsyncHost:
-    """The actor. `code` has the `BatchRunner` of the map."""
+    """An actor that runs many async elements of one map at the same time. `code` is the pickled `BatchRunner`."""
 
     def __init__(self, code: Packed, map_id: str, concurrency: int) -> None:
         self._loop = persistent_loop()
@@ -69,10 +72,14 @@ class AsyncHost:
             self._load_error = error
 
     async def start(self) -> None:
-        """Answer as soon as elements can run."""
+        """Do nothing. The answer shows the owner that this actor has started and can run elements."""
 
     async def run(self, packed: Elements | bytes, source: Any) -> tuple[Outcome, None]:
-        """Make one call. The arguments are the same as for `BatchRunner`."""
+        """Await one call of the user's function, and return its outcome.
+
+        `packed` contains one element, or one group with `batch_size`. `source` is None, or the encoded array or table
+        that contains all inputs. The elements then contain only positions in it.
+        """
         if self._load_error is not None:
             raise self._load_error.with_traceback(None)
         elements: Elements = pickle.loads(packed) if isinstance(packed, bytes) else packed
@@ -86,9 +93,8 @@ class AsyncHost:
             outcome, error = await run_in(self._loop, self._run(task, elements, source))
         finally:
             self._calls.remove(call)
-        outcome.usage = (
-            self._usage.take()
-        )  # calls overlap, so each reports what has happened since the last one
+        # Calls overlap, so each reports the usage of the process since the last report.
+        outcome.usage = self._usage.take()
         if task.is_cancelled:  # the code has caught the cancellation, so its value is not a result
             raise asyncio.CancelledError
         if error is not None:
@@ -96,11 +102,12 @@ class AsyncHost:
         return outcome, None
 
     async def join_threads(self, number: int) -> None:
-        """Wait for the threads that the call with this number has left."""
+        """Wait for the threads that the ended call with this task number has left running."""
         futures = self._lingering.pop(number).running_threads()
         await asyncio.gather(*map(asyncio.wrap_future, futures), return_exceptions=True)
 
     async def cancel(self) -> None:
+        """Cancel all open calls. The owner needs this on Dask, which cannot cancel the call of an actor."""
         for call in self._calls:
             if not call.cancelling():
                 call.cancel()
@@ -117,6 +124,7 @@ class AsyncHost:
     async def _run(
         self, task: Running, elements: Elements, source: Any
     ) -> tuple[Outcome, BaseException | None]:
+        """Make the call while its files are observed. Return its outcome, and its error if it has raised one."""
         loaded = self._loaded
         assert loaded.observer is not None and loaded.loads is not None
         items = loaded.items_of(elements, source)
@@ -160,9 +168,10 @@ class AsyncHost:
         return outcome, error
 
     async def _call(self, task: Running, items: Any, *, is_group: bool) -> Outcome:
+        """Decode the inputs, await the user's function within its time limit, and encode the values."""
         name = self._runner.name
         if ObjectRef in map(type, items):
-            # The value may not exist yet, and the other elements must continue.
+            # The value of a ref may not exist yet. Waiting for it must not block the other elements.
             inputs = await asyncio.to_thread(lambda: list(map(decode, items)))
         else:
             inputs = list(map(decode, items))
@@ -191,14 +200,14 @@ class AsyncHost:
 
     @contextlib.contextmanager
     def _reporting(self, task: Running) -> Iterator[None]:
-        """Report that the call has begun, and later the line at which it waits."""
+        """Report to the owner while a call runs: that it has begun, for `max_rate`, and the line at which it waits."""
         call = asyncio.current_task()
         assert call is not None
 
         turn_s = self._send_s / SEND_TURNS
 
         def report_begun(after_turns: int) -> None:
-            # One long timer would also expire while the loop is blocked, and the call cannot send.
+            # Use many short timers. One long timer could expire while a blocked loop keeps the call from sending.
             if after_turns:
                 timers["begun"] = self._loop.call_later(turn_s, report_begun, after_turns - 1)
                 return
@@ -222,12 +231,16 @@ class AsyncHost:
 
 
 def _is_own_cancellation(error: BaseException) -> bool:
-    """An element also gets CancelledError if it awaits a future that was cancelled. That must not stop the map."""
+    """Return whether the error means that this call was cancelled.
+
+    An element also gets CancelledError if it awaits a future that was cancelled. That must not stop the map.
+    """
     call = asyncio.current_task()
     return isinstance(error, asyncio.CancelledError) and call is not None and call.cancelling() > 0
 
 
 def _awaited_line(coroutine: Any) -> str:
+    """Return the line of the user's code at which a coroutine waits."""
     frames = []
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
         frames.append(Frame(frame.f_code.co_filename, frame.f_lineno or 0, frame.f_code.co_name))

@@ -24,9 +24,10 @@ BUSY_S = 1.0
 
 
 class AsyncElement:
-    """A running element, and the calls that it has passed to the loop's default executor, as `to_thread` does.
+    """A running async element, with the threads that it has started through `asyncio.to_thread` or `run_in_executor`.
 
-    `on_sharing` is called when it wakes another element, to which it may pass data in this way.
+    `on_sharing` is called when it wakes another element, for example through a shared queue. It may pass data from its
+    files in this way, so these files must then count for the whole map.
     """
 
     def __init__(self, pool: ThreadPoolExecutor, on_sharing: Callable[[], None]) -> None:
@@ -59,7 +60,10 @@ def _on_wakeup(woken: contextvars.Context) -> None:
 
 
 class _DefaultExecutor(ThreadPoolExecutor):
-    """Passes a call to the threads of the running element. Python's default executor has at most 32 threads."""
+    """The loop's default executor. It passes each call to the thread pool of the running element.
+
+    Python's own default executor has at most 32 threads, which would limit a map with a larger `max_concurrency`.
+    """
 
     def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         call = functools.partial(function, *args, **kwargs)
@@ -71,22 +75,21 @@ class _DefaultExecutor(ThreadPoolExecutor):
 _loop: asyncio.AbstractEventLoop | None = None
 _creating = threading.Lock()
 _engine_locks: WeakSet[object] = WeakSet()
+"""The locks that existed before the first async map was loaded, so they are not the user's."""
 
 
 def _locks() -> list[object]:
-    kinds = {
-        id(asyncio.Lock),
-        id(asyncio.Semaphore),
-        id(asyncio.BoundedSemaphore),
-    }  # a class may have no hash
+    """Return all asyncio locks and semaphores of this process."""
+    # Compare ids, because the class of an arbitrary object may not be hashable.
+    kinds = {id(asyncio.Lock), id(asyncio.Semaphore), id(asyncio.BoundedSemaphore)}
     return [value for value in gc.get_objects() if id(type(value)) in kinds]
 
 
 def persistent_loop() -> asyncio.AbstractEventLoop:
     """Return the loop for all elements of this process. Call it in the loop of an actor.
 
-    A client from `per_worker` works with only one loop. A Dask worker keeps such a client for longer than any of its
-    actors, so it needs a loop in a further thread.
+    An async client from `per_worker`, such as an aiohttp session, works with only one loop. A Dask worker keeps such a
+    client for longer than any of its actors, so there the loop runs in its own thread.
     """
     global _loop
     with _creating:
@@ -126,9 +129,12 @@ async def run_in(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any,
 
 
 class CpuMeter:
-    """Measures this process from the first call of `is_busy`, so that the imports before it do not count.
+    """Decides whether this host is busy, which makes the map start a further host.
 
-    A process with a lock or a semaphore is never busy. A further worker would have a copy, which excludes nothing.
+    It measures the CPU time from the first call of `is_busy`, so that the imports before it do not count.
+
+    A process with a user's `asyncio.Lock` or `asyncio.Semaphore` never counts as busy. A further host would have its
+    own copy of the lock, which would then no longer hold for all elements.
     """
 
     def __init__(self) -> None:

@@ -1,6 +1,6 @@
 """Runs the batches of a map in a worker. Each batch is a task with two results: its `Outcome`, and None or an error.
 
-The task of a cell without `--map` has other results: see `kinds`.
+A cell without `--map` runs here too. After the outcome, its task returns the cell's value and its variables.
 """
 
 from __future__ import annotations
@@ -56,19 +56,24 @@ from rustray._runtime.worker.failures import kept_failures
 from rustray._runtime.worker.time_limits import frame_of
 
 STALL_S = 0.2
-"""An element that runs for this many seconds is reported."""
+"""An element that runs for this many seconds is reported, so that other workers can take the elements behind it."""
 REPORT_EVERY_S = 1.0
+"""The time between two further reports of such an element, each with its current line of code."""
 BATCH_BYTES = 8 << 20
-"""A batch ends when its values have this size."""
+"""A batch ends early when its values have this many bytes. They stay in the worker's memory until it ends."""
 TINY_S = 2e-5
 GROUP = 256
 """Reading the clock takes longer than a tiny call. If the first `GROUP` elements of a batch take less than `TINY_S`
-seconds on average, later ones are timed in groups of this size."""
+seconds on average, the clock is read only once for every `GROUP` elements. This is unrelated to `batch_size`."""
 _PLOTS = "rustray._integrations.matplotlib_backend"
 
 
 class FunctionCaller:
-    """The `Build` for a function. With `spreads`, an input is a tuple of arguments. Arguments may be refs or points."""
+    """Calls the user's function with one input.
+
+    With `spreads`, an input is a tuple of arguments, and each ref in it is replaced by its value. A point of
+    `rustray.grid` becomes keyword arguments.
+    """
 
     def __init__(self, spreads: bool, function: Callable[..., object]) -> None:
         self._spreads = spreads
@@ -90,11 +95,16 @@ class FunctionCaller:
 
     @property
     def for_plain(self) -> Callable[[Any], object]:
+        """The quickest callable for inputs without refs or points: if possible, the user's function itself."""
         return self if self._spreads else self.function
 
 
 class LoadedMap(NamedTuple):
-    """The variables and settings of a `map`. Without `--map` and `--cache`, nothing observes a cell's files."""
+    """What a worker keeps between the batches of one map. `map` is the id of this map.
+
+    `observer`, `loads` and `modules` record the files and the local modules on which saved values depend. They are None
+    for a cell with neither `--map` nor `--cache`.
+    """
 
     map: str
     settings: dict[str, Settings]
@@ -124,10 +134,13 @@ class BatchRunner:
     Attributes
     ----------
     id
-        A string that makes the pickle different. Maps with equal pickles have one scheduling class, so a map can
-        use the leases of the map before. Maps that run at once must not share it, or workers would load them in turns.
+        A string that only serves to make the pickle different. Maps with equal pickles have one scheduling class, so a
+        map can use the leases of the map before. Maps that run at once need different ids, or workers would load their
+        variables in turns.
     shared
-        The snapshot, or None if each batch brings it, because it is small.
+        The snapshot, or None if it is so small that each batch brings it.
+    build
+        Creates the function that runs one element, from the unpickled snapshot.
     seed, with_torch
         The option `seed`, and whether the driver has imported PyTorch.
     kind
@@ -153,12 +166,16 @@ class BatchRunner:
     _copies: dict[int, LoadedMap] = field(default_factory=dict)  # by thread, because Dask has several
 
     def __call__(self, packed: Elements | bytes, source: Any) -> tuple[object, ...]:
-        """Run elements until the time of the batch is over. `source` is described at `Chunk`."""
+        """Run the elements of a batch until its time is over, and return the results of the task.
+
+        `source` is None, or the encoded array or table that contains all inputs. The elements then contain only
+        positions in it.
+        """
         elements: Elements = pickle.loads(packed) if isinstance(packed, bytes) else packed
         task = running.get()
         assert task is not None
         if task.clock is not None:
-            task.clock.stop()  # the limit is for each element
+            task.clock.stop()  # `timeout` is for each element, and not for the whole batch
         if self.seed is not None and (run_alone := current().hooks.run_alone) is not None:
             run_alone()  # all threads share the global random generators
         send_s = SEND_S
@@ -207,6 +224,8 @@ class BatchRunner:
             raise PartialFailure(error, results)
         return tuple(results.values())
 
+    # A worker drops the copies that have opened files, so that the driver can write to these files after the task.
+
     def copies(self) -> list[Copy]:
         return [copy for loaded in list(self._copies.values()) for copy in loaded.copy.copies]
 
@@ -216,6 +235,7 @@ class BatchRunner:
                 self._copies.pop(thread, None)
 
     def load(self, map: str, shared: SeededSnapshot | None = None) -> LoadedMap:  # noqa: A002
+        """Unpickle the snapshot for the map with this id. `shared` is the snapshot of a batch that brings its own."""
         shared = shared or self.shared
         assert shared is not None
         settings = self.settings.copy()  # `use_settings` writes the changes of elements into it
@@ -226,14 +246,18 @@ class BatchRunner:
             # A cell without `--map` returns its changes, so they need no note.
             is_watched = self.kind.has_several_tasks
             copy = SharedCopy(shared, self.build, self.cell, is_watched, is_cached=self.is_cached)
-        # Large variables are objects of the store.
+        # A snapshot with refs may have large variables. Without the cache, hash them only if an element reads a file.
         is_eager = self.is_cached or not shared.packed.refs
         modules = WorkerModules(observer.paths, with_sources=self.is_cached)
         observer.imported = modules.files
         return LoadedMap(map, settings, copy, observer, Loads(copy, self.cell, observer, is_eager), modules)
 
     def _caller(self, task: Running, copy: SharedCopy, elements: Elements) -> Callable[[Any], object]:
-        """Return the function for the items or groups, in their order. If that is enough, it is the user's."""
+        """Return the function that runs one encoded input or group. It must be called in the order of the elements.
+
+        It decodes the input, seeds the random generators, applies the time limit, and shows new figures. If none of
+        this is needed, it is the user's function itself, which is quicker for tiny elements.
+        """
         if (
             elements.is_plain
             and self.seed is None
@@ -262,7 +286,13 @@ class BatchRunner:
 
 
 class ElementLoop:
-    """The elements of one batch. Another thread calls `_tick`, and reports an element that takes long."""
+    """The loop that runs the elements of one batch, and collects their results in `outcome`.
+
+    It starts no further element after its deadline, and the owner queues the remaining ones again. Setting the deadline
+    to 0 therefore ends the batch after the current element.
+
+    Meanwhile, another thread calls `_tick` about ten times a second, to report an element that takes long.
+    """
 
     def __init__(self, name: str, task: Running, files: BatchFiles | None, elements: Elements) -> None:
         self._files = files
@@ -273,7 +303,7 @@ class ElementLoop:
         self._name = name
         self._task = task
         self._thread = threading.get_ident()
-        self._lock = threading.Lock()  # no report is being prepared after the end of `run`
+        self._lock = threading.Lock()  # keeps `_tick` from reporting after the end of `run`
         self._deadline = perf_counter() + elements.seconds
         self._seen = 0
         self._due = perf_counter() + STALL_S
@@ -282,7 +312,7 @@ class ElementLoop:
         self.outcome = Outcome()
 
     def run(self, call: Callable[[Any], object], items: Sequence[object]) -> BaseException | None:
-        """Fill `outcome`. Return the error that ends the task, if there is one."""
+        """Run the elements, and fill `outcome`. Return the error that ends the task, if there is one."""
         outcome = self.outcome
         values = outcome.values
         ticks = current().on_tick
@@ -336,11 +366,14 @@ class ElementLoop:
         return None
 
     def report_begun(self, after_s: float) -> None:
-        """Let the rate limit know that the call has begun. The end of the batch shows this too."""
+        """Notify the owner's rate limit after `after_s` seconds that the call has begun, if it still runs."""
         self._begun_at = perf_counter() + after_s
 
     def _refuse_value(self) -> None:
-        """The code has caught the interrupt of a stop, as `except:` does. Its value must not be saved as a result."""
+        """Raise the interrupt of a stop again, because the user's code has caught it, as a bare `except:` does.
+
+        The value that the code has then returned must not be saved as a result.
+        """
         if self._files is not None:  # a cell without `--map` may end early in this way
             raise KeyboardInterrupt("the task was cancelled")
 
@@ -386,8 +419,8 @@ class ElementLoop:
     def _has_used_files(self) -> bool:
         """Return whether an element of this batch has used a file. A worker's first batch ends then.
 
-        Its element may have loaded a variable lazily. That is only noticed after the batch, and then all files of the
-        batch count for all elements. The repair of one of them would put the whole run in doubt.
+        The element may have loaded the file into a variable. That is only noticed after the batch, and then all files
+        of the batch count for all elements. If the user repaired one of these files, resume would doubt the whole run.
         """
         return self._files is not None and bool(self._files.elements)
 
@@ -404,7 +437,7 @@ class ElementLoop:
         count = len(self.outcome.values) - len(seconds)
         if count == 1:
             seconds.append(now - since)
-        elif count and self._has_reported:  # the last element of the group has taken long
+        elif count and self._has_reported:  # the last of these elements has taken long
             seconds.extend([0.0] * (count - 1) + [now - since])
         elif count:
             seconds += array("d", [(now - since) / count]) * count
@@ -420,6 +453,10 @@ class ElementLoop:
         return pack_error(error, self._name, pid=os.getpid(), arguments=self._task.arguments, keep=keep)
 
     def _tick(self) -> None:
+        """Send the notices that are due: that the call has begun, and that the current element takes long.
+
+        A long element also ends the batch, because the owner gives the elements behind it to other workers.
+        """
         with self._lock:
             now = perf_counter()
             count = len(self.outcome.values)
@@ -428,7 +465,7 @@ class ElementLoop:
                 self._task.notify(CallBegun())
                 self._task.channel.flush()
             if now > self._deadline:
-                self._deadline = 0.0  # it also ends a group
+                self._deadline = 0.0  # the loop notices this even while it does not read the clock
             if count != self._seen and self._due != float("inf"):
                 self._seen = count
                 self._due = now + STALL_S
@@ -456,12 +493,12 @@ class ElementLoop:
             self._task.channel.flush()
 
     def _finished(self, count: int) -> bytes | None:
-        """Return the pickled outcome of the first elements, if they need nothing from the object store."""
+        """Return the pickled outcome of the first `count` elements, or None if they need the object store."""
         outcome = self.outcome
         values = outcome.values[:count]
         if outcome.size >= INLINE_LIMIT or any(type(value) is Item and value.refs for value in values):
             return None
-        seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last group has no time yet
+        seconds = outcome.seconds + array("d", [0.0]) * GROUP  # the last elements may not be timed yet
         reads = self._files.report(range(count)) if self._files else None
         finished = Outcome(
             values,

@@ -1,6 +1,7 @@
-"""The option `batch_size`: one call of the function gets a *group* of inputs. A batch consists of whole groups.
+"""Calls a function with `batch_size`: one call gets a *group* of inputs, and returns a value for each.
 
-A worker only reports that a call has failed. `plan.Plan` divides its group, because the worker may have ended.
+A batch consists of whole groups. If a call fails, the worker only reports that. The owner's `plan.Plan` divides the
+group to find the bad input, because the failure may have ended the worker.
 """
 
 from __future__ import annotations
@@ -15,10 +16,14 @@ from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.maps.records import decode
 
 HAS_DRAWN = "the random numbers of a call with batch_size depend on how the inputs were grouped"
+"""The reason why the values of such a call are not saved."""
 
 
 def group_caller(spreads: bool, function: Callable[..., object]) -> Callable[[Any], object]:
-    """The `Build` for groups. With `spreads`, an input is a tuple of arguments."""
+    """Return a function that calls `function` with a whole group.
+
+    With `spreads`, each input is a tuple of arguments, and `function` gets one list for each argument.
+    """
 
     def call(group: Sequence[Any]) -> object:
         columns = zip(*group, strict=True) if spreads else [group]
@@ -35,7 +40,7 @@ def group_caller(spreads: bool, function: Callable[..., object]) -> Callable[[An
 def wrong_result(name: str, result: Any, inputs: Sequence[object]) -> Exception | None:
     """Return an error unless the result has one value for each of the encoded inputs.
 
-    Such a call is not divided, because a smaller group could have the length of the result by chance.
+    A group with a wrong result is not divided, because a smaller group could match the result's length by chance.
     """
     count = len(inputs)
     if result is None:
@@ -64,7 +69,7 @@ def _simple_inputs(items: Sequence[object]) -> set[object]:
 
 def _wrong_column(name: str, column: Any, count: int, place: str) -> Exception | None:
     shape = getattr(column, "shape", None)
-    # Of other tables, an index may give a column.
+    # A table without `iloc` is refused, because `table[0]` may be a column instead of a row.
     is_array = shape and (hasattr(column, "iloc") or not hasattr(column, "columns"))
     advice = "With batch_size, it must return a list or an array with one value for each input, or a dict of these."
     if isinstance(column, str | bytes | Mapping) or not (is_array or isinstance(column, Sequence)):
@@ -78,7 +83,10 @@ def _wrong_column(name: str, column: Any, count: int, place: str) -> Exception |
 
 
 def rows_of(result: Any, count: int) -> list[object]:
-    """Return the values of a result. The pickle of a row of a tensor could contain the whole tensor."""
+    """Split the result of a group into one value for each input.
+
+    The row of a PyTorch tensor is cloned, because its pickle could otherwise contain the whole tensor.
+    """
     if result is None:
         return [None] * count
     if isinstance(result, Mapping):

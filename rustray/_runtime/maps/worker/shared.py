@@ -16,22 +16,22 @@ from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.maps.random_numbers import SeededSnapshot
 
 Build = Callable[[Any], Callable[[Any], object]]
-"""Creates the function that runs an element, from the value of the snapshot."""
+"""A function that takes the unpickled value of the snapshot, and returns the function that runs one element."""
 QUICK_S = 0.005
-"""A quick search for changes follows each batch. A slower one takes at most 5 % of the time."""
+"""A search for changed variables up to this long follows each batch. Slower ones get at most 5 % of the time."""
 
 
 class SharedCopy:
     """A worker's copy of the snapshot, which its elements share.
 
-    `cell` is the code of the cell, or None for a function. With `is_watched`, it notices changes to its variables.
-
+    `cell` is the code of the cell, or None for a function. With `is_watched`, `change` finds the variables that the
+    elements have changed. The user gets a note about them, because the driver never sees such a change.
     Attributes
     ----------
     call
-        Runs an element.
+        The function that runs one element.
     streams
-        The number, the copy and the seed of each random generator.
+        For each random generator in the snapshot: its number, the worker's copy of it, and its seed.
     drawn
         The numbers of the generators from which each element has drawn, by its index. Each batch replaces it.
     """
@@ -74,7 +74,7 @@ class SharedCopy:
         return [copy.value for copy in self._additions.values()]
 
     def add(self, added: SeededSnapshot | None) -> None:
-        """Use the variables for the code in the inputs of the next batch."""
+        """Load the variables that the code in the next batch's inputs needs. `added` is None if it needs none."""
         self.streams = self._own_streams
         if added is not None:
             code = added.packed.pickle
@@ -83,6 +83,7 @@ class SharedCopy:
             self.streams = self.streams + _streams(self._additions[code], added)
 
     def run_with_streams(self, index: int, call: Callable[..., object], *args: object) -> object:
+        """Run an element with its own stream of each random generator, and record from which generators it draws."""
         before = []
         for number, generator, seed in self.streams:
             start_stream(generator, seed, index)
@@ -94,7 +95,7 @@ class SharedCopy:
                 self.drawn[index] = drawn
 
     def continued_states(self) -> dict[int, bytes]:
-        """Return `Outcome.generator_states`."""
+        """Return the present state of each generator that a cell continues from the notebook, by its number."""
         return {
             number: dump_state(generator)
             for number, generator, seed in self.streams
@@ -114,9 +115,13 @@ class SharedCopy:
 
 
 class Loads:
-    """Finds out whether elements may have loaded a file into a copy. Unlike `SharedCopy.change`, it must miss nothing.
+    """Detects whether elements may have loaded a file into a shared variable, as a lazily loaded model does.
 
-    Without `is_eager`, the variables are first hashed when a file was read, and that file counts as loaded.
+    Later elements can use this data without opening the file, so the file must count for their saved values too. Unlike
+    `SharedCopy.change`, which is only for a note, this check must miss nothing.
+
+    With `is_eager`, the variables are hashed at once. Otherwise they are first hashed after an element has read a file,
+    and that file counts as loaded.
     """
 
     def __init__(self, copy: SharedCopy, cell: CodeType | None, observer: Observer, is_eager: bool) -> None:

@@ -11,13 +11,14 @@ from rustray._base.system.processes import own_memory, process_counters, reset_o
 from rustray.runtime_context import RuntimeContext
 
 MEASURED_AFTER_S = 0.01
-"""Reading the present memory would slow down a quicker task."""
+"""The present memory is read only after a task of this length, because that would slow down a quicker task."""
 
 
 class UsageMeter:
-    """Measures this process from now on.
+    """A meter for the CPU time and the peak memory of this process, from its creation on.
 
-    The system keeps one peak of memory for a process. With `is_new_run`, the peaks of earlier runs are forgotten.
+    The system keeps only one peak of memory for a process. With `is_new_run`, the meter resets it, so that the peaks of
+    earlier runs do not count.
     """
 
     def __init__(self, *, is_new_run: bool) -> None:
@@ -42,7 +43,7 @@ class UsageMeter:
         if after.own_peak > before.own_peak:
             peak = after.own_peak
         elif seconds > MEASURED_AFTER_S:
-            peak = own_memory()  # that task may belong to another run
+            peak = own_memory()  # the old peak may be from another run, so use the present memory
         if after.largest_child > before.largest_child:
             peak = max(peak, after.largest_child)
         cpus = RuntimeContext().get_assigned_resources().get(CPU, 0.0)
