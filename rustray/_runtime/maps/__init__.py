@@ -1,4 +1,4 @@
-"""`rustray.map` and `%%remote --map`.
+"""Runs `rustray.map` and `%%remote --map`. The glossary in ARCHITECTURE.md explains element, chunk, batch and piece.
 
 ```
  driver/                           job/                                    worker/
@@ -6,9 +6,10 @@
             ◀─ reports ───────────                            ◀ outcomes ─
 ```
 
-The job runs in the *owner* of the tasks. The owner is a thread of the driver, or the cell server of a notebook, which
+The job runs in the *owner* of the tasks. The owner is the driver itself, or the cell server of a notebook, which
 survives a restart of the kernel. The owner never unpickles an input or a value.
 
-Several sides use `history/` and the modules beside these folders. Pools also use `plan` and `paces`. Stored values of
-version 0.2 name `kinds`, `records` and `results`, so these modules must not move.
+`history/` saves finished values. The driver, the job and the workers share it, and the modules beside these folders.
+Pools also use `plan` and `paces`. The stored pickles of version 0.2 refer to `kinds`, `records` and `results`, so these
+modules must not move.
 """

@@ -16,10 +16,11 @@ from rustray._runtime.client.losses import error_line
 from rustray._runtime.maps.records import Point
 
 MAX_GROUPS = 5
+"""The card shows this many kinds of errors, and only counts the other failures."""
 MAX_NAMED = 3
-"""How many inputs of a group are named."""
+"""The card names this many inputs for each kind of error."""
 MIN_PATTERN = 3
-"""Fewer failures share a value by chance."""
+"""A pattern needs this many failures, because fewer may share a value by chance."""
 MAX_LABEL = 60
 MAX_MESSAGE = 200
 
@@ -28,7 +29,7 @@ _short.maxother = _short.maxstring = MAX_LABEL
 
 
 def label(value: object) -> str:
-    """Return an input or a value in one short line. A long text keeps its end, which identifies a path."""
+    """Return an input or a value in one short line. A long string keeps its end, which identifies a path."""
     if isinstance(value, str | os.PathLike):
         text = " ".join(str(value).splitlines())
         return text if len(text) <= MAX_LABEL else "…" + text[1 - MAX_LABEL :]
@@ -61,9 +62,10 @@ def traceback_text(error: bytes) -> str:
 
 
 class Row(NamedTuple):
-    """A line of a card: some inputs, and what happened to them. `failed` has the indices of the named failures.
+    """A line of a card: some `inputs`, and a `text` about what has happened to them.
 
-    With `is_pattern`, `inputs` describes all failures of the row, and `failed` has the first ones.
+    `failed` contains the indices of the first failed elements of the row, whose tracebacks the user can open. With
+    `is_pattern`, `inputs` is a description such as "all 12 with dim=80" instead of a list of names.
     """
 
     inputs: str
@@ -92,7 +94,7 @@ def find_pattern(failed: Collection[int], count: int, parts_of: Callable[[int], 
 
 
 def _is_same(first: object, second: object) -> bool:
-    """The `==` of other classes may be slow, raise an error, or return an array."""
+    """Compare two parts of inputs. Only simple types use `==`, which may otherwise be slow, raise or give an array."""
     if type(first) is tuple and type(second) is tuple:
         return len(first) == len(second) and all(map(_is_same, first, second))
     simple = (Number, str, os.PathLike)
@@ -100,7 +102,7 @@ def _is_same(first: object, second: object) -> bool:
 
 
 class FailureGroups:
-    """The failed elements by the kind of their error."""
+    """The failed elements of a map, grouped by the kind of their error: its type and its line."""
 
     def __init__(self) -> None:
         self._groups: dict[Kind, dict[int, str]] = {}

@@ -1,4 +1,7 @@
-"""Looks at files as a map's tasks see them: in this process if that is possible, and otherwise in a task."""
+"""Runs the file scans of resume and the cache, which must see the files as the map's tasks see them.
+
+A scan runs in this process if the tasks use the same files. Otherwise it runs in a task.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ def works_in_copy(session: Session, options: TaskOptions) -> bool:
 
 
 class LocalAccess:
-    """Tasks see the files of this machine, from the working directory `folder`."""
+    """Runs each file scan at once in this process. `folder` is the working directory of the tasks."""
 
     def __init__(self, folder: str = "") -> None:
         self._paths = Paths(folder)
@@ -45,7 +48,7 @@ class LocalAccess:
 
 
 class RemoteAccess:
-    """Tasks may see other files than this process does. The methods raise RustRayError."""
+    """Runs each file scan in a task, because workers may see other files. The methods raise RustRayError."""
 
     def __init__(
         self,
@@ -56,7 +59,7 @@ class RemoteAccess:
         *,
         is_copy: bool,
     ) -> None:
-        # Without a CPU, the task does not wait for the elements.
+        # The task asks for no CPU, because the elements of the map may occupy all of them.
         own_options = TaskOptions(
             name="check files",
             num_cpus=0,
@@ -99,7 +102,11 @@ def file_access(
     *,
     is_copy: bool,
 ) -> FileAccess:
-    """The arguments describe the tasks of the map. `folder` is the working directory of a driver in another process."""
+    """Return the way to scan files for a map whose tasks have these options, environment and process context.
+
+    `folder` is the driver's working directory, if the driver is another process. `is_copy` means that the tasks may
+    work in copies of that folder.
+    """
     if session.backend.is_native and not is_copy:
         return LocalAccess(folder)
     return RemoteAccess(session, options, environment, changes, is_copy=is_copy)

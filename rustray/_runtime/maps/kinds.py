@@ -1,4 +1,4 @@
-"""A plain cell, which has no `--map`, runs as a map with one element. This file has all that differs."""
+"""The differences between a map and a *plain cell*. A plain cell has no `--map`, and runs as a map with one element."""
 
 from __future__ import annotations
 
@@ -12,19 +12,23 @@ if TYPE_CHECKING:
     from rustray._runtime.maps.records import CellReport
 
 REUSED_BUFFERS = "<reused>"
-"""The name of a cell's result that is a list of `StoredPart`. A saved run has the bytes in their place."""
+"""The name of the cell result that lists, as `StoredPart`s, the buffers that the object store already had. A saved run
+contains their bytes instead."""
 
 
 @dataclass(frozen=True)
 class MapKind:
-    """`rustray.map`, or a cell with `--map`. After its `Outcome`, a task has one further result: None or its error."""
+    """The behaviour of `rustray.map`, and of a cell with `--map`.
+
+    Each task has two results: its `Outcome`, and then None or its error.
+    """
 
     shows_elements: ClassVar[bool] = True
     """Whether output and errors name their inputs, and the user gets `MapResults`."""
     is_saved: ClassVar[bool] = True
-    """Whether values are saved for resume. Otherwise workers observe files only for the cache."""
+    """Whether values are saved for resume. If not, workers observe files only when the cache is on."""
     has_several_tasks: ClassVar[bool] = True
-    """Whether further tasks follow. Then workers keep the variables, and a failed `per_worker` stops the run."""
+    """Whether further tasks may follow. Then workers keep the variables, and a failed `per_worker` stops the run."""
 
     def result_count(self, outputs: Sequence[str]) -> int:
         """Return the number of results of a task. `outputs` are the names of the results of a cell."""
@@ -37,7 +41,7 @@ class MapKind:
         return {1: None}
 
     def cell_report(self, call: object) -> CellReport | None:
-        """Return `Outcome.cell`."""
+        """Return the worker's report for the cache, which only a plain cell has."""
         return None
 
     def user_refs(self, refs: list[ObjectRef]) -> list[ObjectRef]:
@@ -49,7 +53,10 @@ class MapKind:
 
 
 class PlainCellKind(MapKind):
-    """The value of the cell and its variables are further results of the only task. So each has its own ref."""
+    """The behaviour of a cell without `--map`.
+
+    The cell's value and its variables are further results of its only task, so each of them has its own ref.
+    """
 
     shows_elements = False
     is_saved = False
@@ -59,7 +66,7 @@ class PlainCellKind(MapKind):
         return 1 + len(outputs)
 
     def further_results(self, call: object, has_failed: bool) -> dict[int, object]:
-        # The attribute is removed, because the frames of a failure keep `call`.
+        # Remove the attribute, because the frames of a failure keep `call` alive, and would keep the results too.
         results: dict[int, object] = vars(call).pop("results")
         return results
 

@@ -1,6 +1,6 @@
-"""Limits on the calls of a map: their rate, the delay of retries, and the halving of failed groups.
+"""Limits on the calls of a map: their rate, the delay of retries, the halving of failed groups, and larger nodes.
 
-These are parts of `job.core.MapCore`, without I/O or a clock.
+`job.core.MapCore` uses these classes. Like the core, they do no I/O and read no clock.
 """
 
 from __future__ import annotations
@@ -18,33 +18,36 @@ from rustray._runtime.maps.plan import Batch, Plan
 ASYNC_CONCURRENCY = 32
 """The default of `max_concurrency` for async elements."""
 RETRY_DELAY_S = 1.0
+"""The default of `retry_delay`."""
 MAX_DELAY_S = 60.0
 """The delay of retries stops doubling here."""
 RATE_MARGIN = 1.05
-"""Requests need different times to reach a service, so a second of the rate limit lasts a little longer."""
+"""The rate limit stretches each second by this factor, because requests need different times to reach a service."""
 CATCH_UP_S = 0.02
-"""A tick may be this late without lowering the rate."""
+"""A call may be submitted this late without lowering the rate, because the next calls catch up."""
 SEND_S = 0.05
-"""The time that a call gets to send its request."""
+"""The rate limit assumes that a call has sent its request after this time."""
 SEND_TURNS = 25
 """An async call also gets this many turns of its event loop, however long a busy or blocked loop needs for them."""
 WARM_UP_S = 2.0
 """The first calls of a worker import libraries and connect. They may need this long to reach their service."""
 FAILURES_IN_A_ROW = 50
+"""After this many failed calls without a success, the halving of groups pauses."""
 PROBES = 10
+"""At most this many single inputs are tried before the paused groups fail."""
 SHORTAGE_S = 1.0
-"""If batches wait this long and no further worker arrives, the cluster is what limits the map."""
+"""If batches wait this long and no further worker arrives, the size of the cluster limits the map."""
 LARGE_PER_WORKER = 4
-"""A further element may ask for a larger node for each time that this many are held back."""
+"""One element at a time asks for a larger node, and one more for each this many elements that are held back."""
 
 C = TypeVar("C")
 
 
 @dataclass(frozen=True)
 class CallRules:
-    """How a map makes its calls. `is_async`: they are coroutines. The others come from `MapOptions`.
+    """The options that decide how a map makes and retries its calls. `is_async` means that the calls are coroutines.
 
-    The job cannot get all `MapOptions`, because they may contain the user's functions and values.
+    The owner cannot get the whole `MapOptions`, because these may contain the user's functions and values.
     """
 
     is_async: bool = False
@@ -53,12 +56,15 @@ class CallRules:
 
     @property
     def calls_service(self) -> bool:
-        """Whether a repeated call may cost money, however quick it is."""
+        """Whether the map probably calls a web service. Then a repeated call may cost money, however quick it is."""
         return self.is_async or self.max_rate is not None
 
     @property
     def core_retries_crashes(self) -> bool:
-        """Usually a task repeats itself after a crash. But that would pass the rate limit, or need the dead actor."""
+        """Whether `MapCore` retries a call after a crash, instead of the call's own task.
+
+        A task that repeats itself would bypass the rate limit. An async call would need the actor that has died.
+        """
         return self.is_async or self.max_rate is not None
 
 
@@ -66,10 +72,10 @@ DEFAULT_RULES = CallRules()
 
 
 class RateLimit:
-    """Spreads calls evenly, and lets at most `rate` of them begin in any second.
+    """The limit of the option `max_rate`. It spreads calls evenly, and lets at most `rate` of them begin in any second.
 
-    Submitted calls may wait for a worker, and then begin all at once. So a call counts from its submission until
-    one second after it has ended, or after its worker reports that it has had the time to send its request.
+    Submitted calls may wait for a worker, and then begin all at once. So a call counts from its submission until one
+    second after `on_begun`. That event comes when the call has had the time to send its request, or has ended.
     """
 
     def __init__(self, rate: float) -> None:
@@ -100,7 +106,7 @@ class RateLimit:
 
 
 class Backoff(Generic[C]):
-    """Keeps failed calls until their retry. The delay doubles, and jitter lengthens it by up to a half."""
+    """The failed calls that wait for their retry. The delay doubles each time, and jitter adds up to a half."""
 
     def __init__(self, first_delay_s: float, seed: str) -> None:
         self._first_delay_s = first_delay_s
@@ -113,7 +119,7 @@ class Backoff(Generic[C]):
         return self._delayed[0][0] if self._delayed else math.inf
 
     def add(self, batch: Batch[C], now: float) -> None:
-        """`batch.retries` includes the coming retry."""
+        """Schedule the retry of a call. `batch.retries` must already count this retry."""
         doublings = min(batch.retries - 1, 64)  # without a limit of retries, the number could overflow
         delay_s = min(self._first_delay_s * 2**doublings, max(self._first_delay_s, MAX_DELAY_S))
         order = next(self._order)
@@ -130,8 +136,9 @@ class Backoff(Generic[C]):
 class Halving(Generic[C]):
     """Pauses the halving of failed groups while all calls fail, as they do when a quota is used up.
 
-    New groups still run, and any success ends the pause. If only `paused` groups are left, a few of their inputs run
-    alone as probes, because each group may simply have bad inputs.
+    With `batch_size`, the halves of a failed group run again to find the bad input. If every call fails, that only
+    multiplies the calls. New groups still run during the pause, and any success ends it. If only `paused` groups are
+    left, a few of their inputs run alone as probes, because each group may simply contain a bad input.
     """
 
     def __init__(self, plan: Plan[C]) -> None:
@@ -154,7 +161,7 @@ class Halving(Generic[C]):
             self._plan.release(self.paused.pop())
 
     def probe(self) -> bool:
-        """Release the probes. Return False if they have already failed."""
+        """Let one input of each of the largest paused groups run alone. Return False if such probes have failed."""
         if self._has_probed:
             return False
         self._has_probed = True
@@ -168,9 +175,10 @@ class Halving(Generic[C]):
 
 
 class LargeElements(Generic[C]):
-    """Holds the elements that move to a larger node, and releases a few at a time.
+    """The elements that have run out of memory and wait for a larger node. Only a few are released at a time.
 
-    So a few large inputs share one job. And while that job waits in a queue, they leave the window to other batches.
+    So a few large inputs share one Slurm job. While that job is pending, they leave room in the plan's window for the
+    other batches.
     """
 
     def __init__(self, plan: Plan[C]) -> None:
@@ -178,7 +186,7 @@ class LargeElements(Generic[C]):
         self.held: deque[Batch[C]] = deque()
 
     def release(self, workers: int) -> None:
-        """Call it in each tick."""
+        """Let further held elements run, if too few are on their way. The core calls this in each tick."""
         while self.held:
             further = min(len(self.held) // LARGE_PER_WORKER, self._plan.window(workers) // 2 - 1)
             if self._plan.moving > max(0, further):
@@ -196,7 +204,7 @@ class WorkerShortage(Generic[C]):
         self._is_reported = False
 
     def advice(self, workers: int, now: float) -> str:
-        """Return a note once, and otherwise "". Call it in each tick."""
+        """Return the note about the shortage once, and otherwise "". The core calls this in each tick."""
         plan = self._plan
         if plan.concurrency is None or plan.overlap or self._is_reported:
             return ""

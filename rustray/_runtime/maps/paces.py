@@ -1,4 +1,7 @@
-"""The speed of the last maps of this process. An optimiser runs the same few functions again and again."""
+"""Remembers the seconds per element of the last maps in this process.
+
+An optimiser maps the same few functions again and again. With a known speed, a map can form full batches at once.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,7 @@ _paces: deque[_Pace] = deque(maxlen=8)
 
 
 def remember(key: bytes | str, element_s: float | None) -> None:
+    """Record the speed of a map that has just ended. `key` identifies its function."""
     _paces.append(_Pace(key, element_s, time.monotonic()))
 
 

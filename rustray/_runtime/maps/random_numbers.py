@@ -1,4 +1,7 @@
-"""The driver's random generators during a map. Each element gets its own stream, which depends only on its index."""
+"""Gives each element of a map its own stream from each of the driver's random generators.
+
+A stream depends only on the generator and the element's index. So the values are the same on 2 cores and on 200.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from rustray._pickling.serialization.snapshot import PackedSnapshot
 
 
 class SeededSnapshot(NamedTuple):
-    """A snapshot for a worker. `seeds` has the number and the seed of each of its generators."""
+    """A pickled snapshot for a worker. `seeds` contains the number and the seed of each random generator in it."""
 
     packed: Packed
     seeds: Sequence[tuple[int, Seed]]
@@ -45,6 +48,11 @@ seeded_element: ContextVar[SeededElement | None] = ContextVar("seeded_element", 
 
 
 class _Split(NamedTuple):
+    """A generator from which a map has taken its `seed`.
+
+    `number` identifies it in messages. `restore` undoes the draw of the seed, and `state` is the state after that draw.
+    """
+
     number: int
     generator: object
     seed: Seed
@@ -54,6 +62,7 @@ class _Split(NamedTuple):
 
 
 def _peek_seed(generator: object) -> Seed:
+    """Return the seed that a generator would give next, without advancing it."""
     restore = restorer(generator)
     seed = take_seed(generator)
     restore()
@@ -61,16 +70,19 @@ def _peek_seed(generator: object) -> Seed:
 
 
 class Splitter:
-    """Moves the generators of one map on, so that the next map gets other numbers.
+    """Draws one seed from each random generator of a map. Workers derive the streams of the elements from these seeds.
 
-    It does so at once, because another map may start before this one ends. `end` undoes it if no element has drawn.
+    The draw advances the generator, so the next map gets other numbers. It happens at the start, because another map
+    may start before this one ends. `end` undoes the draw if no element has used the generator.
 
     Parameters
     ----------
     block
-        Whether the driver waits for the end. Otherwise its later numbers would depend on the time of the end.
+        Whether the driver waits for the end of the map. If not, `end` undoes nothing, because the driver's later
+        numbers would depend on when the map ends.
     continues
-        Whether the only element continues the generators themselves, as local code would. See `continue_from`.
+        Whether the run is a cell without `--map` that uses the generators themselves, as a local cell would. Then the
+        worker gets their whole states instead of seeds, and `continue_from` brings the new states back.
     """
 
     def __init__(self, block: bool, continues: bool) -> None:
@@ -80,7 +92,7 @@ class Splitter:
         self.drawn: set[int] = set()
         """The numbers of the generators from which elements have drawn."""
         self.seeds: dict[int, Seed] = {}
-        """The seed of each generator, by its id."""
+        """The seed of each generator, by the `id()` of the generator."""
 
     def seed_of(self, generator: object) -> Seed:
         """Return the seed for the streams of a generator. Only the first call draws it."""
@@ -99,23 +111,33 @@ class Splitter:
         return self.seeds[id(generator)]
 
     def split(self, taken: PackedSnapshot) -> SeededSnapshot:
+        """Return the snapshot with a seed for each of its generators."""
         for generator in taken.generators:
             self.seed_of(generator)
         splits = [self._splits[id(generator)] for generator in taken.generators]
         return SeededSnapshot(taken.packed, [(split.number, split.seed) for split in splits])
 
     def saved_seeds(self) -> dict[str, str]:
-        """Return `Signature.seeds`."""
+        """Return each seed of this map, by the seed that its generator would give next.
+
+        The run saves them. So resume can recognise a generator that the user has not created again since the failure.
+        """
         splits = self._splits.values()
         return {str(split.next_seed): str(split.seed) for split in splits if split.next_seed is not None}
 
     def is_as_left_by(self, saved: Mapping[str, str]) -> bool:
-        """Return whether a generator was as the map with these `saved_seeds` has left it, and no other has changed."""
+        """Return whether the generators continue from an earlier map, whose `saved_seeds` are `saved`.
+
+        At least one generator must be as that map has left it. The others may also be as that map has found them.
+        """
         seeds = {str(seed) for seed in self.seeds.values()}
         return not seeds.isdisjoint(saved) and seeds <= {*saved, *saved.values()}
 
     def repeat_streams(self, saved: Mapping[str, str]) -> None:
-        """Use the streams of the map with these `saved_seeds`. Generators that it has moved on stay as they are."""
+        """Use the streams of the earlier map whose `saved_seeds` are `saved`, so that resume can keep its values.
+
+        A generator that the earlier map has advanced does not advance a second time.
+        """
         for key, split in self._splits.items():
             if (earlier := saved.get(str(split.seed))) is not None:
                 split.restore()
@@ -125,7 +147,7 @@ class Splitter:
                 )
 
     def continue_from(self, states: dict[int, bytes]) -> None:
-        """Give the generators the `Outcome.generator_states`."""
+        """Set the driver's generators to the states in which a cell has left them. `states` has them by number."""
         for split in self._splits.values():
             if split.number in states:
                 load_state(split.generator, states[split.number])
@@ -143,14 +165,17 @@ class Splitter:
 
 
 class Repeats:
-    """Finds a generator that is in the pickles of two consecutive inputs. Their elements get equal copies of it."""
+    """Detects a random generator that is in the pickles of two consecutive inputs.
+
+    Their elements would get equal copies of it, and draw the same numbers. So the card warns the user.
+    """
 
     def __init__(self) -> None:
         self.found = False
         self._present: list[object] = []
 
     def check(self, encode: Callable[[object, str], object], value: object, name: str) -> object:
-        """Return `encode(value, name)`."""
+        """Return `encode(value, name)`. Set `found` if this input shares a generator with the previous input."""
         previous = self._present
         self._present = []
         token = on_generator.set(self._present.append)

@@ -33,9 +33,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 SHOWN_ROWS = 10
 _STORED_LAYOUT = "name", "total", "inputs", "outputs", "may_skip", "keeps_errors"
+"""The fields of `Layout` that the pickle of a `MapResults` contains."""
 
 
 class Failed(NamedTuple):
+    """The input of a failed element, and its error."""
+
     input: Any
     error: RustRayError
 
@@ -43,9 +46,9 @@ class Failed(NamedTuple):
 class MapResults(Sequence[T]):
     """The values of `rustray.map` or `%%remote --map`, in the order of the inputs. A notebook shows them as a table.
 
-    The results of a blocking map are also a `list`. With `block=False` they are not, and all that needs their values
-    waits for the end of the map. Then values of 100 KiB or more stay in the object store, and each access unpickles
-    one. So together they may be larger than the memory.
+    The results of a blocking map are also a `list`. With `block=False` they are not, and reading a value waits for the
+    end of the map. Values of 100 KiB or more then stay in the object store, and each access unpickles a new copy. So
+    the results may be larger than your memory.
 
     An element that has failed or was stopped has its exception in place of a value.
 
@@ -115,11 +118,11 @@ class MapResults(Sequence[T]):
         return self
 
     def _get(self, timeout: float | None) -> list[T]:
-        """`rustray.get` calls this."""
+        """Wait for the values, and return them as a plain list. `rustray.get` calls this."""
         return list(self.wait(timeout))
 
     def _explain(self, explainer: Explainer) -> Explanation:
-        """`rustray.explain` calls this."""
+        """Describe the progress of the map and its oldest tasks. `rustray.explain` calls this."""
         state = self._state
         tasks = dict(self._state.report.tasks)
         related = explainer.of_ids(list(tasks))
@@ -163,7 +166,7 @@ class MapResults(Sequence[T]):
         columns = self._table(indices, time, error)
         table = pandas.DataFrame(columns)
         for position, column in enumerate(columns.values()):
-            # Beside a missing value, integers become floats. Those have only 53 bits.
+            # pandas turns integers into floats if their column has a missing value. A float keeps only 53 bits.
             if table.dtypes.iloc[position].kind == "f" and table.iloc[:, position].abs().max() >= 2**53:
                 if any(isinstance(value, Integral) for value in column):
                     table.isetitem(position, pandas.array(column, dtype=object))
@@ -181,6 +184,7 @@ class MapResults(Sequence[T]):
         return results
 
     def _is_changed(self) -> bool:
+        """Return whether the user has changed the list of values. Only a `ResultList` can be changed."""
         return False
 
     def _check_unchanged(self) -> None:
@@ -200,10 +204,12 @@ class MapResults(Sequence[T]):
         return state
 
     def _is_skipped(self, index: int) -> bool:
+        """Return whether the cell has left this element out with `continue`."""
         value = self._state.values[index]
         return self._state.layout.may_skip and value is not MISSING and not value
 
     def _value(self, index: int) -> Any:
+        """Return the value of an element, or its exception if it has failed or was stopped."""
         state = self._state
         if (value := state.value(index)) is not MISSING:
             return value[self._column] if state.layout.outputs else value
@@ -226,6 +232,7 @@ class MapResults(Sequence[T]):
 
     @cached_property
     def _indices(self) -> Sequence[int]:
+        """The indices of the elements that were not skipped. Reading them waits for the end of the map."""
         indices = range(len(self._wait().values))
         return (
             [index for index in indices if not self._is_skipped(index)]
@@ -302,7 +309,7 @@ class MapResults(Sequence[T]):
     # -- tables ----------------------------------------------------------------------------------------
 
     def _table(self, indices: Sequence[int], time: bool, error: bool) -> dict[object, list[object]]:
-        """Return columns by their names."""
+        """Return the columns of the table for these elements, by their names."""
         state = self._state
         layout = state.layout
         if state.has_ended and len(indices) == len(state.values) and not state.has_stored:
@@ -373,7 +380,10 @@ class MapResults(Sequence[T]):
 
 
 class ResultList(list[T], MapResults[T]):  # type: ignore[misc]
-    """The results of a map that has ended. Code in C reads a list directly, so a running map cannot be one."""
+    """The results of an ended map, as a real `list`.
+
+    The results of a running map cannot be a list, because C code reads a list's items directly, and would not wait.
+    """
 
     def __new__(cls, values: Iterable[T] = ()) -> Any:
         # Libraries rebuild a list with `type(old)(values)`. Such values have no inputs.
@@ -387,6 +397,7 @@ class ResultList(list[T], MapResults[T]):  # type: ignore[misc]
 
 
 def _cell(value: object) -> str:
+    """Return the text for one cell of the HTML table."""
     if isinstance(value, float):
         return f"{value:.6g}"
     if value is None:
@@ -435,6 +446,7 @@ def _restored(
     is_list: bool = False,
     index: object = None,
 ) -> MapResults[Any]:
+    """Rebuild pickled `MapResults`."""
     if not isinstance(layout, Layout):  # version 0.2 has stored the class itself
         layout = Layout(**layout)
     state = MapState(layout, 0.0)

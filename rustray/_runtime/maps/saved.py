@@ -1,4 +1,4 @@
-"""The forms of an element on its way to the disk. Nothing here unpickles a value."""
+"""The forms of finished elements on their way to the disk: `Finished`, then `Stamped`. Nothing is unpickled here."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from rustray._runtime.maps.records import Item, Piece
 
 
 class Finished(NamedTuple):
-    """Ended elements before they are stamped.
+    """Ended elements whose files are not stamped yet.
 
-    `report` lists the files that they have used, and is None after a crash. `keys` describe their inputs, and may be
-    empty if these are numbers.
+    `report` lists the files that they have used, and is None after a crash. `keys` are the hashes of their inputs, and
+    may be empty if the inputs are numbers.
     """
 
     piece: Piece
@@ -24,12 +24,13 @@ class Finished(NamedTuple):
     keys: Sequence[Key]
 
     def elements(self) -> dict[int, Element]:
-        """Return the elements that have files or strings, by their place in the piece."""
+        """Return the elements that have used files, or whose input has possible paths, by position in the piece."""
         own = self.report.own if self.report else {}
         elements: dict[int, Element] = {}
         if not (own or self.keys):
             return elements
-        # The elements of a group share one dict. They count as one owner, also if the group is in two pieces.
+        # The elements of a group come from one call, and share one dict of stamps. They get the same `Element.owner`,
+        # even if the group is split between two pieces.
         owners = {id(stamps): position for position, stamps in own.items()}
         for at, index in enumerate(self.piece.indices):
             position = self.piece.offset + at
@@ -53,7 +54,7 @@ def with_identities(value: object, identities: Mapping[bytes, bytes], is_saved: 
     """Return an encoded value with other identities of classes, so that it can be loaded after a restart.
 
     The pickle of a class from the notebook contains a random identity, which differs in each process. `identities` maps
-    each one to a stable substitute. With `is_saved`, the result contains the substitutes, and otherwise the identities.
+    each one to a stable substitute. With `is_saved`, the substitutes replace the identities. Without it, the reverse.
     """
     if type(value) is not Item:
         return value

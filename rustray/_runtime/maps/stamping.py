@@ -20,7 +20,8 @@ from rustray._runtime.maps.saved import Finished, Stamped
 LAST_LOOK_S = 60.0
 """At its end, a map waits this long for a task that scans files. Then it saves the remaining values as doubtful."""
 MAX_PAUSE_S = 5.0
-"""Pauses keep the updates of the manifest to 5 % of the time. But no pause is longer, because values wait for it."""
+"""The longest pause between two updates of the manifest. Pauses limit the updates to 5 % of the time, but finished
+values cannot be saved until the next update."""
 
 
 class Stamper:
@@ -40,7 +41,7 @@ class Stamper:
         self._access = access
         self._waiting: list[Finished] = []
         self._needs_last_look = False
-        # The generator that waits for a file scan, and that scan.
+        # The generator from `_steps`, and the started file scan for which it waits.
         self._paused: tuple[Steps[None], Any] | None = None
         self._due = 0.0
 
@@ -49,14 +50,14 @@ class Stamper:
         self._needs_last_look = True
 
     def poll(self) -> None:
-        """Do as much as is possible without waiting."""
+        """Stamp as many elements as is possible without waiting for a file scan."""
         self._continue(waits=False)
         if self._paused is None and self._waiting and time.monotonic() >= self._due:
             self._paused = self._steps(is_last=False), None
             self._continue(waits=False)
 
     def drain(self, *, is_last: bool) -> None:
-        """Make all elements ready. With `is_last`, no element of the run will use a file again."""
+        """Stamp all elements, and wait for the scans. With `is_last`, no element of the run will use a file again."""
         if self._waiting or (is_last and self._needs_last_look):
             # New steps repeat the work of the paused ones, and need fewer round trips than both.
             self._paused = self._steps(is_last), None
@@ -65,6 +66,7 @@ class Stamper:
             self._needs_last_look = False
 
     def _continue(self, waits: bool) -> None:
+        """Run the paused steps until they end. Without `waits`, pause again at a scan that is not ready."""
         while self._paused is not None:
             steps, started = self._paused
             # An interrupt ends these steps. Their elements stay in `_waiting`.
@@ -84,6 +86,7 @@ class Stamper:
                 self._release_in_doubt()
 
     def _steps(self, is_last: bool) -> Steps[None]:
+        """Stamp the waiting elements, update the manifest, and move the elements to `ready`. Yield each file scan."""
         waiting = self._waiting.copy()
         files = self.files
         for finished in waiting:

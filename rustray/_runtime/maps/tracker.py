@@ -1,4 +1,4 @@
-"""Describes one cell or map for the list of runs. The owner of its tasks does this, so it works without a kernel."""
+"""Describes one cell or map for the list of runs. It runs in the owner, so the list stays current without a kernel."""
 
 from __future__ import annotations
 
@@ -33,9 +33,10 @@ def _shortened(failure: Failure) -> Failure:
 
 
 class Conclusion(NamedTuple):
-    """What only the driver knows about an ended map, because the owner unpickles nothing.
+    """The driver's final description of a map, which replaces the owner's counts and failures in the list of runs.
 
-    The driver has the names of the inputs, the error of an iterator, and the values that it could not unpickle.
+    The owner unpickles nothing. So only the driver knows the names of the inputs, the error of an iterator, and the
+    values that cannot be unpickled.
     """
 
     done: int
@@ -45,7 +46,7 @@ class Conclusion(NamedTuple):
 
     @classmethod
     def of(cls, state: MapState, problem: BaseException | None) -> Conclusion:
-        """`problem` is an error of the map as a whole."""
+        """Describe an ended map. `problem` is an error of the map as a whole, or None."""
         failures = []
         if isinstance(problem, Exception):  # an interrupt is not a failure
             line = f"{type(problem).__name__}: {problem}".partition("\n")[0]
@@ -65,19 +66,21 @@ class Conclusion(NamedTuple):
 
 
 class RunTracker:
-    """A job writes the state of its run here, and `client.runs.RunReporter` reads it in another thread.
+    """The entry of one run in the list of runs. The job writes it, and `RunReporter` reads it in another thread.
 
     Parameters
     ----------
     stop
-        Stops the job without waiting.
+        The function that stops the job without waiting.
 
     Attributes
     ----------
-    progress, needs_inputs
-        The job sets them. See `RunReport`.
+    progress
+        The counts of the elements, and the time left. The job sets it.
+    needs_inputs
+        Whether the run can continue only if its driver sends more inputs. The job sets it.
     usage
-        The sum of all calls of `add_usage`.
+        The CPU time and memory that the tasks have used so far.
     """
 
     def __init__(self, session: Session, request: MapRequest, stop: Callable[[], None]) -> None:
@@ -127,7 +130,7 @@ class RunTracker:
             self._failures.append(Failure(source(), describe(error), traceback_text(error)))
 
     def add_usage(self, usage: RunUsage, source: Callable[[], str]) -> None:
-        """Add what a task has used. `source` returns the name of its only input, or ""."""
+        """Add the usage of one task. `source` returns the name of its input, or "" if it had several."""
         if usage.peak_memory > self.usage.peak_memory:
             usage = usage._replace(peak_input=source()[:LINE_CHARS])
         self.usage = self.usage.plus(usage)
@@ -136,7 +139,7 @@ class RunTracker:
         self.progress = self.progress | {"done": done, "failed": failed, "running": running}
 
     def end(self, status: Status, notes: Sequence[str] = ()) -> None:
-        self._stop = None  # it keeps the job and its results
+        self._stop = None  # this callback would keep the job and its results alive
         self._ended = time.time()
         self._notes = notes
         self.status = status
@@ -213,6 +216,7 @@ class RunTracker:
         return run, details
 
     def take_report(self) -> RunReport:
+        """Return the next report for the head. While the run is active, it leaves out details that are unchanged."""
         run, details = self.describe()
         # The last report is complete, because a new leader may have missed earlier details.
         is_known = run.is_active and details == self._reported_details

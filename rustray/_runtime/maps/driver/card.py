@@ -27,15 +27,19 @@ from rustray._runtime.maps.state import MapState
 log = logging.getLogger(__name__)
 
 MAX_WATCHED = 200
+"""The card lists this many of the files on which saved values depend."""
 MAX_INPUTS_WIDTH = 40
 USAGE_AFTER_S = 60.0
+"""The card shows CPU time and memory after this time. Only a long run is worth tuning the resources of its jobs."""
 
 
 class MapCard:
-    """The card of a map. Any thread can call `update`.
+    """The output that shows the progress of a map in Jupyter. Any thread may call `update`.
 
-    Clients without a front end only listen to the running cell. So the last state is repeated after the next cell.
-    Only the card of an earlier kernel's map has a `label`. Its updates stay in the cell that has attached it.
+    A Jupyter client without a front end listens only to the running cell. So the card repeats its state after each cell
+    until the map has ended.
+
+    Only a map from an earlier kernel has a `label`. Its updates stay in the cell that has run `%rustray attach`.
     """
 
     def __init__(self, state: MapState, id: str, label: str = "") -> None:
@@ -65,13 +69,13 @@ class MapCard:
         return self.state.summary()
 
     def _timing(self) -> str:
-        """A saved notebook may keep a running card for ever, so this line has the time of its update."""
+        """Return the line with the times. While the map runs, it has the time of day, since a saved card gets stale."""
         if self.state.has_ended:
             return self.state.timing()
         return f"{self.state.timing()} (as of {clock(time.time())})"
 
     def _usage(self) -> list[str]:
-        """Return the line about CPU time and memory. Only a long run is worth the tuning of its jobs."""
+        """Return the line about CPU time and memory, or no line for a short run."""
         usage = self.state.report.usage
         if usage is None or self.state.elapsed_s < USAGE_AFTER_S:
             return []
@@ -82,13 +86,13 @@ class MapCard:
         return [f"Starting on {line}" for line in launch_lines(self._launches) if not self.state.has_ended]
 
     def _notes(self) -> list[str]:
-        """Return the lines that only the card has."""
+        """Return the notes that appear only on the card, and not in the map's error."""
         state = self.state
         notes = [*self._starting(), *self._usage()]
         # Jupyter has cleared the output of the cell, and only the computed elements fill it again.
         if state.outputs and state.done > state.counts[Origin.COMPUTED] and not self._is_attached:
             notes.append("Only the computed elements show their prints and figures.")
-        # A blocking map has this hint in its error. Its last line says where that error has the values.
+        # A blocking map shows this hint in its error instead. The last line refers to that error, so leave it out.
         if state.keeps_stored and state.has_failed:
             notes += state.resume_hint.splitlines()[:-1]
         if self._is_attached:
@@ -110,11 +114,11 @@ class MapCard:
         return f"{dot} <b>{escape(self._label)}</b> {escape(self._line())}"
 
     def _row(self, row: Row, width: int) -> str:
-        """Return a row with `width` characters for its inputs. A click opens its output and tracebacks."""
+        """Return the HTML of a row, with `width` characters for its inputs. A click opens its output and tracebacks."""
         state = self.state
         look = f"background:none;padding:0;display:inline-block;min-width:{width}ch;margin-right:1.5em"
         line = f'<code style="{look}">{escape(row.inputs)}</code>{escape(row.text)}'
-        # While the map runs, the next update of the card would close them again.
+        # A row cannot be opened while the map runs, because the next update of the card would close it again.
         if not (row.failed and state.has_ended):
             return f'<div style="margin-left:1em">{line}</div>'
         reports = ""
@@ -131,7 +135,7 @@ class MapCard:
         return f'<details style="margin-left:1em">{summary}{reports}</details>'
 
     def _watched_files(self) -> str:
-        """Return a list that a click opens."""
+        """Return the HTML of a collapsed list of the files on which saved values depend."""
         watched = self.state.watched
         if not watched:
             return ""
@@ -160,7 +164,7 @@ class MapCard:
         return self.state.has_ended and self.state.report.status is not Status.LEFT
 
     def _metadata(self) -> dict[str, object]:
-        """JupyterLab finds the card by this after a reload, and completes an unfinished one (`cards.ts`)."""
+        """Return the metadata by which JupyterLab finds and updates an unfinished card after a reload (`cards.ts`)."""
         if not self._cell_id:
             return {}
         return {"rustray": {"card": self.id, "cell": self._cell_id, "unfinished": not self._is_final}}
@@ -217,7 +221,10 @@ class _MapBar(Bar):
 
 
 class MapBar:
-    """The bar of a map. Lines cannot be changed in a log file, so each failure and each note is printed once."""
+    """The progress bar of a map outside Jupyter. In marimo, a blocking map also gets a spinner.
+
+    A log file cannot change its lines, so each failure and each note is printed only once.
+    """
 
     def __init__(self, state: MapState, session: Session, is_blocking: bool) -> None:
         self._state = state

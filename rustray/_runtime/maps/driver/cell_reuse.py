@@ -1,11 +1,11 @@
-"""The look-up of a cell without `--map` in the cache. It has the fingerprint, the files and the verdicts of a map.
+"""Looks up a cell without `--map` in the cache.
 
-Only this differs:
+Its fingerprint and its files are compared in the same way as for a map. Two things differ:
 
-1. The cell continues the notebook's global random generators. Only its worker sees which of them it uses. So their
-   states are compared after the look-up, like files.
-2. The driver reads only the summary of the cell (`history.cell_results`). It sends the cell as after a miss, together
-   with the `CellHit`. So the cell server can still run the cell if the cache has just lost its content.
+1. The cell continues the notebook's global random generators, and only its worker sees which of them it uses. So their
+   states cannot be a part of the key. They are compared after the look-up, like files.
+2. The driver reads only the summary of the cell (`history.cell_results`). After a hit, it still sends the whole cell,
+   together with the `CellHit`. So the cell server can run the cell if the cache has just lost its results.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ MISS = "Not from the cache"
 
 
 class CachedCell(NamedTuple):
-    """A cell with `--cache` and without `--map`.
+    """The details that the cache needs about a cell with `--cache` and without `--map`.
 
     Attributes
     ----------
@@ -58,6 +58,7 @@ class CellReuse(Reuse):
         super()._open(resume, uses_cache=uses_cache)
 
     def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
+        """Return the cell's only chunk. Its element stays in the chunk even after a hit."""
         cache = self._cache
         assert cache is not None
         chunk = Chunk(read.labels, [], inputs.indices, read.items, read.is_plain)
@@ -76,7 +77,7 @@ class CellReuse(Reuse):
         return {number: seed for number, (generator, seed) in numbered if generator not in ignored}
 
     def _is_valid(self, record: Record, keys: list[Key]) -> bool:
-        """Compare the global generators and the files. Note the reason for a miss."""
+        """Return whether the global generators and the files are unchanged. If not, add a note with the reason."""
         summary = record.value
         assert isinstance(summary, CellSummary)
         changed = [
@@ -103,7 +104,8 @@ class CellReuse(Reuse):
     def _hit(self, cache: MapCache, key: bytes, record: Record) -> CellHit:
         summary = record.value
         assert isinstance(summary, CellSummary)
-        # Another cell with the same code may have saved it, while the last run of this cell had other code.
+        # Remove an earlier note about a miss. The last run of this cell may have had other code, while another cell has
+        # saved results for the present code.
         for note in [note for note in self._state.notes if note.startswith(MISS)]:
             del self._state.notes[note]
         line = f"From the cache: computed on {clock(summary.ended)}, in {short_duration(record.seconds)}."
@@ -125,5 +127,6 @@ class CellReuse(Reuse):
         return CellHit(cache, key, summary.token, self._fingerprint().identities, piece)
 
     def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
+        """Show the notes about the hit, once the cell server has really taken the results from the cache."""
         if any(piece.origin is Origin.CACHE for piece, _outcome in pieces):
             self._state.notes |= dict.fromkeys(self._notes_of_hit)

@@ -1,4 +1,4 @@
-"""Gives the owner of a map the hashes that resume will compare. Only the driver has the variables and the inputs.
+"""Sends the owner of a map the hashes that resume will compare. Only the driver has the variables and the inputs.
 
 A quick map must not pay for hashing. While the driver waits for the map, the user cannot change the variables or the
 inputs. So they are hashed only when a save needs them.
@@ -28,7 +28,11 @@ Send = Callable[[Description], bool]
 
 @dataclass
 class ChunkInputs:
-    """The inputs of a chunk: their `keys`, or else their `values`. `streams` is b"" if positions do not matter."""
+    """The inputs of one chunk, either as their hashes (`keys`) or as `values` that can be hashed later.
+
+    `streams` is the hash of the map's random seeds. It is b"" if there are none, and then a saved value does not depend
+    on the position of its input.
+    """
 
     indices: range
     streams: bytes
@@ -38,7 +42,7 @@ class ChunkInputs:
 
     @functools.cached_property
     def is_numeric(self) -> bool:
-        """Whether each value is its own `Key.name`, and has no string."""
+        """Whether all values are numbers. A number needs no hash: it is its own `Key.name`, and contains no path."""
         return self.keys is None and (type(self.values) is range or set(map(type, self.values)) <= NUMBERS)
 
     def keys_of(self, indices: Iterable[int]) -> list[Key]:
@@ -52,7 +56,7 @@ class ChunkInputs:
 class Describer:
     """The queue of the inputs whose hashes the owner does not have yet.
 
-    `snapshot_s` is the time that the snapshot of the variables has taken.
+    `snapshot_s` is the time that the snapshot of the variables has taken. A slow snapshot postpones the first hashing.
     """
 
     def __init__(self, snapshot_s: float) -> None:
@@ -62,11 +66,12 @@ class Describer:
         self._due = time.monotonic() + max(saver.SAVE_S, SLOW_SHARE * snapshot_s)
 
     def add(self, inputs: ChunkInputs, reused: Mapping[int, Record]) -> None:
+        """Queue the inputs of a chunk. `reused` contains the saved values that the map has found for them, by index."""
         if inputs.indices:
             self._chunks.append((inputs, reused))
 
     def send_due(self, send: Send) -> None:
-        """Hash inputs for a part of the time. They stay far ahead of slow elements."""
+        """Hash and send some inputs if the next save is due. This keeps the hashes far ahead of slow elements."""
         if self._chunks and time.monotonic() >= self._due:
             self.send(send, seconds=HASHING_S)
             self._due = time.monotonic() + saver.SAVE_S
@@ -74,7 +79,10 @@ class Describer:
     def send(
         self, send: Send, *, seconds: float = math.inf, count: float = math.inf, saves_now: bool = False
     ) -> bool:
-        """Describe the first `count` inputs of the map, for at most `seconds`. After an interrupt, call it again."""
+        """Hash the queued inputs with an index below `count`, for about `seconds` of CPU time, and send the hashes.
+
+        Return the owner's answer. With `saves_now`, the owner saves at once. After an interrupt, call this again.
+        """
         description = Description(saves_now=saves_now)
         began = time.thread_time()
         described = self._described

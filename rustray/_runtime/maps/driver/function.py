@@ -1,4 +1,4 @@
-"""`rustray.map`."""
+"""`rustray.map`: checks its arguments, and starts a `MapRun`."""
 
 from __future__ import annotations
 
@@ -195,7 +195,7 @@ def map(  # noqa: A001
     values: dict[str, object] = {"the number of iterables": len(iterables), "the seed": map_options.seed}
     batch_size = map_options.batch_size
     if batch_size is not None:
-        # The number itself does not count, because a value must not depend on its group.
+        # The size is not in the fingerprint, because a value must not depend on the other inputs of its group.
         values["the option batch_size"] = True
         if task_options.max_retries == 0:
             raise OptionError(
@@ -256,7 +256,7 @@ def map(  # noqa: A001
     )
     if not inputs.has_keys:
         run.state.repeat = functools.partial(_repeat, function, task_options, spreads, batch_size)
-    del inputs, work, subject  # a traceback keeps this frame
+    del inputs, work, subject  # a traceback would keep them alive through this frame
     run.run()
     results = MapResults[T](run.state)
     return results._as_list().wait() if block else results
@@ -274,6 +274,7 @@ def _quiet_s(options: MapOptions) -> float:
 def _repeat(
     function: Callable[..., object], options: TaskOptions, spreads: bool, batch_size: int | None, given: Any
 ) -> object:
+    """Run the function again for the one input `given`, without the cache, so that the user can debug its failure."""
     if _is_async(function):
         # The worker of an async map ends with the map, and the debugger needs it.
         function = functools.partial(_run_coroutine, function)

@@ -1,8 +1,10 @@
-"""The inputs of a map: what iterables mean, and how they are read and pickled in chunks.
+"""Turns the iterables of a map into inputs, and reads and pickles these in chunks.
 
-An iterable may change an object and yield it again. So each input is pickled before the next one is read. Only the
-items of a built-in container or of an array exist all at once, and can be read ahead. Consecutive rows of an array, and
-consecutive groups of a table, are stored as one object. A worker takes its inputs from this `Chunk.source`.
+A generator may change an object and yield it again. So each input is pickled before the next one is read. Only the
+items of a built-in container or of an array exist all at once, and can be read ahead.
+
+Consecutive rows of an array, and consecutive groups of a pandas table, are stored as one object: the `source` of their
+chunk. Workers read their inputs from it in shared memory, which is faster than a pickle for each input.
 """
 
 from __future__ import annotations
@@ -33,9 +35,11 @@ from rustray._runtime.maps.random_numbers import Repeats
 from rustray._runtime.maps.records import KEPT_BYTES, Item, Point, Rows, are_plain, decode, encode
 
 MAX_CHUNK = 65_536
+"""The most inputs in one chunk."""
 CHUNK_BYTES = 4 << 20
+"""A chunk ends when its inputs have about this size."""
 READ_S = 0.05
-"""After this many seconds, the inputs that were read are sent. So a slow iterator holds nothing back."""
+"""A chunk also ends after this many seconds of reading. So the first inputs of a slow iterator start early."""
 
 
 def grid(**values: Iterable[object]) -> list[Point]:
@@ -62,7 +66,7 @@ def grid(**values: Iterable[object]) -> list[Point]:
 
 
 def combinations(iterables: Iterable[Iterable[object]]) -> list[tuple[object, ...]]:
-    """Return what `itertools.product` gives, with each item as it was when it was read."""
+    """Return all combinations, like `itertools.product`. A generator may reuse an object, so its items are copied."""
     return list(
         itertools.product(
             *(iterable if _is_stored(iterable) else map(_copy, iterable) for iterable in iterables)
@@ -106,11 +110,11 @@ def _index_of(iterable: Any) -> Any:
 
 
 def _has_rows(iterable: Any) -> bool:
-    """Return whether this is an array of numbers or texts with several dimensions."""
+    """Return whether this is a multidimensional array of numbers or strings, whose rows can be sent together."""
     is_array = class_name(type(iterable)) == "numpy.ndarray"
     if not (is_array and iterable.ndim > 1 and iterable.size) or iterable.dtype.hasobject:
         return False
-    # The copy of another array could have its rows in another order of axes, and sums would be rounded differently.
+    # For any other array, a copy could change the memory order of a row. Then its sums would be rounded differently.
     return bool(iterable.ndim == 2 or iterable.flags.c_contiguous)
 
 
@@ -126,20 +130,28 @@ def _length(iterable: Any) -> int | None:
 
 
 class InputChunk(NamedTuple):
-    """Consecutive inputs.
+    """Consecutive inputs as the driver has read them. The look-up of saved values turns them into a `Chunk`.
 
     Attributes
     ----------
     values
-        The inputs. shown: what the results have for them, which may be their keys, descriptions or pickles.
+        The inputs themselves.
+    shown
+        What the results keep for each input: the input, its key in a dict or groupby, its description or its pickle.
     items, labels
-        `values` and `shown`, encoded. `labels` are only for a new kernel.
+        The encoded `values`, and the encoded `shown`. Only a new kernel and a saved run need the labels.
     keys
-        The results of `describe`, or None if the values can be described later. size: the bytes of the items.
+        The hashes of the inputs, from `Inputs.describe`. None if the values can be hashed later.
+    is_plain
+        Whether no item needs `decode`.
+    size
+        The total bytes of the pickled items.
     source
-        See `Chunk`.
+        The ref of one array or table that contains all these inputs, or None. With a source, each item is a position
+        in it.
     unkept
-        The indices of the inputs for which `shown` has only a description: see `KEPT_BYTES`.
+        The indices of the inputs for which `shown` has only a description. These are an iterator's inputs that exceed
+        `KEPT_BYTES` or cannot be unpickled.
     """
 
     values: Sequence[object]
@@ -154,26 +166,30 @@ class InputChunk(NamedTuple):
 
 
 class Inputs:
-    """The inputs of one map. With `has_keys`, the iterable gives pairs of key and input.
+    """Reads the inputs of one map in chunks. With `has_keys`, the iterable gives pairs of key and input.
 
     Attributes
     ----------
     total
-        Their number, or None if they are read one by one. shown: what the results have for all, if `total` is known.
+        The number of inputs, or None if they come from an iterator.
+    shown
+        What the results keep for all inputs: the inputs or their keys. It is empty if `total` is None.
     expected
-        The length that the iterable claims to have. A loop does not rely on it, so it never limits the inputs.
+        The length that the iterable claims to have. A `for` loop does not rely on it, so it never limits the inputs.
     index
-        The index of a Series of pandas, or None.
+        The index of the iterable if it is a pandas Series, or None.
     hides_column
-        Whether the inputs are groups with a column "name".
+        Whether the inputs are pandas groups with a column "name". `group.name` is the key, so the user gets a note.
     count
-        How many were read. is_exhausted: whether these are all.
+        The number of inputs that were read so far.
+    is_exhausted
+        Whether all inputs were read.
     repeats
-        Finds a random generator that is in several inputs.
+        The detector of a random generator that is in consecutive inputs.
     describe
-        If it is set, it gets each input that may change, before the next one is read. See `Fingerprint.key`.
+        The function that hashes each input before the next one is read, or None if hashing can wait.
     group
-        The option `batch_size`. Each read but the last gives a multiple of it.
+        The option `batch_size`, or 1. Each read but the last gives a multiple of it.
     """
 
     def __init__(self, iterable: Iterable[Any], has_keys: bool = False, expected: int | None = None) -> None:
@@ -225,7 +241,7 @@ class Inputs:
         return read
 
     def _join(self, values: Sequence[Any]) -> Sequence[object] | None:
-        """Return the first of these inputs as one value, if its elements are equal to them."""
+        """Return the first of these rows or groups as one array or table, or None if each needs its own pickle."""
         if not values:
             return None
         if self._array is not None:
@@ -238,6 +254,7 @@ class Inputs:
         return joined
 
     def _store(self, joined: Sequence[object], keep: Keep, name: str) -> InputChunk:
+        """Store joined inputs as one object, and return a chunk whose items are positions in it."""
         values = self._values[self.count : self.count + len(joined)]
         shown = self.shown[self.count : self.count + len(joined)]
         what = f"the inputs of {name}"
@@ -260,6 +277,7 @@ class Inputs:
         self.is_exhausted = count > 0
 
     def _encode(self, session: Session, pairs: Iterable[tuple[object, object]], name: str) -> InputChunk:
+        """Encode inputs one by one, until the chunk is full. Each pair has the key or the input, and then the input."""
         values: list[object] = []
         shown_values: list[object] = []
         items: list[object] = []
@@ -297,9 +315,8 @@ class Inputs:
                     if type(shown) is str and not is_copied_string:
                         unkept.append(index)
                 if item_size >= INLINE_LIMIT and session.info.get("on_gateway"):
-                    item.buffers = [
-                        bytes(buffer) for buffer in item.buffers
-                    ]  # the gateway may be disconnected later
+                    # Send a copy with the chunk. A gateway's objects are out of reach while it is disconnected.
+                    item.buffers = [bytes(buffer) for buffer in item.buffers]
                 elif item_size >= INLINE_LIMIT:
                     item = session.writer.put_pickled(
                         Packed(item.pickle, [memoryview(buffer) for buffer in item.buffers], item.refs)
@@ -389,6 +406,7 @@ def arguments_of(iterables: Sequence[Any], parameters: Sequence[str]) -> Argumen
 
 
 def _split_keys(row: tuple[Any, ...], positions: list[int]) -> tuple[object, tuple[object, ...]]:
+    """Turn a zipped row into its key and its arguments. The parts at `positions` are pairs of key and input."""
     key = row[positions[0]][0]
     # NaN is not equal to NaN.
     if any(row[position][0] != key and repr(row[position][0]) != repr(key) for position in positions[1:]):

@@ -16,7 +16,7 @@ from rustray._runtime.maps.state import MapState
 from rustray._runtime.maps.worker.batch import FunctionCaller
 
 Resume = bool | Literal["force"] | MapState
-"""The option `resume`, or the state of the results that the user has passed."""
+"""The checked option `resume`. If the user has passed earlier results, it is their `MapState`."""
 
 
 def _option(*, default: object, check: Check, flag: str = "", **parsing: object) -> Any:
@@ -38,12 +38,12 @@ def _check_resume(name: str, value: object) -> Resume:
 
 def _check_seed(name: str, value: Any) -> int:
     check.count(least=0)(name, value)
-    return int(value)  # a count has an upper limit, but NumPy recommends seeds of 128 bits
+    return int(value)  # not the checked count, which has an upper limit: NumPy recommends seeds of 128 bits
 
 
 @dataclass(frozen=True)
 class MapOptions:
-    """The checked options of one map. `rustray.map` describes them.
+    """The checked options of one map. Each field has the name and the meaning of a parameter of `rustray.map`.
 
     Options that a remote function can also have, such as `cache` and `max_concurrency`, are in `TaskOptions`.
     """
@@ -118,7 +118,10 @@ class MapOptions:
         return cls(**checked)
 
     def dependencies(self, *, spreads: bool) -> Dependencies | None:
-        """Return `depends_on`, with functions that take an input as one argument. See `FunctionCaller`."""
+        """Return `depends_on`, with its functions wrapped so that they get the same arguments as the mapped function.
+
+        With `spreads`, each input is a tuple of arguments.
+        """
         if self.depends_on is None:
             return None
         return Dependencies(

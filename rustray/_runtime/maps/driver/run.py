@@ -80,11 +80,13 @@ from rustray._runtime.maps.worker.shared import Build
 from rustray._storage.durable.runs import RunStore, series_of
 
 LARGE_RESULT_BYTES = 16 << 20
+"""When the user drops results of this size, the driver returns its free memory to the system."""
 REPORT_S = 0.25
+"""The driver waits at most this long for the next report, and then updates the card."""
 FETCHED_TOGETHER = 256
 """The most outcomes that are copied from a cell server at once. They are in memory together."""
 AHEAD_BYTES = 256 << 20
-"""How far an iterator is read ahead, unless workers would have nothing to do."""
+"""An iterator is read at most this far ahead, unless workers would be idle. Its items may not all fit into memory."""
 NO_INPUTS = "The map has no inputs. If they are files of another machine, list them in a task."
 HIDDEN_COLUMN = 'As in `apply`, `group.name` is the key of the group. For the column, write group["name"].'
 TERMINATE_S = 10.0
@@ -103,7 +105,7 @@ background_maps: WeakSet[MapState] = WeakSet()
 
 
 class Owner(Protocol):
-    """Owns the tasks of a map: a `MapJob`, or its proxy in a kernel."""
+    """The driver's interface to the owner of a map's tasks: a `MapJob`, or in a notebook a proxy of the cell server."""
 
     def add(self, chunk: Chunk) -> None: ...
     def report(self, received: int, timeout: float) -> Report: ...
@@ -122,7 +124,7 @@ def _return_memory_after(state: MapState, session: Session) -> None:
         ticks.remove(return_memory)
         return_free_memory()
 
-    # The values are freed only after this callback.
+    # The values are freed only after the finalizer has run, so the memory is returned in the next tick.
     finalize(state, ticks.append, return_memory).atexit = False
 
 
@@ -131,12 +133,15 @@ def _is_main_thread() -> bool:
 
 
 def _is_small(taken: PackedSnapshot) -> bool:
-    """Return whether a snapshot can be `MapRequest.shared`. Workers keep it, so it must not hold any objects."""
+    """Return whether a snapshot can go with each batch.
+
+    Workers keep it, so it must contain no refs and no `per_worker` values.
+    """
     return len(taken.packed.pickle) < LARGE_CODE_BYTES and not (taken.packed.refs or taken.recipes)
 
 
 def _async_options(name: str, options: TaskOptions, seed: int | None) -> TaskOptions:
-    """Refuse what cannot be kept apart between overlapping elements, and add the default concurrency."""
+    """Add the default concurrency of an async map. Refuse the options that cannot work if elements overlap."""
     if seed is not None:
         raise OptionError(f"{name} cannot use the option seed. {OVERLAPPING_NUMBERS}")
     if options.max_calls:
@@ -147,6 +152,8 @@ def _async_options(name: str, options: TaskOptions, seed: int | None) -> TaskOpt
 
 
 def own_job(session: Session, request: MapRequest, state: MapState) -> Owner:
+    """Start a job in this process, so that the driver is the owner of the map's tasks."""
+
     def show(notice: Notice, name: str, task: Task | None) -> None:
         if (sink := output_of(session).sink) is not None:
             if isinstance(notice, Printed) and notice.element is not None:
@@ -158,18 +165,22 @@ def own_job(session: Session, request: MapRequest, state: MapState) -> Owner:
 
 @dataclass(frozen=True)
 class Work:
-    """What each element does.
+    """The function or cell that each element runs.
 
     Attributes
     ----------
+    subject
+        The code, variables and settings that resume and the cache compare.
     shared, cell
-        The function, or the variables and the code of a cell. `build` gets a copy of `shared`.
+        For a function, `shared` is the function and `cell` is None. For a cell, they are its variables and its code.
+    build
+        Creates the function for one element from the worker's copy of `shared`.
     content
-        The key of its run times.
+        The hash of the user's code, under which its run times are remembered, or None.
     continues_generators
-        See `Splitter`.
+        Whether a cell without `--map` uses the driver's random generators themselves, instead of streams from them.
     cached_cell
-        Only for a cell with `--cache` and without `--map`.
+        The details for the cache. Only a cell with `--cache` and without `--map` has them.
     """
 
     subject: Subject
@@ -182,12 +193,14 @@ class Work:
 
 
 def _listed_program(session: Session) -> str:
+    """Return the name of this script or notebook for the list of runs, or "" for a map inside a task."""
     if session.is_worker:
         return ""
     return os.path.basename(this_program().file) or program_name()
 
 
 def _destination(work: Work, *, is_on_server: bool) -> Destination:
+    """Return where the run is saved. Its series is found by its name, or by its code if the name identifies nothing."""
     name: object = work.subject.name
     if not work.subject.is_resumable:
         name = work.content
@@ -198,10 +211,10 @@ def _destination(work: Work, *, is_on_server: bool) -> Destination:
 
 
 class _Setting(NamedTuple):
-    """What the look-up of saved values and the request for the owner both need to know about a map.
+    """The facts about a map that both the look-up of saved values and the request to the owner need.
 
-    `environment` and `process_context` describe the processes of its tasks. With `is_copy`, these may work in copies of
-    the driver's folder.
+    `environment` and `process_context` describe the processes of its tasks. With `is_copy`, the tasks may work in
+    copies of the driver's folder.
     """
 
     work: Work
@@ -215,7 +228,10 @@ class _Setting(NamedTuple):
 
 
 class MapReader:
-    """Collects the results of a map that its owner runs, and shows the progress. A new kernel uses this class alone."""
+    """Collects the results of a map from its owner, and shows the progress.
+
+    `MapRun` adds the sending of inputs. A new kernel that attaches a map uses this class without it.
+    """
 
     def __init__(self, state: MapState, owner: Owner, card: MapCard | MapBar) -> None:
         self.state = state
@@ -227,6 +243,8 @@ class MapReader:
         self._card.update()
 
     def follow_in_thread(self) -> None:
+        """Collect the results of a background map in a new thread."""
+
         def follow() -> None:
             try:
                 self._follow()
@@ -246,10 +264,11 @@ class MapReader:
             self.receive(0.0 if self._feed() else REPORT_S)
 
     def _feed(self) -> bool:
-        """Send more inputs if they are needed. Return whether there may be more at once."""
+        """Send more inputs if the owner needs them. Return whether the next call may have more to send at once."""
         return False
 
     def receive(self, timeout: float) -> None:
+        """Wait up to `timeout` seconds for the owner's next report, and add it to the state."""
         report = self._owner.report(len(self.state.order), timeout)
         for piece in report.pieces[:FETCHED_TOGETHER]:
             if isinstance(piece.outcome, ObjectRef):
@@ -266,7 +285,7 @@ class MapReader:
             self.state.add_piece(piece, decode(piece.outcome))
 
     def _stop(self) -> str:
-        """Stop the map, and get the finished elements. Return a description."""
+        """Stop the map, and collect the finished elements. Return a sentence about the stop for the user."""
         try:
             stopped = self._owner.stop()
             self.receive(0.0)
@@ -275,9 +294,9 @@ class MapReader:
         return self.state.layout.kind.stop_text(self.state.layout.name, stopped)
 
     def _settle(self) -> Saved:
-        """Notify the owner that this driver has all results."""
+        """Notify the owner that this driver has all results, so that it saves or removes the run. Return its report."""
         state = self.state
-        # The owner still runs, or is out of reach. Then it saves the run by itself.
+        # With these statuses, the job is still running or is out of reach. It then saves the run by itself.
         if state.report.status not in (Status.RUNNING, Status.LEFT):
             with contextlib.suppress(RustRayError):
                 saved = self._owner.settle(state.is_success)
@@ -286,11 +305,12 @@ class MapReader:
         return Saved()
 
     def _end(self, problem: BaseException | None) -> None:
-        """`problem` is the driver's error that has ended the map."""
+        """Finish the map in the driver. `problem` is the driver's error that has ended the map, or None."""
         self._settle()
         self._conclude(problem)
 
     def _conclude(self, problem: BaseException | None) -> None:
+        """Mark the state as ended, complete the entry in the list of runs, and show the last progress."""
         state = self.state
         if state.report.status is Status.RUNNING:
             state.report = dataclasses.replace(state.report, status=Status.STOPPED, batches=0)
@@ -301,7 +321,7 @@ class MapReader:
         elif kernel_shell() is not None and (session := current_or_none()):
             session.unraised = MapResults(state)._first_error()
         if state.layout.kind.shows_elements and (problem or state.errors or state.notes):
-            # The name of an input runs code of its class. If that fails, the list keeps the owner's description.
+            # Naming an input runs the user's `__repr__`. If that fails, the list of runs keeps the owner's description.
             with contextlib.suppress(Exception):
                 self._owner.conclude(Conclusion.of(state, problem))
         with state.changed:  # the last line appears before a waiting thread continues
@@ -310,12 +330,25 @@ class MapReader:
 
 
 class MapRun(MapReader):
-    """Starts a map. `start_owner` creates the owner of its tasks. `keep` stores its large variables.
+    """One map or cell in the driver. It takes the snapshot, sends the inputs without a value, and collects the results.
 
-    A cell without `--map` brings its own `card`, with the state. Any other card appears after `quiet_s` seconds, or
-    when the map has something to say. `saved_runs` reaches the runs that this kind of owner has saved.
+    Parameters
+    ----------
+    start_owner
+        Starts the job, in this process or in the cell server, and returns its `Owner`.
+    keep
+        Stores large variables and inputs in the cell server, if the driver is behind a gateway. Otherwise None.
+    card
+        The card of a cell without `--map`, which already has its state. A map creates its own card or bar.
+    quiet_s
+        The seconds after which the card appears. A failure or a note shows it earlier.
+    saved_runs
+        Calls a function on the machine where the owner saves its runs.
 
-    Raises SerializationError if the shared variables cannot be pickled.
+    Raises
+    ------
+    SerializationError
+        The shared variables cannot be pickled.
     """
 
     def __init__(
@@ -375,7 +408,7 @@ class MapRun(MapReader):
         if inputs.hides_column:
             state.notes[Advice(HIDDEN_COLUMN)] = None
         state.add_inputs(inputs.shown)
-        # The unfinished inputs for which the results have only a description.
+        # The encoded inputs of unfinished elements for which the results have only a description. A failure needs them.
         self._large: dict[int, object] = {}
         self._input_bytes = 0.0
 
@@ -429,7 +462,7 @@ class MapRun(MapReader):
         return reuse
 
     def _request(self, setting: _Setting, taken: PackedSnapshot, id: str) -> MapRequest:
-        """Pickle the function of the tasks, and return it with all else that their owner needs."""
+        """Pickle the function of the tasks, and return the request for their owner."""
         session = self._session
         layout = self.state.layout
         work = setting.work
@@ -480,7 +513,7 @@ class MapRun(MapReader):
         try:
             self._show()
             if not self._block:
-                # The driver may change its inputs later.
+                # Send all inputs now if they have a length, because the user's next lines may change them.
                 while state.layout.expected is not None and self._feed():
                     pass
                 return self.follow_in_thread()
@@ -506,6 +539,7 @@ class MapRun(MapReader):
         self._end(None)
 
     def _show(self) -> None:
+        """Update the card. A quick map shows it only for a failure, a note or reused values."""
         state = self.state
         if self._quiet_s is None:
             self._card.update()
@@ -553,7 +587,7 @@ class MapRun(MapReader):
         ahead = min(ahead, int(AHEAD_BYTES / (self._input_bytes + 1)))
         # However large the inputs are, each worker needs some.
         ahead = max(ahead, (state.report.window + 1) * inputs.group)
-        # Held elements give the workers nothing to do.
+        # Held elements, such as those that wait for a retry, do not keep the workers busy.
         unfinished = inputs.count - state.done - len(state.errors) - state.report.held
         return min(largest, ahead - unfinished)
 
@@ -595,6 +629,7 @@ class MapRun(MapReader):
         return not chunk.is_last
 
     def _split(self, taken: PackedSnapshot) -> SeededSnapshot:
+        """Add the seeds to a snapshot. Raises OptionError if an async map uses a random generator."""
         if taken.generators and self._is_async:
             kind = class_name(type(taken.generators[0]))
             raise OptionError(
@@ -603,7 +638,7 @@ class MapRun(MapReader):
         return self._splitter.split(taken)
 
     def _addition(self, definitions: set[object], read: InputChunk) -> SeededSnapshot | None:
-        """Return the snapshot for the code of local modules in the inputs so far."""
+        """Return a snapshot for the code of local modules in all inputs so far, such as their classes, or None."""
         if not read.is_plain:
             for ref in refs_in(read.items):
                 definitions.update(definitions_of(ref))
@@ -657,13 +692,14 @@ class MapRun(MapReader):
                 self._owner.drop_results()
         finally:
             _running.discard(self)
-            # A traceback keeps this object.
+            # Free the inputs and the variables, because a traceback may keep this object alive.
             self._inputs = self._added = self._reuse = None
             self._large = {}
             self._splitter.end()
             self._conclude(problem)
 
     def _add_resume_hint(self, subject: Subject, can_resume: bool) -> None:
+        """Write the last lines of the error: how to resume the map, and where the finished values are."""
         state = self.state
         where = "The attribute `results` of this error has"
         if names := state.layout.outputs[1:]:
