@@ -120,3 +120,19 @@ def scroll_to_end(page: Page) -> None:
     page.evaluate(
         "() => { const all = jupyterapp.shell.currentWidget.content; all.scrollToItem(all.widgets.length - 1) }"
     )
+
+
+def test_widget_in_a_notebook_that_uses_hvplot(lab: Lab, page: Page, cluster: Cluster) -> None:
+    """hvPlot imports Panel, which adds its own scripts and models to those of Bokeh."""
+    pytest.importorskip("hvplot")
+    plot = "import hvplot.pandas, pandas as pd\npd.Series([1, 4, 9]).hvplot()"
+    task = "@rustray.remote\ndef short(): pass\nrustray.get(short.remote())"
+    write_notebook(lab.notebooks / "hvplot.ipynb", plot, DASHBOARD, task)
+    page.goto(lab.page("hvplot", "hvplot.ipynb"))
+    kernel_is_ready(page)
+    run_cell(cell_with(page, "import hvplot"))
+    run_cell(cell_with(page, "dashboard tasks"))
+    panels = cell_with(page, "dashboard tasks").locator("[data-rustray-state]")
+    expect(panels).to_have_attribute("data-rustray-state", "live")
+    run_cell(cell_with(page, "def short"))
+    seen(page, lambda: bars(page))

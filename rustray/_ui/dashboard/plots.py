@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 from bokeh.core.properties import value
@@ -32,7 +31,7 @@ from bokeh.models.annotations import Title
 from bokeh.models.glyph import Glyph
 from bokeh.models.renderers.glyph_renderer import GlyphRenderer
 from bokeh.plotting import figure, row
-from bokeh.resources import Resources
+from bokeh.settings import settings
 from bokeh.transform import dodge
 
 from rustray._base.text.colours import BLUE, FAILED, GREY, LEVELS, ORANGE, SUSPENDED, TRACK
@@ -441,5 +440,5 @@ def items(names: list[str], *, is_overview: bool = False) -> list[dict[str, obje
 
 def bokehjs() -> bytes:
     """Return the script that draws the plots in a browser."""
-    (path,) = Resources(mode="absolute", components=["bokeh"]).js_files
-    return Path(path).read_bytes()
+    # Bokeh's `Resources` would also list the scripts of Panel, which HoloViews and hvPlot import.
+    return (settings.bokehjs_path() / "js" / "bokeh.min.js").read_bytes()
