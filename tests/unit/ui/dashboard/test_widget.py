@@ -21,8 +21,10 @@ from tests.support.queries import name_of
 
 pytest.importorskip("anywidget")
 
+from bokeh.models import Plot
+
 from rustray._cluster.deploy import registry
-from rustray._ui.dashboard import widget
+from rustray._ui.dashboard import plots, widget
 
 
 class Session:
@@ -199,3 +201,9 @@ def test_a_silent_page_gets_fewer_and_compressed_updates(
     dashboard.widget.unpaid_bytes = 12 * widget.UPDATE_S * widget.UNCONFIRMED_BYTES_PER_S  # large tables
     assert all(updater._update() for _ in range(12))
     assert (len(sent), dashboard.widget.skipped) == (11, 2)
+
+
+def test_bokehjs_is_found_if_other_models_have_their_own_scripts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The models of Panel have such scripts."""
+    monkeypatch.setattr(Plot, "__javascript__", ["other.js"], raising=False)
+    assert b"Bokeh Contributors" in plots.bokehjs()
