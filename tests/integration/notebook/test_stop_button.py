@@ -88,9 +88,14 @@ def test_neither_an_error_nor_a_stop_ends_a_slow_return(
     notebook.run("del model")
 
 
-def test_suppressed_output_is_reported_above_the_interrupt(notebook: Notebook) -> None:
-    cell = notebook.start("%%remote --name loud\nfor n in range(10_000_000): print('line', n)")
-    notebook.read_text("line 3000\n")
+def test_suppressed_output_is_reported_above_the_interrupt(notebook: Notebook, tmp_path: Path) -> None:
+    notebook.run(f"beyond_limit = Path({str(tmp_path / 'beyond_limit')!r})")
+    # A cell shows about 3,700 of these lines. The shown lines cannot prove that the task has printed further ones.
+    cell = notebook.start(
+        "%%remote --name loud\nfor n in range(10_000_000):\n    print('line', n)\n"
+        "    if n == 10_000:\n        tick(beyond_limit)"
+    )
+    eventually(lambda: ticks(tmp_path / "beyond_limit"))
     notebook.interrupt()
     shown = notebook.finish(cell)
     assert shown.kind == "KeyboardInterrupt" and "%rustray logs loud" in shown.text["stderr"]
