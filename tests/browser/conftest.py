@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
+from rustray import clusters
+
 from .lab import Lab, running_lab
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
@@ -36,6 +38,14 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
         patch.setenv("RUSTRAY_RUNTIME_DIR", str(runtime))
         with running_lab(folder) as started:
             yield started
+
+
+@pytest.fixture
+def stop_clusters(lab: Lab) -> Iterator[None]:
+    """Stop the clusters that a test has started in the sidebar, even if it fails. Later tests would see them."""
+    yield
+    for cluster in clusters.list():
+        cluster.stop()
 
 
 @pytest.fixture(scope="package")

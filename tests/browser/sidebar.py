@@ -46,8 +46,8 @@ def panel_frame(page: Page, title: str) -> Frame:
     element = page.locator(f'iframe[title="{title}"]').element_handle()
     frame = element.content_frame()
     assert frame is not None
-    frame.wait_for_url("about:srcdoc")
-    eventually(lambda: frame.evaluate("() => window.Bokeh && Bokeh.documents.length"))
+    # The frame first shows a message, and then loads the dashboard. Unlike `evaluate`, this wait survives that.
+    frame.wait_for_function("() => window.Bokeh?.documents.length")
     return frame
 
 

@@ -10,8 +10,6 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from rustray import clusters
-
 from ..support.interpreters import make_conda_environment
 from .lab import Lab
 from .notebook import cell_with, kernel_is_ready, press, run_cell, write_notebook
@@ -23,12 +21,10 @@ OPEN = "%load_ext rustray\n%rustray init"
 
 
 @pytest.fixture(autouse=True)
-def screenshot_and_stop(lab: Lab, page: Page, tmp_path: Path) -> Iterator[None]:
+def screenshot_and_stop(stop_clusters: None, page: Page, tmp_path: Path) -> Iterator[None]:
     page.set_viewport_size({"width": 1280, "height": 1200})
     yield
     page.screenshot(path=tmp_path / "page.png")
-    for cluster in clusters.list():
-        cluster.stop()
 
 
 def start_in_sidebar(page: Page) -> Locator:

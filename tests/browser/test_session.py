@@ -38,6 +38,7 @@ NOTE_START = """sidebar => new MutationObserver(() => {
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.usefixtures("stop_clusters")
 def test_start_connect_run_watch_scale_and_stop(lab: Lab, page: Page) -> None:
     write_notebook(lab.notebooks / "session.ipynb", REMOTE, HERE, MANY)
     page.goto(lab.page("session", "session.ipynb"))
