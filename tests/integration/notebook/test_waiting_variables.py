@@ -231,6 +231,7 @@ def test_a_saved_cell_has_the_bytes_of_the_buffers_that_it_has_reused(notebook: 
     ok(notebook, "%rustray get\ndel table")
 
 
+@pytest.mark.slow
 def test_a_random_day_on_one_machine(notebook: Notebook) -> None:
     with contextlib.closing(Notebook()) as oracle:
         compare_day(notebook, oracle, seed=0, count=30)
