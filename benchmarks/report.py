@@ -69,6 +69,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - RustRay and the first system under "others" run in turns, and the ratio is the median of these pairs. Further systems
   run once, except in the rows of the README. Short work is repeated for 0.6 s in each process.
   All values are medians.
+- Compare values only within a row. The rows come from different runs, on machines whose speed differs by a factor of
+  about two. [results.json](results.json) has the date and the versions of each row.
 - The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
   [delays each process of Ray](../findings/ray-starts-slowly-beside-jupyter-server.sh).
 - The environment does not have PyArrow, so pandas keeps each string as a Python object. With PyArrow, the 300 tasks
