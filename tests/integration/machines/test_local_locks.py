@@ -5,20 +5,16 @@ Each machine has its own FUSE mount of the folder. The kernel keeps the locks of
 
 from __future__ import annotations
 
-import os
 import subprocess
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-import rustray
 from rustray._storage.durable.store import DurableStore
-from rustray.testing import Cluster, Host
 from tests.launchers.conftest import require
-from tests.support import BINDFS
+from tests.support import BINDFS, run_program
 from tests.unit.storage.durable import cluster as durable
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]
@@ -39,26 +35,39 @@ def mounts(tmp_path: Path) -> Iterator[list[Path]]:
         subprocess.run(["umount", "--lazy", *mounts])
 
 
+PROGRAM = """
+import os, sys, time
+import rustray
+from rustray.testing import Cluster, Host
+
+# With the repository in `sys.path`, the 700 files of the tests would be sent too. Each new worker scans the copy while
+# it holds the lock. Through a mount without a cache, these scans take minutes.
+sys.path[:] = [folder for folder in sys.path if folder != os.environ["PYTHONPATH"]]
+
+def simulate(number):
+    with open(f"{number}.txt", "w") as file:
+        for step in range(5):
+            print(step, file=file, flush=True)
+            time.sleep(0.15 + number % 3 * 0.03)  # other elements end while this file is incomplete
+    return os.uname().nodename
+
+work, data = os.getcwd(), os.environ["RUSTRAY_DATA_DIR"]
+with Cluster(nodes=1, num_cpus=0) as cluster, rustray.init(cluster.address):
+    for mount in sys.argv[1:]:
+        host = os.path.basename(mount)
+        script = f'cd /; hostname {host}; mount -t tmpfs none {work}; mount --bind {mount} {data}; exec "$@"'
+        cluster.add_node(2, host=Host(within=("unshare", "--mount", "--uts", "sh", "-c", script, "sh")))
+    assert set(rustray.map(simulate, range(48))) == {"a", "b"}
+"""
+
+
 def test_the_files_of_a_map_are_complete(
     mounts: list[Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def simulate(number: int) -> str:
-        with open(f"{number}.txt", "w") as file:
-            for step in range(5):
-                print(step, file=file, flush=True)
-                time.sleep(0.15 + number % 3 * 0.03)  # other elements end while this file is incomplete
-        return os.uname().nodename
-
     work = tmp_path / "work"
     work.mkdir()
-    data = tmp_path / "data"
-    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(data))
-    monkeypatch.chdir(work)
-    with Cluster(nodes=1, num_cpus=0) as cluster, rustray.init(cluster.address):
-        for mount in mounts:
-            script = f'cd /; hostname {mount.name}; mount -t tmpfs none {work}; mount --bind {mount} {data}; exec "$@"'
-            cluster.add_node(2, host=Host(within=("unshare", "--mount", "--uts", "sh", "-c", script, "sh")))
-        assert set(rustray.map(simulate, range(48))) == {"a", "b"}
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "data"))
+    run_program(PROGRAM, *map(str, mounts), folder=work)
     contents = {path.name: path.read_text() for path in work.glob("*.txt")}
     assert contents == {f"{number}.txt": "0\n1\n2\n3\n4\n" for number in range(48)}
 
