@@ -29,6 +29,10 @@ SETTLE = 30.0  # seconds after the last test in which all its processes must end
 # All processes of the tests inherit this environment variable. So daemons are found too.
 MARK = "RUSTRAY_TEST_SESSION"
 
+# jsonschema imports this optional package for a format that no test uses. Its import compiles grammars for several
+# seconds, in each process of pytest. None in `sys.modules` makes the import fail.
+sys.modules["rfc3987_syntax"] = None  # type: ignore[assignment]
+
 Report = pytest.CollectReport | pytest.TestReport
 
 
