@@ -41,7 +41,7 @@ def write(files: dict[str, str]) -> None:
 
 def forget_modules(folder: str) -> None:
     for name, module in list(sys.modules.items()):
-        if str(vars(module).get("__file__")).startswith(folder):
+        if module is not None and str(vars(module).get("__file__")).startswith(folder):
             del sys.modules[name]
             modules.recorded.pop(name, None)  # otherwise, the next import would count as a reload
     importlib.invalidate_caches()
