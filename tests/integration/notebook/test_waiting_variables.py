@@ -207,6 +207,7 @@ def test_a_slow_fetch_shows_a_bar_and_can_be_stopped(far: Notebook) -> None:
     assert ok(far, "first(0)") == "2"
 
 
+@pytest.mark.slow
 def test_a_table_exists_once(notebook: Notebook) -> None:
     ok(notebook, "import numpy as np, pandas as pd\nfrom rustray.util import state")
     ok(notebook, "%%remote\ndf = pd.DataFrame(np.random.rand(500_000, 10), columns=list('abcdefghij'))")
@@ -223,6 +224,7 @@ def test_a_table_exists_once(notebook: Notebook) -> None:
     eventually(lambda: ok(notebook, STORED_MB) == "0")
 
 
+@pytest.mark.slow
 def test_a_saved_cell_has_the_bytes_of_the_buffers_that_it_has_reused(notebook: Notebook) -> None:
     ok(notebook, "import numpy as np\ntable = {'old': np.arange(500_000)}")
     ok(notebook, "%%remote -b --name grown\ntable['new'] = np.ones(9_000_000)")  # above `HELD_BYTES`
