@@ -15,6 +15,14 @@ ON_GPU = (
     "    def train(self): self.steps += rate\nrate = 2\n"
 )
 """A class that reports the device CUDA, as the tensors of PyTorch, JAX and CuPy do."""
+CUTS_LINKS = """import json
+class Model:
+    def __init__(self, weights): self.weights = weights
+    def __getstate__(self): return json.dumps(self.weights)
+    def __setstate__(self, text): self.weights = json.loads(text)
+"""
+"""A class whose pickle has a copy of `weights`, even if another variable shares this list."""
+APART = "`a` and `b` shared an object, but have arrived with separate copies of it."
 
 
 class Cells:
@@ -139,7 +147,13 @@ def test_a_crashed_cell_reports_that_its_variables_are_lost(cells: Cells) -> Non
 
 
 def test_consecutive_cells_use_one_worker(cells: Cells) -> None:
-    cells.value("import os\nworkers = set()")
+    # A node replaces the worker of a crashed cell at once. When that unused lease ends, its worker is the most recent.
+    cells.value(
+        "from rustray._runtime.client.session import current\nfrom rustray.experimental import queries"
+    )
+    leased = "[row for row in current().requests.query(queries.ListWorkers()) if row['leases'] and not row['actor']]"
+    eventually(lambda: cells.value(leased) == "[]")
+    cells.value("import os\nworkers = set()\ndel current, queries")
     cells.value(
         "for n in range(6): get_ipython().run_cell_magic('remote', '', f'workers.add(os.getpid()); {n}')"
     )
@@ -449,6 +463,35 @@ def test_get_fetches_from_a_workspace(cells: Cells) -> None:
         assert "no workspace 'third'" in cells.note("%rustray get x -w third")
     finally:
         cells.run("%rustray close first\n%rustray close second")
+
+
+def test_a_line_names_variables_that_are_separated_on_the_way_to_a_worker(cells: Cells) -> None:
+    cells.run(CUTS_LINKS + "a = Model([1])\nb = Model(a.weights)\ndef read(): return b.weights")
+    assert APART in cells.run("%%remote\na.weights, read()").text["stderr"]
+    assert APART not in cells.run("%%remote\na.weights").text["stderr"]
+    try:
+        assert APART in cells.run("%%remote -w shared\na.weights, b.weights").text["stderr"]
+    finally:
+        cells.run("%rustray close shared")
+
+
+def test_a_line_names_variables_that_are_separated_on_the_way_back(cells: Cells) -> None:
+    cells.run(CUTS_LINKS)
+    assert APART in cells.run("%%remote\na = Model([1])\nb = Model(a.weights)").text["stderr"]
+    assert APART in cells.run("%%remote\nb = Model(a.weights)").text["stderr"]
+    assert APART not in cells.run("%%remote\nb = [a.weights]").text["stderr"]
+
+
+def test_a_line_names_variables_that_are_separated_between_two_cells(cells: Cells) -> None:
+    cells.run(CUTS_LINKS + "class OnGpu(Model):\n    def __dlpack_device__(self): return 2, 0")
+    assert "Not copied" in cells.run("%%remote\na = OnGpu([1])\nb = OnGpu(a.weights)").text["stderr"]
+    assert APART in cells.run("%%remote\na.weights, b.weights").text["stderr"]
+    assert APART in cells.run("%rustray get a").text["stderr"]
+
+
+def test_a_variable_that_cannot_be_sent_names_the_workspace(cells: Cells) -> None:
+    cells.run("import threading\nlock = threading.Lock()")
+    assert "Create `lock` in the cell that uses it, or in a workspace" in cells.run("%%remote\nlock").error
 
 
 @pytest.mark.slow
