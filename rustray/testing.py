@@ -34,7 +34,7 @@ class Host:
     Parameters
     ----------
     address
-        The address to listen on. Without `tls_folder`, connections have no TLS, even with other machines.
+        The address to listen on.
     within
         Words of a command that starts the process there, such as ``ip netns exec NAME``. The command must not fork.
     """
@@ -67,7 +67,7 @@ class Cluster:
     object_store_memory
         Bytes of each node's object store; None for 30 % of the machine's memory.
     tls_folder
-        A folder from `rustray certs`, or "" for connections without TLS.
+        A folder from `rustray certs`. By default, the cluster creates its own certificates.
     hosts
         One host for each head, then one for each node. By default, all of them use the loopback interface.
 
@@ -75,6 +75,8 @@ class Cluster:
     ----------
     heads, nodes
         The processes, without killed and removed ones.
+    token, tls_folder
+        The secrets, for clients that do not find the cluster in the registry of this machine.
 
     Raises
     ------
@@ -104,20 +106,20 @@ class Cluster:
         self.heads: list[Head] = []
         self.nodes: list[Node] = []
         self._object_store_memory = processes.checked_store_size(object_store_memory)
-        self._tls_folder = tls_folder
         self._head_settings: dict[str, processes.HeadSettings] = {}
         self._exit = ExitStack()
         try:
-            self._start_heads(hosts[:heads])
+            self._start_heads(hosts[:heads], tls_folder)
+            self.tls_folder = self.heads[0].registered.tls_folder
             for host in hosts[heads:]:
                 self.add_node(num_cpus, num_gpus=num_gpus, resources=resources, labels=labels, host=host)
         except BaseException:
             self.stop()
             raise
 
-    def _start_heads(self, hosts: Sequence[Host]) -> None:
+    def _start_heads(self, hosts: Sequence[Host], tls_folder: str) -> None:
         storage = self._exit.enter_context(tempfile.TemporaryDirectory(prefix="rustray-heads-"))
-        shared = processes.HeadSettings(tls_folder=self._tls_folder, insecure=True, lifeline=True)
+        shared = processes.HeadSettings(tls_folder=tls_folder, lifeline=True)
         for host, settings in zip(
             hosts, processes.new_heads([host.address for host in hosts], shared), strict=True
         ):
@@ -168,8 +170,7 @@ class Cluster:
             self._object_store_memory,
             labels=labels or {},
             host=host.address,
-            tls_folder=self._tls_folder,
-            insecure=True,
+            tls_folder=self.tls_folder,
             lifeline=True,
             within=host.within,
         )

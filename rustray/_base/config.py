@@ -211,7 +211,7 @@ INSECURE = Setting(
     "insecure",
     _boolean,
     default=False,
-    meaning="Lets `init` connect to other machines without TLS. Read [Security](../SECURITY.md) first.",
+    meaning="Lets `init` and new nodes connect without TLS. Read [Security](../SECURITY.md) first.",
 )
 
 _LAUNCHER_KEYS: dict[str, Callable[[object], object]] = {

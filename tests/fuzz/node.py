@@ -1,6 +1,6 @@
 """``python -m tests.fuzz.node SEED RATE HEAD`` sends messages with wrong fields to the leading head, as a node.
 
-The environment variable RUSTRAY_TOKEN has the cluster's token. The node has no resources and drains, so the head sends
+RUSTRAY_TOKEN and RUSTRAY_TLS_DIR give the cluster's secrets. The node has no resources and drains, so the head sends
 it no tasks of other programs.
 """
 
@@ -85,7 +85,7 @@ class Node:
                 channel = await dial(
                     self._head,
                     hello,
-                    Security(os.environ["RUSTRAY_TOKEN"]),
+                    Security.load(os.environ["RUSTRAY_TOKEN"], os.environ["RUSTRAY_TLS_DIR"]),
                     10.0,
                     bulk=True,
                     accepts=HeadToNode,

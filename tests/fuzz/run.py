@@ -111,7 +111,11 @@ class Run:
         process = subprocess.Popen(
             [sys.executable, "-m", f"tests.fuzz.{module}", *arguments],
             cwd=ROOT,
-            env={**os.environ, TOKEN_VARIABLE: self.cluster.token},
+            env={
+                **os.environ,
+                TOKEN_VARIABLE: self.cluster.token,
+                "RUSTRAY_TLS_DIR": self.cluster.tls_folder,
+            },
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

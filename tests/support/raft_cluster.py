@@ -16,12 +16,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from rustray._cluster.deploy import certificates
 from rustray._cluster.deploy.processes import free_ports
 from tests.support import ROOT, WAIT_S, eventually
 from tests.support.raft_head import FAST, receive, send
 from tests.support.raft_network import RaftNetwork
 
 TOKEN = "a token for tests only"
+CERTIFICATES = certificates.create_local()
 RETRIED = ("not_leader", "unknown_outcome", "busy")
 
 
@@ -166,6 +168,7 @@ class RaftCluster:
                 "bind": bind,
                 "folder": str(folder / address.replace(":", "-")),
                 "token": TOKEN,
+                "certificates": CERTIFICATES,
                 "state": "Tape",
                 **({"timing": FAST} if count > 1 else {}),
                 **settings,

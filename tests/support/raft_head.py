@@ -148,7 +148,7 @@ async def serve(settings: dict[str, Any]) -> None:
     timing = Timing(*settings.pop("timing")) if "timing" in settings else None
     try:
         replica = Replica(
-            security=Security(settings.pop("token")),
+            security=Security.with_certificates(settings.pop("token"), settings.pop("certificates")),
             state=make(),
             loop=loop,
             on_leader=lambda: report("leader"),

@@ -450,10 +450,11 @@ def _refusal(address: str, code: grpc.StatusCode, details: str, security: Securi
             f"{address} is a gRPC server, but not a head or node of RustRay. Check the address."
         )
     lowered = details.lower()
-    if security.tls and any(word in lowered for word in ("ssl", "tls", "handshake", "certificate")):
+    # gRPC also reports a failed handshake if the server has died during it. Then a retry may succeed.
+    if security.tls and any(word in lowered for word in ("ssl_error_ssl", "certificate")):
         return ChannelRefused(
             f"No TLS connection to {address}: {plain_reason(details)}. Give the TLS folder of the cluster with "
-            "--tls-dir, or in RUSTRAY_TLS_DIR for rustray.init(). Give none if the cluster was started without TLS."
+            "--tls-dir, or in RUSTRAY_TLS_DIR for rustray.init(). A cluster with --insecure has no such folder."
         )
     if not security.tls and "socket closed" in lowered:
         return ChannelRefused(

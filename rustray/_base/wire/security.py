@@ -1,5 +1,8 @@
 """Access to heads and nodes over the network: the cluster's token, and TLS with the cluster's own authority.
 
+A client sends the token only after TLS has authenticated the server. This also holds on the loopback interface, because
+any user of the machine can take the port of a process that has died. `Security.load` enforces the rule.
+
 This module does not import grpc, because drivers and the command line also read tokens.
 """
 
@@ -19,8 +22,10 @@ CA_KEY_FILE = "ca.key"
 CERTIFICATE_FILE = "cert.pem"
 KEY_FILE = "key.pem"
 """The files of a TLS folder. Only the folder in which certificates are made has `ca.key` (`rustray certs`)."""
+Certificates = dict[str, str]
+"""The text of `ca.pem`, `cert.pem` and `key.pem`, by the name of the file."""
 TLS_NAME = "member.rustray.internal"
-"""A name in every certificate of `rustray certs`. Clients check this name instead of the host name. A certificate from
+"""A name in every certificate of RustRay. Clients check this name instead of the host name. A certificate from
 the cluster's own authority proves that a process belongs to the cluster, on any machine."""
 TOKEN_VARIABLE = "RUSTRAY_TOKEN"
 MIN_TOKEN = 16
@@ -54,31 +59,60 @@ class Security:
         return hmac.compare_digest(received, self.authorization.encode())
 
     @classmethod
-    def load(cls, token: str, tls_folder: str | None) -> Security:
-        """Read the files of a TLS folder, if there is one.
+    def load(cls, token: str, tls_folder: str, *, insecure: bool = False) -> Security:
+        """Return the secrets with the certificates of a TLS folder. The folder may be "" only with `insecure`.
 
-        Raises ClusterStartError if a file cannot be read, and AuthenticationError if other users can read the key.
+        Raises ClusterStartError if the folder is missing, and the errors of `read_certificates`.
         """
-        if not tls_folder:
+        if tls_folder:
+            return cls.with_certificates(token, read_certificates(tls_folder))
+        if insecure:
             return cls(token)
-        contents = []
-        for name in (CA_FILE, CERTIFICATE_FILE, KEY_FILE):
-            path = os.path.join(tls_folder, name)
-            try:
-                with open(path, "rb") as file:
-                    mode = os.fstat(file.fileno()).st_mode
-                    contents.append(file.read())
-            except OSError as error:
-                raise ClusterStartError(
-                    f"The TLS folder {tls_folder} has no readable {name}: {error}. Create the folder with "
-                    "'rustray certs DIR', or copy it from another machine of the cluster."
-                ) from error
-            if name == KEY_FILE and _is_open_to_others(mode):
-                raise AuthenticationError(
-                    f"Other users can read {path}. With this key they can pretend to be a process of the cluster. "
-                    f"Make the file private: chmod 600 {path}"
-                )
-        return cls(token, *contents)
+        raise ClusterStartError(
+            "The cluster's TLS folder is missing. Without it, a stranger at the head's address could get the token. "
+            "On the head's machine, 'rustray status' shows the folder. Give it with --tls-dir, or in RUSTRAY_TLS_DIR "
+            "for rustray.init(). If the cluster was started with --insecure, give --insecure or RUSTRAY_INSECURE=1. "
+            "If it was started by RustRay 0.4, stop it and start it again."
+        )
+
+    @classmethod
+    def with_certificates(cls, token: str, files: Certificates) -> Security:
+        return cls(
+            token,
+            ca=files[CA_FILE].encode(),
+            cert=files[CERTIFICATE_FILE].encode(),
+            key=files[KEY_FILE].encode(),
+        )
+
+
+def read_certificates(tls_folder: str) -> Certificates:
+    """Read the files of a TLS folder, except the key of the authority.
+
+    Raises ClusterStartError if a file cannot be read, and AuthenticationError if other users can read the key.
+    """
+    files = {}
+    for name in (CA_FILE, CERTIFICATE_FILE, KEY_FILE):
+        path = os.path.join(tls_folder, name)
+        try:
+            with open(path, encoding="utf-8") as file:
+                mode = os.fstat(file.fileno()).st_mode
+                files[name] = file.read()
+        except (OSError, UnicodeDecodeError) as error:
+            raise ClusterStartError(
+                f"The TLS folder {tls_folder} has no readable {name}: {error}. Create the folder with "
+                "'rustray certs DIR', or copy it from another machine of the cluster."
+            ) from error
+        if name == KEY_FILE and _is_open_to_others(mode):
+            raise AuthenticationError(
+                f"Other users can read {path}. With this key they can pretend to be a process of the cluster. "
+                f"Make the file private: chmod 600 {path}"
+            )
+    return files
+
+
+def has_certificates(folder: str) -> bool:
+    """Return whether this is a complete TLS folder. A head writes the key last."""
+    return folder != "" and os.path.exists(os.path.join(folder, KEY_FILE))
 
 
 def read_token(token_file: str | None = None) -> str | None:
@@ -231,17 +265,3 @@ def source_host(target: str) -> str:
             return str(probe.getsockname()[0])
     except OSError:
         return socket.gethostname()
-
-
-def check_bind(host: str, security: Security, insecure: bool) -> None:
-    """Raise ClusterStartError if a server at `host` would be open to the network without a token or TLS."""
-    if insecure or resolves_to_loopback(host):
-        return
-    missing = [what for what, present in (("a token", security.token), ("TLS", security.tls)) if not present]
-    if missing:
-        raise ClusterStartError(
-            f"Refused to listen at {host} without {' and '.join(missing)}: anyone who can read or forge this traffic "
-            "can run programs as you. Run 'rustray certs DIR' and give --tls-dir DIR, or listen at 127.0.0.1. If "
-            "nobody else uses the network, give --insecure. For rustray.init(), set the environment variable "
-            "RUSTRAY_TLS_DIR=DIR or RUSTRAY_INSECURE=1 instead."
-        )

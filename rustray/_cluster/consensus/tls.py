@@ -1,8 +1,8 @@
 """The TLS contexts for the connections between heads. Both heads of a connection show a certificate.
 
-A cluster with a TLS folder uses its certificates. Any other cluster creates its own. Its heads may be started one by
-one, and share nothing but the token. So the token is the seed of the key: each head creates the same certificate, and
-trusts no other.
+Heads use the certificates of their cluster. Only a cluster with --insecure has none, and its heads share nothing but
+the token. Then the token is the seed of the key: each head creates the same certificate, and trusts no other. Anyone
+who fetches this certificate can test guesses of the token with it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def create_contexts(security: Security) -> Contexts:
     if security.ca is not None and security.cert is not None and security.key is not None:
         authority, certificate, key = security.ca, security.cert, security.key
     else:
-        certificate, key = _own_certificate(security.token)
+        certificate, key = _derive_certificate(security.token)
         authority = certificate
     contexts = Contexts(
         dialer=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), listener=ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -52,9 +52,9 @@ def create_contexts(security: Security) -> Contexts:
     return contexts
 
 
-def _own_certificate(token: str) -> tuple[bytes, bytes]:
+def _derive_certificate(token: str) -> tuple[bytes, bytes]:
     """Return a self-signed certificate and its key in PEM format. Both depend only on the token."""
-    # Not at the top: a single head has no connections, and should not wait for this import.
+    # Not at the top: other heads should not wait for this import.
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey

@@ -1,6 +1,6 @@
-"""Makes the certificates of a cluster, for `rustray certs`.
+"""Creates the certificates of a cluster: for `rustray certs`, and for a cluster that starts without a TLS folder.
 
-The folder contains everything that a head or a node needs. Copy it to each machine, without `ca.key`.
+Import this module only where it is needed, because it loads a large library.
 """
 
 from __future__ import annotations
@@ -19,14 +19,30 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from rustray._base.errors import ClusterStartError
 from rustray._base.system.files import check_private_folder, write_private
-from rustray._base.wire.security import CA_FILE, CA_KEY_FILE, CERTIFICATE_FILE, KEY_FILE, TLS_NAME
+from rustray._base.wire.security import (
+    CA_FILE,
+    CA_KEY_FILE,
+    CERTIFICATE_FILE,
+    KEY_FILE,
+    TLS_NAME,
+    Certificates,
+)
 
 VALID_DAYS = 3650
 _CLOCK_SKEW = datetime.timedelta(hours=1)
+_LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
+
+
+def create_local() -> Certificates:
+    """Return new certificates for a cluster on this machine. The key of their authority is discarded.
+
+    They name only the loopback interface, because a lookup of the machine's name can take seconds on macOS.
+    """
+    return _issue(_LOOPBACK_NAMES, *_new_authority())
 
 
 def local_names() -> list[str]:
-    names = ["localhost", "127.0.0.1", "::1", socket.gethostname(), socket.getfqdn()]
+    names = [*_LOOPBACK_NAMES, socket.gethostname(), socket.getfqdn()]
     try:
         names += {str(info[4][0]) for info in socket.getaddrinfo(socket.gethostname(), None)}
     except OSError:
@@ -43,17 +59,12 @@ def make(folder: str, hosts: Sequence[str]) -> list[str]:
     Raises ClusterStartError if the folder cannot be written, other users can write to it, or its files are not valid.
     """
     names = list(dict.fromkeys([*hosts, *local_names()]))
-    pem = serialization.Encoding.PEM
     try:
         os.makedirs(folder, mode=0o700, exist_ok=True)
         check_private_folder(folder)  # before its files are trusted
         os.chmod(folder, 0o700)
-        authority, authority_key = _authority(folder)
-        key = ec.generate_private_key(ec.SECP256R1())
-        certificate = _certificate([*names, TLS_NAME], key, authority, authority_key)
-        write_private(os.path.join(folder, KEY_FILE), _pem_of(key))
-        write_private(os.path.join(folder, CERTIFICATE_FILE), certificate.public_bytes(pem))
-        write_private(os.path.join(folder, CA_FILE), authority.public_bytes(pem))
+        for name, text in _issue(names, *_authority(folder)).items():
+            write_private(os.path.join(folder, name), text)
     except (OSError, ValueError) as error:
         raise ClusterStartError(
             f"The certificates could not be created in {folder}: {error}. Remove the cause, or choose another folder."
@@ -73,6 +84,12 @@ def _authority(folder: str) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKe
             f"the folder has {CA_FILE} but not {CA_KEY_FILE}, which signs certificates. Run 'rustray certs' on the "
             f"machine that has {CA_KEY_FILE}"
         )
+    authority, key = _new_authority()
+    write_private(os.path.join(folder, CA_KEY_FILE), _pem_of(key))
+    return authority, key
+
+
+def _new_authority() -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     new = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "RustRay cluster authority")])
     usage = x509.KeyUsage(
@@ -93,8 +110,19 @@ def _authority(folder: str) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKe
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(new.public_key()), critical=False)
         .sign(new, hashes.SHA256())
     )
-    write_private(os.path.join(folder, CA_KEY_FILE), _pem_of(new))
     return authority, new
+
+
+def _issue(
+    names: Iterable[str], authority: x509.Certificate, authority_key: ec.EllipticCurvePrivateKey
+) -> Certificates:
+    key = ec.generate_private_key(ec.SECP256R1())
+    certificate = _certificate([*names, TLS_NAME], key, authority, authority_key)
+    return {
+        CA_FILE: authority.public_bytes(serialization.Encoding.PEM).decode(),
+        CERTIFICATE_FILE: certificate.public_bytes(serialization.Encoding.PEM).decode(),
+        KEY_FILE: _pem_of(key).decode(),
+    }
 
 
 def _certificate(

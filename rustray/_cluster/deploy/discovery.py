@@ -14,7 +14,6 @@ from rustray._base.wire.security import (
     is_loopback,
     plain_address,
     read_token,
-    source_host,
     split_address,
 )
 from rustray._cluster.deploy import processes, registry
@@ -109,42 +108,46 @@ def start_gateway(address: str) -> processes.StartedProcess:
     RUSTRAY_TLS_DIR. They are optional if a head of the cluster is running on this machine.
 
     The cluster's nodes must be able to connect to the gateway. So it listens for other machines if the heads are on
-    other machines. To do so without TLS, it needs RUSTRAY_INSECURE=1.
+    other machines.
 
-    Raises ClusterStartError if the token is missing or no head answers, and AuthenticationError if the token is wrong.
+    Raises ClusterStartError if a secret is missing or no head answers, and AuthenticationError if the token is wrong.
     """
     group = find_processes(address)
     heads = list(group[0].heads) if group else _heads_in(address)
     if not group:
         _check_heads(address, heads)
+    elif not any(process.is_ready for process in group):  # a head stores its certificates during its start
+        raise ClusterStartError(f"The cluster at {address} is still starting. Try again in a few seconds.")
     token = read_token() or (group[0].token if group else None)
     if token is None:
         raise ClusterStartError(
             f"The token of the cluster at {address} is missing. Set {TOKEN_VARIABLE}, or set RUSTRAY_TOKEN_FILE to "
             f"the path of its token file. Clusters on this machine: {_running_clusters()}."
         )
-    tls_folder = config.TLS_DIR.get()
-    if tls_folder:
-        tls_folder = os.path.abspath(tls_folder)
-    elif group:
-        tls_folder = group[0].tls_folder
-    insecure = config.INSECURE.get()
-    if not tls_folder and not insecure and not is_loopback(source_host(heads[0])):
-        raise ClusterStartError(
-            f"The cluster at {address} is on another machine, so its TLS folder is needed. Copy the folder to this "
-            "machine and set RUSTRAY_TLS_DIR to its path. If the cluster was started with --insecure, set "
-            "RUSTRAY_INSECURE=1. Then anyone who can read or change the network traffic can run programs as you."
-        )
     settings = processes.NodeSettings(
         heads,
         token,
         resources={},
-        tls_folder=tls_folder,
-        insecure=insecure,
+        tls_folder=find_tls_folder(group),
+        insecure=is_insecure(group),
         gateway=True,
         join_timeout=GATEWAY_TIMEOUT_S,
     )
     return processes.start(settings)
+
+
+def find_tls_folder(group: Sequence[Process]) -> str:
+    """Return the TLS folder for a new node or gateway, or "". `group` has the cluster's processes on this machine.
+
+    The registry comes first, because the setting may be meant for a cluster on other machines.
+    """
+    folder = registry.tls_folder(group) or config.TLS_DIR.get()
+    return os.path.abspath(folder) if folder else ""
+
+
+def is_insecure(group: Sequence[Process]) -> bool:
+    """Return whether the user has allowed connections without TLS, with the setting or at the cluster's start."""
+    return config.INSECURE.get() or any(process.insecure and not process.tls_folder for process in group)
 
 
 def _check_heads(address: str, heads: Sequence[str]) -> None:

@@ -40,9 +40,7 @@ from rustray._base.system.processes import set_process_title
 from rustray._base.text import counted
 from rustray._base.wire.messages.queries import GetWorkload, ListNodes, ReportLaunches
 from rustray._base.wire.security import (
-    CA_FILE,
-    CERTIFICATE_FILE,
-    KEY_FILE,
+    read_certificates,
     resolves_to_loopback,
     split_address,
 )
@@ -179,11 +177,11 @@ def _write_secrets(cluster_id: str, group: Sequence[Process]) -> None:
     folder = _secrets(cluster_id)
     head = next(process for process in group if process.role == "head")
     try:
-        for path in (os.path.dirname(folder), folder, os.path.join(folder, "tls")):
+        for path in (os.path.dirname(folder), folder):
             os.makedirs(path, mode=0o700, exist_ok=True)
         write_private(os.path.join(folder, "token"), head.token)
-        for file in (CA_FILE, CERTIFICATE_FILE, KEY_FILE) if head.tls_folder else ():
-            write_private(os.path.join(folder, "tls", file), Path(head.tls_folder, file).read_bytes())
+        certificates = read_certificates(head.tls_folder) if head.tls_folder else {}
+        registry.store_certificates(os.path.join(folder, "tls"), certificates)
     except OSError as error:
         raise ClusterStartError(f"Cannot write the secrets of the cluster to {folder}: {error}.") from error
 

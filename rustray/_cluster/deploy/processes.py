@@ -36,6 +36,7 @@ from rustray._base.system.limits import memory, usable_cpus
 from rustray._base.system.memory import warn_without_memfd
 from rustray._base.system.processes import create_time, this_machine
 from rustray._base.wire.builds import BUILD, FOLDER, PYTHON
+from rustray._base.wire.security import Certificates
 from rustray._cluster.deploy import registry
 
 STOP_TIMEOUT_S = 10.0
@@ -91,8 +92,10 @@ class HeadSettings:
     port: int = 0  # 0 for any free port. With several heads, each head also uses the next port.
     heads: Sequence[str] = ()  # "host:port" of all heads including this one; empty for a single head
     token: str = ""  # the cluster's token; "" to create one
-    tls_folder: str = ""  # a folder from `rustray certs`, or "" for connections without TLS
-    insecure: bool = False  # accept connections without TLS from other machines
+    tls_folder: str = ""  # a folder from `rustray certs`
+    # Without such a folder, the head uses these certificates, and stores them beside the token. Empty to create them.
+    certificates: Certificates = field(default_factory=dict, repr=False)
+    insecure: bool = False  # without a TLS folder, use no TLS
     storage: str = ""  # the folder for the state. A relative path is inside the session folder.
     lifeline: bool = False  # stop when the starting program ends or closes the standard input
     stops_nodes: bool = False  # when this head stops, it stops all nodes
@@ -234,6 +237,9 @@ class StartedProcess:
 
     def begin(self) -> None:
         """Register the process, then send its settings. Raises ClusterStartError if the disk is full."""
+        if isinstance(self.settings, HeadSettings):
+            # This is not in the constructor, so that the new process can import its modules meanwhile.
+            self.settings.certificates = _own_certificates(self.settings)
         try:
             self._register()  # first, because the process updates the file
         except OSError as error:
@@ -421,13 +427,22 @@ def start(settings: Settings) -> StartedProcess:
     return started[0]
 
 
+def _own_certificates(head: HeadSettings) -> Certificates:
+    """Return the certificates of a head that has no TLS folder. A new cluster gets new ones."""
+    if head.tls_folder or head.insecure:
+        return {}
+    from rustray._cluster.deploy import certificates
+
+    return head.certificates or certificates.create_local()
+
+
 def new_heads(hosts: Sequence[str], shared: HeadSettings) -> list[HeadSettings]:
-    """Return the settings of a new cluster's heads on this machine: one for each host, with a port and the token."""
-    token = secrets.token_hex(32)
+    """Return the settings of a new cluster's heads on this machine: one for each host, all with the same secrets."""
+    shared = replace(shared, token=secrets.token_hex(32), certificates=_own_certificates(shared))
     ports = free_ports(len(hosts))
     places = list(zip(hosts, ports, strict=True))
     heads = [f"{host}:{port}" for host, port in places]
-    return [replace(shared, host=host, port=port, heads=heads, token=token) for host, port in places]
+    return [replace(shared, host=host, port=port, heads=heads) for host, port in places]
 
 
 _PORTS = range(20_000, 32_000, 2)

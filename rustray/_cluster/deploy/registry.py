@@ -27,10 +27,13 @@ from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import suggestion
 from rustray._base.system.files import file_lock, write_private
 from rustray._base.system.processes import Machine, create_time, this_machine
+from rustray._base.wire.security import Certificates, has_certificates
 
 CONNECTION_FILE = "cluster.json"
 TOKEN_FILE = "token"
 """The name of a file that contains only the cluster's token. It is stored next to the head's state."""
+LOCAL_TLS_FOLDER = "local-tls"
+"""The name of the folder beside the token, with the certificates of a cluster that has created its own."""
 MAX_SOCKET_PATH = 103  # bytes; the limit of macOS
 NAMING_TIMEOUT_S = 60.0  # maximum time to wait for other programs that are starting a head, in seconds
 CHANGE_TIMEOUT_S = 90.0
@@ -69,6 +72,7 @@ class Process(NamedTuple):
     cluster: str = ""  # the name of the cluster that this head or embedded server belongs to
     heads: Sequence[str] = ()  # the known addresses of the cluster's heads
     tls_folder: str = ""
+    insecure: bool = False  # whether the user has allowed connections without TLS
     labels: Mapping[str, str] = {}  # the labels of a node
     node: NodeTemplate = {}
     socket: str = ""  # the socket to which drivers and workers connect, "" for a head
@@ -236,6 +240,11 @@ def token_file(group: Collection[Process]) -> str:
     """Return the path of a file that contains only the token of this cluster. "" if there is none."""
     paths = [os.path.join(process.storage, TOKEN_FILE) for process in group if process.storage]
     return next(filter(os.path.exists, paths), "")
+
+
+def tls_folder(group: Collection[Process]) -> str:
+    """Return the path of a folder with the certificates of this cluster. "" if there is none."""
+    return next((process.tls_folder for process in group if has_certificates(process.tls_folder)), "")
 
 
 def remove_replaced(folder: str) -> None:
@@ -413,8 +422,17 @@ def head_storage(address: str) -> str:
 
 def store_token(storage: str, token: str) -> None:
     """Store the cluster's token next to the head's state. Raises OSError if it cannot be written."""
-    path = os.path.join(storage, TOKEN_FILE)
-    content = f"{token}\n"
+    _store_secret(os.path.join(storage, TOKEN_FILE), f"{token}\n")
+
+
+def store_certificates(folder: str, certificates: Certificates) -> None:
+    """Write a TLS folder. Raises OSError."""
+    os.makedirs(folder, mode=0o700, exist_ok=True)
+    for name, text in certificates.items():
+        _store_secret(os.path.join(folder, name), text)
+
+
+def _store_secret(path: str, content: str) -> None:
     with contextlib.suppress(FileNotFoundError), open(path) as file:
         if file.read() == content:
             return  # a head can restart while its disk is full

@@ -20,7 +20,6 @@ from rustray._base.wire.messages.node_head import Join, JoinRefused, StopNode
 from rustray._base.wire.probes import accepts_connections
 from rustray._base.wire.security import (
     Security,
-    check_bind,
     is_own_host,
     join_address,
     reachable_address,
@@ -75,8 +74,10 @@ class HeadProcess(Daemon[HeadSettings]):
         from rustray._cluster.consensus.replica import Replica
 
         settings = self.settings
-        security = Security.load(settings.token, settings.tls_folder)
-        check_bind(settings.host, security, settings.insecure)
+        if settings.certificates:
+            security = Security.with_certificates(settings.token, settings.certificates)
+        else:
+            security = Security.load(settings.token, settings.tls_folder, insecure=settings.insecure)
         self._channels = ChannelServer(security, self._on_channel, NodeToHead)
         bound = await self._channels.start(settings.host, settings.port)
         self._heads = list(settings.heads) or [reachable_address(bound)]
@@ -99,6 +100,10 @@ class HeadProcess(Daemon[HeadSettings]):
             on_failed=self._on_failed,
         )
         try:
+            tls_folder = settings.tls_folder
+            if settings.certificates:
+                tls_folder = os.path.join(self._storage, registry.LOCAL_TLS_FOLDER)
+                registry.store_certificates(tls_folder, settings.certificates)
             registry.store_token(self._storage, security.token)
             registry.update(
                 self.folder,
@@ -106,6 +111,7 @@ class HeadProcess(Daemon[HeadSettings]):
                 address=self._address,
                 heads=self._heads,
                 storage=self._storage,
+                tls_folder=tls_folder,
                 leads=False,
                 waits=self._replica.waiting,
             )

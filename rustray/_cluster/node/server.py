@@ -115,20 +115,12 @@ class NodeProcess(Daemon[NodeSettings]):
         self._first_join: asyncio.Future[None] = self.loop.create_future()
 
     async def _listen(self) -> None:
-        from rustray._base.wire.security import (
-            Security,
-            check_bind,
-            reachable_address,
-            reachable_host,
-            source_host,
-        )
+        from rustray._base.wire.security import Security, reachable_address, reachable_host
         from rustray._cluster.grpc_api.service import GrpcServer
 
         settings = self.settings
-        self._security = Security.load(settings.token, settings.tls_folder)
-        may_listen = self._security.tls or settings.insecure
-        host = settings.host or (reachable_host if may_listen else source_host)(settings.heads[0])
-        check_bind(host, self._security, settings.insecure)
+        self._security = Security.load(settings.token, settings.tls_folder, insecure=settings.insecure)
+        host = settings.host or reachable_host(settings.heads[0])
         self._grpc = GrpcServer(settings.socket, self._security, self._on_channel)
         bound = await self._grpc.start(host, settings.port)
         self._address = self._own_address = reachable_address(bound, settings.heads[0])

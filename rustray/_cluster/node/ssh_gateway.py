@@ -69,7 +69,7 @@ class SshGateway(NodeProcess):
         access = await asyncio.to_thread(asking)
         settings.heads = access["heads"]
         self._address = access["address"]
-        self._security = Security(access["token"], *(pem.encode() for pem in access["tls"]))
+        self._security = Security.with_certificates(access["token"], access["tls"])
         self._grpc = GrpcServer(settings.socket, self._security, self._on_channel, is_behind_ssh=True)
         self._own_address = await self._grpc.start("127.0.0.1", 0)
         self._link_task = self.loop.create_task(self._keep_link(access))
@@ -124,13 +124,7 @@ class SshGateway(NodeProcess):
         self, address: str, hello: Message | None, security: Security, timeout: float, **options: Any
     ) -> Channel:
         """Open a channel through the link. It may take longer than in a local network."""
-        from rustray._base.wire.channels import (
-            BuildRefused,
-            ChannelRefused,
-            ChannelUnavailable,
-            TokenRefused,
-            dial,
-        )
+        from rustray._base.wire.channels import ChannelUnavailable, dial
 
         if self._multiplexer is None:
             raise ChannelUnavailable(self._trouble or "waiting for ssh")
@@ -140,9 +134,7 @@ class SshGateway(NodeProcess):
         try:
             via = f"unix:{self._routes[address]}"
             return await dial(address, hello, security, max(timeout, DIAL_S), via=via, **options)
-        except (TokenRefused, BuildRefused):
-            raise
-        except ChannelRefused:  # gRPC takes a closed stream for a fault of TLS
+        except ChannelUnavailable:  # its reason is about the local end of the link
             where = self._target.destination
             raise ChannelUnavailable(self._trouble or f"{where} cannot connect to {address}.") from None
 

@@ -12,7 +12,6 @@ import signal
 import time
 from collections.abc import Sequence
 
-from rustray._base import config
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import time_span
 from rustray._base.model.resources import is_shown
@@ -22,8 +21,11 @@ from rustray._base.text import short_duration
 from rustray._base.text.command_line import Parser
 from rustray._base.wire.security import (
     CA_KEY_FILE,
+    Certificates,
+    has_certificates,
     join_address,
     reachable_address,
+    read_certificates,
     read_token,
     resolves_to_loopback,
     split_address,
@@ -105,11 +107,14 @@ def add_commands(parser: Parser) -> None:
     start.add_argument(
         "--tls-dir",
         metavar="DIR",
-        default=config.TLS_DIR.get(),
-        help="a folder with certificates from 'rustray certs' (default: RUSTRAY_TLS_DIR)",
+        default="",
+        help="a folder with certificates from 'rustray certs' (default: RUSTRAY_TLS_DIR; a cluster for this "
+        "machine creates its own)",
     )
     start.add_argument(
-        "--insecure", action="store_true", help="accept connections without TLS from other machines"
+        "--insecure",
+        action="store_true",
+        help="use no TLS, so that other users of the network or of this machine can get the token",
     )
     start.add_argument(
         "--storage",
@@ -251,17 +256,28 @@ def _start_head(options: argparse.Namespace, started: list[processes.StartedProc
     host = options.host or "127.0.0.1"
     _check_not_running(host, port)
     storage = os.path.abspath(options.storage) if options.storage else ""
-    token = read_token(options.token_file) or _stored_token(
-        storage or registry.head_storage(join_address(host, port))
-    )
+    earlier_storage = storage or registry.head_storage(join_address(host, port))
+    token = read_token(options.token_file) or _stored_token(earlier_storage)
     if len(heads) > 1 and not token:
         raise OptionError(
             "Several heads need the same token. Give each of them the same --token-file or RUSTRAY_TOKEN."
+        )
+    tls_folder = options.tls_dir or discovery.find_tls_folder(group=())
+    has_own_certificates = not tls_folder and not options.insecure
+    if has_own_certificates and not resolves_to_loopback(host):
+        raise ClusterStartError(
+            f"Refused to listen at {host} without a TLS folder, which the other machines need too. Run 'rustray certs "
+            "DIR' and give --tls-dir DIR, or listen at 127.0.0.1. If nobody else uses the network and its machines, "
+            "you can give --insecure instead."
         )
     node_settings = _node_settings(options)
     expected = heads or ([reachable_address(join_address(host, port))] if port else [])
     with registry.naming():
         name = registry.choose_name(options.name, expected)
+        certificates: Certificates = {}
+        if has_own_certificates and token:
+            # The lock makes heads that start at the same time agree on their certificates.
+            certificates = _existing_certificates(token, expected, earlier_storage)
         started.append(
             processes.start(
                 processes.HeadSettings(
@@ -269,7 +285,8 @@ def _start_head(options: argparse.Namespace, started: list[processes.StartedProc
                     port,
                     heads,
                     token=token or "",
-                    tls_folder=options.tls_dir,
+                    tls_folder=tls_folder,
+                    certificates=certificates,
                     insecure=options.insecure,
                     storage=storage,
                     lifeline=options.block,
@@ -280,8 +297,8 @@ def _start_head(options: argparse.Namespace, started: list[processes.StartedProc
             )
         )
     head = started[0].registered()
-    tls = f" --tls-dir {options.tls_dir}" if options.tls_dir else ""
-    echo(f"Started a head at {head.address}{' with TLS' if tls else ''}")
+    tls = f"--tls-dir {head.tls_folder}" if head.tls_folder else "--insecure"
+    echo(f"Started a head at {head.address}{' with TLS' if head.tls_folder else ''}")
     others = [other for other in head.heads if other != head.address]
     timeout = processes.JOIN_TIMEOUT_S
     if others:
@@ -296,13 +313,15 @@ def _start_head(options: argparse.Namespace, started: list[processes.StartedProc
         _add_node(
             options,
             started,
-            processes.NodeSettings(head.heads, head.token, join_timeout=timeout, **node_settings),
+            processes.NodeSettings(
+                head.heads, head.token, tls_folder=head.tls_folder, join_timeout=timeout, **node_settings
+            ),
         )
     heads_text = ",".join(head.heads)
     token_file = os.path.join(head.storage, TOKEN_FILE)
     echo(f"""
 Connect:      rustray.init("{heads_text}"), or on this machine rustray.init("{name}")
-Add a node:   rustray start --address {heads_text} --token-file FILE{tls}
+Add a node:   rustray start --address {heads_text} --token-file FILE {tls}
 Token file:   {token_file}
               Anyone who can read it can run programs as you. Copy it to the other machines with mode 0600.
 Status:       rustray status {name}
@@ -319,19 +338,17 @@ def _start_node(options: argparse.Namespace, started: list[processes.StartedProc
         if getattr(options, option):
             raise OptionError(f"--{option} needs --head.")
     heads = _read_addresses(options.address)
-    token = read_token(options.token_file) or next(
-        (process.token for process in discovery.find_processes(options.address)), None
-    )
+    group = discovery.find_processes(options.address)
+    token = read_token(options.token_file) or (group[0].token if group else None)
     if not token:
         raise ClusterStartError(
             "The cluster's token is missing. Give --token-file FILE, or set RUSTRAY_TOKEN. On the head's machine, "
             "'rustray status' shows the path of the token file."
         )
-    _add_node(
-        options,
-        started,
-        processes.NodeSettings(heads, token, port=options.port or 0, **_node_settings(options)),
-    )
+    settings = processes.NodeSettings(heads, token, port=options.port or 0, **_node_settings(options))
+    settings.tls_folder = options.tls_dir or discovery.find_tls_folder(group)
+    settings.insecure = options.insecure or discovery.is_insecure(group)
+    _add_node(options, started, settings)
 
 
 def _node_settings(options: argparse.Namespace) -> registry.NodeTemplate:
@@ -349,7 +366,6 @@ def _node_settings(options: argparse.Namespace) -> registry.NodeTemplate:
 def _add_node(
     options: argparse.Namespace, started: list[processes.StartedProcess], settings: processes.NodeSettings
 ) -> None:
-    settings.tls_folder = options.tls_dir
     settings.lifeline = options.block
     started.append(processes.start(settings))
     node = started[-1].registered()
@@ -372,6 +388,18 @@ def _stored_token(storage: str) -> str | None:
         raise ClusterStartError(f"Cannot start the head: {error}.") from error
     path = os.path.join(storage, TOKEN_FILE)
     return read_token(path) if os.path.exists(path) else None
+
+
+def _existing_certificates(token: str, heads: Sequence[str], storage: str) -> Certificates:
+    """Return the certificates of the cluster's running processes, or of an earlier head with this storage.
+
+    A new token gets none, because it may replace secrets that have leaked.
+    """
+    running = discovery.find_processes(",".join(heads)) if heads else []
+    folder = registry.tls_folder([process for process in running if process.token == token])
+    if not folder and _stored_token(storage) == token:
+        folder = os.path.join(storage, registry.LOCAL_TLS_FOLDER)
+    return read_certificates(folder) if has_certificates(folder) else {}
 
 
 def _check_not_running(host: str, port: int) -> None:

@@ -94,12 +94,10 @@ def run(options: argparse.Namespace) -> int:
     name = title if registry.is_name(title) else ""
     token_file = registry.token_file(group) or os.path.join(node.folder, CONNECTION_FILE)
     head_pids = {process.address: process.pid for process in group if process.role == "head"}
+    tls_folder = registry.tls_folder([*group, node])
     if options.json:
-        print(
-            json.dumps(
-                {"name": name, **asdict(status), "head_pids": head_pids, "token_file": token_file}, indent=2
-            )
-        )
+        local = {"head_pids": head_pids, "token_file": token_file, "tls_dir": tls_folder}
+        print(json.dumps({"name": name, **asdict(status), **local}, indent=2))
         return 0
     if name:
         print(f"Cluster: {name}")
@@ -110,6 +108,8 @@ def run(options: argparse.Namespace) -> int:
             ", ".join(f"{address} (pid {pid})" for address, pid in head_pids.items()),
         )
     print(f"Token file: {token_file}")
+    if tls_folder:
+        print(f"TLS folder: {tls_folder}")
     return 0
 
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import argparse
-import os
 import signal
 
 from rustray import clusters
-from rustray._base import config
 from rustray._base.errors import OptionError
 from rustray._base.system.signals import signal_handlers
 from rustray._base.text import counted
@@ -15,7 +13,7 @@ from rustray._cluster.deploy import registry
 from rustray._cluster.deploy.cluster import check_counts, start
 from rustray._ui.cli.common import echo
 
-NEED_HEAD = ("host", "port", "token_file", "insecure", "storage", "idle", "block")
+NEED_HEAD = ("host", "port", "token_file", "tls_dir", "insecure", "storage", "idle", "block")
 NEED_NEW_CLUSTER = (
     "heads",
     "nodes",
@@ -54,8 +52,6 @@ def start_whole_cluster(options: argparse.Namespace, node: registry.NodeTemplate
 
 def _check(options: argparse.Namespace) -> None:
     refused = _given(options, NEED_HEAD)
-    if options.tls_dir and options.tls_dir != os.path.abspath(config.TLS_DIR.get()):
-        refused.append("--tls-dir")
     if options.heads and not str(options.heads).isdecimal():
         refused.append("--heads with addresses")
     if refused:

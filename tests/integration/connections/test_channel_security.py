@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import grpc.aio
 import pytest
 
-from rustray._base.wire.channels import ChannelRefused, dial
+from rustray._base.wire.channels import ChannelRefused, ChannelUnavailable, dial
 from rustray._base.wire.messages.node_head import Ack
-from rustray._base.wire.security import Security, check_bind, read_token
+from rustray._base.wire.security import Security, read_token
 from rustray._cluster.deploy import certificates
 from rustray.errors import ClusterStartError
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, Server, run, until
@@ -82,16 +83,23 @@ def test_tls_settings_must_match(authority: str, tmp_path: Path, caplog: pytest.
     run(test, caplog)
 
 
-def test_server_for_other_machines_needs_token_and_tls() -> None:
-    bare, secure = Security("token"), Security("token", b"ca", b"cert", b"key")
-    for host in ("127.0.0.1", "localhost", "::1"):
-        check_bind(host, bare, insecure=False)
-    with pytest.raises(ClusterStartError, match="without TLS.*rustray certs"):
-        check_bind("0.0.0.0", bare, insecure=False)
-    with pytest.raises(ClusterStartError, match="without a token:"):
-        check_bind("10.0.0.1", Security("", b"ca", b"cert", b"key"), insecure=False)
-    check_bind("0.0.0.0", bare, insecure=True)
-    check_bind("0.0.0.0", secure, insecure=False)
+def test_a_server_that_ends_during_the_handshake_can_be_tried_again(
+    authority: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def test() -> None:
+        async with await asyncio.start_server(lambda _reader, writer: writer.close(), "127.0.0.1") as server:
+            _host, port = server.sockets[0].getsockname()
+            with pytest.raises(ChannelUnavailable):
+                await dial(f"127.0.0.1:{port}", HELLO, Security.load("token", authority), TIMEOUT_S)
+
+    run(test, caplog)
+
+
+def test_only_insecure_allows_a_process_without_tls(authority: str) -> None:
+    with pytest.raises(ClusterStartError, match="TLS folder is missing.*--tls-dir.*--insecure"):
+        Security.load("token", "")
+    assert not Security.load("token", "", insecure=True).tls
+    assert Security.load("token", authority, insecure=True).tls
 
 
 def test_token_file_must_be_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

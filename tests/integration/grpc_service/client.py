@@ -20,7 +20,14 @@ import rustray_pb2_grpc
 
 FOLDER = Path(sys.argv[1])
 CLUSTER = json.loads(Path(sys.argv[2]).read_text())
-CHANNEL = grpc.insecure_channel(CLUSTER["address"])
+if CLUSTER["role"] == "embedded":
+    CHANNEL = grpc.insecure_channel(CLUSTER["address"])
+else:
+    # The client does not override the certificate's name. The client of the documentation uses 127.0.0.1.
+    CHANNEL = grpc.secure_channel(
+        CLUSTER["address"].replace("127.0.0.1", "localhost"),
+        grpc.ssl_channel_credentials(Path(CLUSTER["tls_folder"], "ca.pem").read_bytes()),
+    )
 STUB = rustray_pb2_grpc.RustRayStub(CHANNEL)
 TOKEN = (("authorization", f"Bearer {CLUSTER['token']}"),)
 WAIT_S = 90.0

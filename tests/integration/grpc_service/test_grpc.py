@@ -15,7 +15,7 @@ import pytest
 import rustray
 from rustray._cluster.deploy import discovery, processes, registry
 from rustray.testing import Cluster
-from tests.support import ROOT, eventually, is_running
+from tests.support import ROOT, eventually, is_running, rustray_command
 
 HERE = Path(__file__).parent
 CHECKS = {
@@ -42,10 +42,11 @@ def stubs(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run(*command: str, stubs: Path) -> str:
+def run(*command: str, stubs: Path, stdin: str = "") -> str:
     ran = subprocess.run(
         [sys.executable, *command],
         cwd=stubs,
+        input=stdin,
         env={**os.environ, "PYTHONPATH": f"{stubs}:{HERE}"},
         capture_output=True,
         text=True,
@@ -67,15 +68,14 @@ def test_client_without_rustray(cluster: Cluster, stubs: Path, check: str) -> No
     assert "Traceback" not in (new_lines := log.read_text()[before:]), new_lines
 
 
-@pytest.mark.slow
 def test_the_client_in_the_documentation_works(cluster: Cluster, stubs: Path) -> None:
     text = (ROOT / "docs/grpc.md").read_text()
     program = next(
         code for code in re.findall(r"```python\n(.*?)```", text, re.DOTALL) if "import grpc\n" in code
     )
     (stubs / "client.py").write_text(program)
-    (stubs / "token").write_text(cluster.token + "\n")
-    printed = run("client.py", cluster.nodes[0].address, str(stubs / "token"), stubs=stubs)
+    status = rustray_command("status", "--json", "--address", cluster.address)
+    printed = run("client.py", stubs=stubs, stdin=status)
     assert printed.split("\n") == ["[1, 2, 3]", "6", ""]
 
 

@@ -99,7 +99,12 @@ def test_a_single_head_with_a_full_disk_refuses_only_writes(disk: Path) -> None:
     def node() -> processes.StartedProcess:
         return processes.start(
             processes.NodeSettings(
-                [address], head.settings.token, {"CPU": 1.0}, lifeline=True, join_timeout=60
+                [address],
+                head.settings.token,
+                {"CPU": 1.0},
+                tls_folder=head.registered().tls_folder,
+                lifeline=True,
+                join_timeout=60,
             )
         )
 

@@ -100,8 +100,8 @@ head.stop()
 """
     assert run(copy, program + "edit('_cluster/head/commands.py')") == "None\n"
     assert run(copy, program) == "b'kept'\n"
-    before = {path: path.read_bytes() for path in storage.iterdir()}
+    before = {path: path.read_bytes() for path in storage.rglob("*") if path.is_file()}
     journal = copy / "rustray/_cluster/consensus/journal.py"
     journal.write_text(journal.read_text().replace("\nFORMAT = ", "\nFORMAT = 1 + "))
     run(copy, f"with pytest.raises(VersionMismatchError, match='journal.*has format'): exec({program!r})")
-    assert {path: path.read_bytes() for path in storage.iterdir()} == before
+    assert {path: path.read_bytes() for path in storage.rglob("*") if path.is_file()} == before

@@ -332,7 +332,10 @@ def test_a_map_continues_without_the_notebook(cluster: Cluster, project: Path, t
     Path("helper.py").write_text("def name(n):\n    return f'out{n}.txt'")
     runtime = Path(registry.new_session_folder())
     notebook = Notebook(
-        RUSTRAY_RUNTIME_DIR=str(runtime), RUSTRAY_TOKEN=cluster.token, JPY_SESSION_NAME="a.ipynb"
+        RUSTRAY_RUNTIME_DIR=str(runtime),
+        RUSTRAY_TOKEN=cluster.token,
+        RUSTRAY_TLS_DIR=cluster.tls_folder,
+        JPY_SESSION_NAME="a.ipynb",
     )
     start = (
         f"%load_ext rustray\nfrom tests.support import Gate\n%cd {project}\nimport helper\n"

@@ -22,7 +22,13 @@ def node_settings(cluster: Cluster, **others: Any) -> processes.NodeSettings:
     """Return the settings for a new node of the cluster."""
     heads = cluster.address.split(",")
     return processes.NodeSettings(
-        **{"heads": heads, "token": cluster.token, "resources": {"CPU": 1.0}, **others}
+        **{
+            "heads": heads,
+            "token": cluster.token,
+            "tls_folder": cluster.tls_folder,
+            "resources": {"CPU": 1.0},
+            **others,
+        }
     )
 
 

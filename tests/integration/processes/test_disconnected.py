@@ -27,6 +27,7 @@ OPEN = "%load_ext rustray\nimport rustray, numpy as np\nfrom pathlib import Path
 def server(cluster: Cluster, runtime_folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Contact]:
     """A connection to the cluster. Other programs find no node in the new runtime folder, and start a gateway."""
     monkeypatch.setenv(TOKEN_VARIABLE, cluster.token)
+    monkeypatch.setenv("RUSTRAY_TLS_DIR", cluster.tls_folder)
     with Contact(cluster.nodes[0].registered.socket) as contact:
         yield contact
         rustray.shutdown()

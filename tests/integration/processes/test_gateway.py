@@ -21,10 +21,11 @@ pytestmark = pytest.mark.slow
 
 class TestGateway:
     @pytest.fixture
-    def other_machine(self, runtime_folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-        """Simulate another machine with a new runtime folder and without settings."""
-        for variable in (TOKEN_VARIABLE, "RUSTRAY_TOKEN_FILE", "RUSTRAY_TLS_DIR", "RUSTRAY_ADDRESS"):
+    def other_machine(self, cluster: Cluster, runtime_folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+        """Simulate another machine with a new runtime folder and a copy of the certificates."""
+        for variable in (TOKEN_VARIABLE, "RUSTRAY_TOKEN_FILE", "RUSTRAY_ADDRESS"):
             monkeypatch.delenv(variable, raising=False)
+        monkeypatch.setenv("RUSTRAY_TLS_DIR", cluster.tls_folder)
         return runtime_folder
 
     PROGRAM = """

@@ -53,14 +53,8 @@ class TestJoining:
         finally:
             node.stop()
 
-    @pytest.mark.parametrize("host", ["0.0.0.0", "::"])
-    def test_listening_on_the_network_needs_tls(self, cluster: Cluster, host: str) -> None:
-        for settings in (processes.HeadSettings(host=host), node_settings(cluster, host=host)):
-            with pytest.raises(ClusterStartError, match="--insecure"):
-                processes.start(settings)
-
-    def test_listening_on_the_network_without_tls_needs_insecure(self, cluster: Cluster) -> None:
-        node = processes.start(node_settings(cluster, host="0.0.0.0", insecure=True))
+    def test_a_node_that_listens_at_all_addresses(self, cluster: Cluster) -> None:
+        node = processes.start(node_settings(cluster, host="0.0.0.0"))
         try:
             address = node.registered().address
             assert address.startswith("127.0.0.1:")  # the address from which it reaches the head
@@ -73,7 +67,7 @@ class TestJoining:
             with pytest.raises(ClusterStartError, match=head):
                 processes.start(node_settings(cluster, heads=[head], join_timeout=1.5))
 
-    def test_a_cluster_with_tls(self, cluster: Cluster, tmp_path: Path) -> None:
+    def test_a_cluster_with_a_given_tls_folder(self, cluster: Cluster, tmp_path: Path) -> None:
         certificates.make(str(tmp_path / "tls"), [])
         certificates.make(str(tmp_path / "other"), [])
         with Cluster(nodes=2, tls_folder=str(tmp_path / "tls")) as secure:
@@ -83,7 +77,7 @@ class TestJoining:
             finally:
                 rustray.shutdown()
             with pytest.raises(ClusterStartError, match="TLS"):
-                processes.start(node_settings(secure))
+                processes.start(node_settings(secure, tls_folder="", insecure=True))
             with pytest.raises(ClusterStartError, match="signed"):
                 processes.start(node_settings(secure, tls_folder=str(tmp_path / "other")))
             with pytest.raises(AuthenticationError):

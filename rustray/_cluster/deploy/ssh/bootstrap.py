@@ -8,7 +8,7 @@ The laptop sends a request: see `login.Login`. The server sends "note" for the u
 then sends, and finally "error" or "result". If nothing is missing, this takes no further round trip.
 
 The folder `ROOT` contains uv with its cache and its Pythons, a folder "env-ID" for each environment, and a folder for
-each cluster. That folder has RustRay's files, the certificates, and the script "python", which runs the environment's
+each cluster. That folder has RustRay's files and the script "python", which runs the environment's
 Python with these files. Results and copies of projects are in `DATA`. So one link moves everything to another disk.
 """
 

@@ -1,8 +1,4 @@
-"""The server's end of the link. It finds or starts the cluster, and then carries the connections of one gateway.
-
-The cluster always uses TLS, also on the loopback interface. While the laptop is disconnected, nobody listens at the
-gateway's port. Another user of the server could take it, and without TLS the nodes would send that user the token.
-"""
+"""The server's end of the link. It finds or starts the cluster, and then carries the connections of one gateway."""
 
 from __future__ import annotations
 
@@ -20,11 +16,11 @@ from rustray._base.errors import ClusterStartError, RustRayError
 from rustray._base.system.files import take_lock
 from rustray._base.text import short_duration
 from rustray._base.wire.messages.queries import SetIdleLimit
-from rustray._base.wire.security import CA_FILE, Security, join_address, split_address
+from rustray._base.wire.security import join_address, read_certificates, split_address
 from rustray._cluster.deploy import cluster, launcher_process, named_clusters, processes, registry
 from rustray._cluster.deploy.launchers import LaunchTarget
 from rustray._cluster.deploy.registry import Process
-from rustray._cluster.deploy.ssh.bootstrap import ROOT, Message, send
+from rustray._cluster.deploy.ssh.bootstrap import Message, send
 from rustray._cluster.deploy.ssh.multiplexer import BEAT_S, Connection, Multiplexer
 
 IDLE_S = 3600.0
@@ -97,14 +93,9 @@ def find_or_start(request: Message) -> Process:
 
 def _start(name: str, on: list[str], num_cpus: int | None, idle_s: float | None) -> Process:
     cluster.end_in_order(registry.clusters().get(name, ()))  # the nodes of a head that was killed
-    tls = os.path.join(ROOT, name, "tls")
-    if not os.path.exists(os.path.join(tls, CA_FILE)):
-        from rustray._cluster.deploy import certificates
-
-        certificates.make(tls, ())
     node = cluster.node_settings(num_cpus, 0 if on else None, None, None, None)
     host = LaunchTarget.read(on[0]).own_host() if on else "127.0.0.1"
-    cluster.start(name, node, 1, 1, processes.HeadSettings(host, tls_folder=tls, idle_s=IDLE_S))
+    cluster.start(name, node, 1, 1, processes.HeadSettings(host, idle_s=IDLE_S))
     if idle_s is None:
         send(
             note=f"started a cluster. It stops {short_duration(IDLE_S)} after its last use; --idle changes this."
@@ -121,11 +112,10 @@ async def serve(head: Process, request: Message) -> None:
         await _standard_streams(), lambda to: asyncio.open_connection(*split_address(to)), 2
     )
     server = await asyncio.start_server(partial(multiplexer.carry, ""), host, port)
-    security = Security.load(head.token, head.tls_folder)
     access = {
         "heads": head.heads,
         "token": head.token,
-        "tls": [(pem or b"").decode() for pem in (security.ca, security.cert, security.key)],
+        "tls": read_certificates(head.tls_folder),
         "address": join_address(host, port),
         "rejoin": {"hostname": socket.gethostname(), "folder": head.folder, "listen": port},
     }

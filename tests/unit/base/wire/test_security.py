@@ -11,12 +11,11 @@ import pytest
 from rustray._base.wire import security
 from rustray._base.wire.security import (
     Security,
-    check_bind,
     reachable_address,
     reachable_host,
     resolves_to_loopback,
 )
-from rustray.errors import AuthenticationError, ClusterStartError
+from rustray.errors import AuthenticationError
 
 
 @pytest.fixture
@@ -59,9 +58,6 @@ class TestMachineNameWithLoopbackAddress:
 
     def test_all_addresses_include_addresses_of_the_network(self) -> None:
         assert not resolves_to_loopback("0.0.0.0")
-        with pytest.raises(ClusterStartError, match="Refused to listen at 0.0.0.0 without TLS"):
-            check_bind("0.0.0.0", Security("token"), insecure=False)
-        check_bind("here", Security("token"), insecure=False)
 
     def test_address_for_other_machines_is_not_a_loopback_address(self) -> None:
         assert reachable_address("0.0.0.0:5000", "here:6380") == "10.0.0.7:5000"
