@@ -17,8 +17,6 @@ from rustray._storage.durable.results import ResultTable
 from tests.support import WAIT_S, eventually, is_running, ticks
 from tests.support.notebook import OPEN, STOPPED, Notebook
 
-pytestmark = pytest.mark.slow
-
 
 def server_of(notebook: Notebook) -> int:
     """Return the pid of the notebook's own cluster."""
@@ -37,6 +35,7 @@ def wait_for_end(pid: int) -> None:
     eventually(lambda: not any(map(is_running, family)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crash", [False, True])
 def test_background_cells_continue_after_a_restart_of_the_kernel(tmp_path: Path, crash: bool) -> None:
     notebook = Notebook()
@@ -101,6 +100,7 @@ def test_get_alone_waits_for_the_cells_of_the_previous_kernel(tmp_path: Path) ->
         assert shown.value == "([1], 2)", shown.error
 
 
+@pytest.mark.slow
 def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
     notebook = Notebook()
     try:
@@ -124,6 +124,7 @@ def test_attach_brings_what_a_running_cell_assigns(tmp_path: Path) -> None:
         notebook.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["restart", "restart at once", "crash"])
 def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> None:
     notebook = Notebook()
@@ -155,6 +156,7 @@ def test_a_running_cell_continues_after_a_restart(tmp_path: Path, how: str) -> N
         notebook.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("background", ["", "-b"])
 def test_large_variables_elements_and_results_survive_a_restart(tmp_path: Path, background: str) -> None:
     notebook = Notebook()
@@ -182,6 +184,7 @@ def test_large_variables_elements_and_results_survive_a_restart(tmp_path: Path, 
         notebook.close()
 
 
+@pytest.mark.slow
 def test_a_function_with_a_failure_continues_after_a_restart(tmp_path: Path) -> None:
     notebook = Notebook()
     try:
@@ -206,6 +209,7 @@ def cached_values() -> int:
     return sum(row.entries for row in ResultTable(store_folder()).summary() if "(" not in row.function)
 
 
+@pytest.mark.slow
 def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path) -> None:
     sweep = "%%remote --map 'n in range(100)' -o squares --cache\nwork(n)"
     # The elements only append to "runs", and those that look for "open" do not finish before it exists.
@@ -242,6 +246,7 @@ def test_a_cached_sweep_survives_the_death_of_kernel_and_cluster(tmp_path: Path)
         notebook.close()
 
 
+@pytest.mark.slow
 def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
     notebook = Notebook()
     try:
@@ -267,6 +272,7 @@ def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
         notebook.close()
 
 
+@pytest.mark.slow
 def test_attach_names_other_clusters(
     tmp_path: Path, runtime_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -289,6 +295,7 @@ def test_attach_names_other_clusters(
             cluster.stop()
 
 
+@pytest.mark.slow
 def test_init_new_starts_a_new_cluster_after_a_restart() -> None:
     notebook = Notebook()
     servers = []
@@ -313,6 +320,7 @@ def test_init_new_starts_a_new_cluster_after_a_restart() -> None:
             wait_for_end(server)
 
 
+@pytest.mark.slow
 def test_a_shutdown_stops_all_processes(tmp_path: Path) -> None:
     notebook = Notebook()
     try:
@@ -325,6 +333,7 @@ def test_a_shutdown_stops_all_processes(tmp_path: Path) -> None:
     wait_for_end(server)
 
 
+@pytest.mark.slow
 def test_cells_without_a_kernel_end_after_the_grace_period() -> None:
     notebook = Notebook(RUSTRAY_KERNEL_GRACE_S="5")
     try:
@@ -340,6 +349,7 @@ def test_cells_without_a_kernel_end_after_the_grace_period() -> None:
         notebook.close()
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_saves_the_results_and_the_next_cluster_brings_them(runtime_folder: Path) -> None:
     def start(*options: str) -> None:
         command = [sys.executable, "-m", "rustray", "start", "--head", "--name", "lid", "--num-cpus", "2"]

@@ -207,6 +207,22 @@ def test_a_slow_fetch_shows_a_bar_and_can_be_stopped(far: Notebook) -> None:
     assert ok(far, "first(0)") == "2"
 
 
+def test_a_cell_writes_only_the_new_column_of_a_table(two_nodes: Notebook) -> None:
+    ok(
+        two_nodes,
+        "def sizes(): return {row['object_id']: row['object_size'] for row in state.list_objects()}",
+    )
+    written_mb = "round(sum(size for id, size in sizes().items() if id not in before) / 1e6)"
+    ok(two_nodes, "before = sizes()")
+    ok(two_nodes, "%%remote\ncolumns = {'old': np.arange(1_000_000)}")
+    eventually(lambda: ok(two_nodes, written_mb) == "8")
+    ok(two_nodes, "before = sizes()")
+    ok(two_nodes, "%%remote\ncolumns['new'] = np.arange(250_000)")
+    eventually(lambda: ok(two_nodes, written_mb) != "0")
+    assert ok(two_nodes, written_mb) == "2"
+    ok(two_nodes, "del columns")
+
+
 @pytest.mark.slow
 def test_a_table_exists_once(notebook: Notebook) -> None:
     ok(notebook, "import numpy as np, pandas as pd\nfrom rustray.util import state")
