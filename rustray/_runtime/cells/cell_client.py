@@ -100,12 +100,12 @@ class CellClient:
         refs: list[ObjectRef] = result_of(self.server.submit.remote(request, chunk, timeout))
         return refs
 
-    def follow(self, cell: str, name: str, state: MapState | None) -> ObjectRef:
+    def follow(self, run_id: str, name: str, state: MapState | None) -> ObjectRef:
         """Show the output of a submitted cell in the current notebook cell. With `state`, lines name their inputs.
 
         The returned ref is ready after the last output.
         """
-        return self._outputs.call(output_here(name, state), lambda: self.server.follow_cell.remote(cell))
+        return self._outputs.call(output_here(name, state), lambda: self.server.follow_cell.remote(run_id))
 
     def cells(self) -> list[CellState]:
         """Return the states of all cells, the oldest first."""
@@ -116,14 +116,14 @@ class CellClient:
         """Wait until the head has the present state of all cells."""
         core.get(self.server.report_runs.remote(), timeout=ANSWER_S)
 
-    def results(self, cell: str) -> list[ObjectRef]:
+    def results(self, run_id: str) -> list[ObjectRef]:
         """Return the refs of a cell, or [] if they are no longer available."""
-        refs: list[ObjectRef] = core.get(self.server.results.remote(cell), timeout=ANSWER_S)
+        refs: list[ObjectRef] = core.get(self.server.results.remote(run_id), timeout=ANSWER_S)
         return refs
 
-    def log_of_cell(self, cell: str) -> TaskLog:
+    def log_of_cell(self, run_id: str) -> TaskLog:
         """Return the output of a cell, or the last part of a long output."""
-        log: TaskLog = core.get(self.server.log.remote(cell), timeout=ANSWER_S)
+        log: TaskLog = core.get(self.server.log.remote(run_id), timeout=ANSWER_S)
         return log
 
     def keep(self, packed: Packed) -> ObjectRef:
@@ -136,9 +136,9 @@ class CellClient:
         answer: T = result_of(self.server.in_store.remote(function))
         return answer
 
-    def stop(self, cell: str) -> Stopped:
+    def stop(self, run_id: str) -> Stopped:
         """Stop the tasks of a cell. Raises GetTimeoutError if the cell server does not answer in time."""
-        stopping: ObjectRef[Stopped] = self.server.stop.remote(cell)
+        stopping: ObjectRef[Stopped] = self.server.stop.remote(run_id)
         # Users often press the stop button twice.
         with contextlib.suppress(KeyboardInterrupt):
             return core.get(stopping, timeout=ANSWER_S)

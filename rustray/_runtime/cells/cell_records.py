@@ -37,8 +37,6 @@ class CellState(NamedTuple):
 
     Attributes
     ----------
-    cell
-        The id of this run.
     name
         The name that the user sees.
     started, ended
@@ -51,7 +49,7 @@ class CellState(NamedTuple):
         Whether the cell server still has its results.
     """
 
-    cell: str
+    run_id: str
     name: str
     status: Status
     started: float
@@ -163,7 +161,7 @@ class RunRecord:
     def state(self) -> CellState:
         layout = self.job.layout
         return CellState(
-            cell=self.id,
+            run_id=self.id,
             name=layout.name,
             status=Status.RUNNING if self.ended_at is None else self.job.state.status,
             started=self._started,

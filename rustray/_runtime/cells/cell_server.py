@@ -43,7 +43,7 @@ from rustray._runtime.cells.cell_records import (
     is_connected,
 )
 from rustray._runtime.cells.server_values import without_large_values
-from rustray._runtime.cells.variables.records import WAITING
+from rustray._runtime.cells.variables.records import BACKGROUND
 from rustray._runtime.client import clock
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import ObjectRef, is_ready, task_of
@@ -152,9 +152,9 @@ class CellServer:
             raise RustRayError(" ".join([f"{request.layout.name} has not started.", *record.job.state.notes]))
         return refs
 
-    async def follow_cell(self, cell: str) -> None:
+    async def follow_cell(self, run_id: str) -> None:
         """Wait for the end of a cell that was submitted before."""
-        record = self._cells.get(cell)
+        record = self._cells.get(run_id)
         if record is None:
             raise RustRayError("The output of this cell is no longer available.")
         with record.followed():
@@ -223,13 +223,13 @@ class CellServer:
             self._start(request)
             await self.add_inputs(request.id, chunk)
 
-    def _job(self, cell: str) -> MapJob | RanksJob | EndedMap:
-        record = self._cells.get(cell)
+    def _job(self, run_id: str) -> MapJob | RanksJob | EndedMap:
+        record = self._cells.get(run_id)
         if record is None or not record.has_results:
             raise RustRayError("The results of this map are no longer available. Run it again.")
         return record.job
 
-    async def add_inputs(self, cell: str, chunk: Chunk) -> None:
+    async def add_inputs(self, run_id: str, chunk: Chunk) -> None:
         items = [value for piece in chunk.known for value in decode(piece.outcome).values]
         if not chunk.is_plain:
             items += chunk.items
@@ -237,21 +237,21 @@ class CellServer:
         if chunk.added is not None:
             refs += chunk.added.packed.refs
         self._session.sharing.hold_now(refs)
-        if isinstance(job := self._job(cell), MapJob):
+        if isinstance(job := self._job(run_id), MapJob):
             job.add(chunk)
 
-    async def describe(self, cell: str, description: NewHashes) -> bool:
-        job = self._job(cell)
+    async def describe(self, run_id: str, description: NewHashes) -> bool:
+        job = self._job(run_id)
         if not isinstance(job, MapJob):  # a cell from the cache
             return False
         return await self._loop.run_in_executor(self._threads, job.describe, description)
 
-    async def report(self, cell: str, received: int, timeout: float) -> Report:
+    async def report(self, run_id: str, received: int, timeout: float) -> Report:
         self._last_query = time.monotonic()
-        job = self._job(cell)
+        job = self._job(run_id)
         report = await self._loop.run_in_executor(self._threads, job.report, received, timeout)
-        if report.status is not Status.RUNNING and cell in self._cells:
-            self._cells[cell].reader = _caller()
+        if report.status is not Status.RUNNING and run_id in self._cells:
+            self._cells[run_id].reader = _caller()
         if job.refs and (task := task_of(job.refs[0])) is not None:
             key = task.target.key
             return dataclasses.replace(
@@ -259,23 +259,25 @@ class CellServer:
             )
         return report
 
-    async def report_with_refs(self, cell: str, received: int, timeout: float, received_bytes: int) -> Report:
+    async def report_with_refs(
+        self, run_id: str, received: int, timeout: float, received_bytes: int
+    ) -> Report:
         """Like `report`, but large values stay here until the kernel reads them, because its link may be slow."""
-        report = await self.report(cell, received, timeout)
+        report = await self.report(run_id, received, timeout)
         return await self._loop.run_in_executor(
             self._threads, without_large_values, self._session, report, received_bytes
         )
 
-    async def conclude(self, cell: str, conclusion: Conclusion) -> None:
-        if (record := self._cells.get(cell)) and not isinstance(record.job, EndedMap):
+    async def conclude(self, run_id: str, conclusion: Conclusion) -> None:
+        if (record := self._cells.get(run_id)) and not isinstance(record.job, EndedMap):
             record.job.conclude(conclusion)
 
-    async def take_over(self, cell: str) -> tuple[Layout, list[Sequence[object] | Rows]]:
+    async def take_over(self, run_id: str) -> tuple[Layout, list[Sequence[object] | Rows]]:
         """Return the layout and the labels of a map whose kernel has ended."""
-        job = self._job(cell)
-        record = self._cells[cell]
+        job = self._job(run_id)
+        record = self._cells[run_id]
         # The variables of a background cell stay until `delivered`, because they do not arrive by themselves.
-        if record.ended.is_set() and WAITING not in job.layout.outputs:
+        if record.ended.is_set() and BACKGROUND not in job.layout.outputs:
             record.advance(Handover.ATTACH)
         else:
             record.advance(Handover.TAKE_OVER)
@@ -285,12 +287,12 @@ class CellServer:
 
     # -- stopping cells --------------------------------------------------------------------------------
 
-    async def stop(self, cell: str) -> Stopped:
+    async def stop(self, run_id: str) -> Stopped:
         """Stop the tasks of a cell. This returns within a few seconds."""
-        if cell not in self._cells:
-            self._refused.append(cell)
+        if run_id not in self._cells:
+            self._refused.append(run_id)
             return Stopped(dropped=1)
-        job = self._cells[cell].job
+        job = self._cells[run_id].job
         if isinstance(job, EndedMap) or job.state.status is not Status.RUNNING:
             return Stopped()
         return await self._loop.run_in_executor(self._threads, job.stop)
@@ -323,9 +325,9 @@ class CellServer:
         """Wait until the head has the present state of all cells."""
         await self._loop.run_in_executor(self._threads, self._session.runs.flush)
 
-    async def results(self, cell: str) -> list[ObjectRef]:
+    async def results(self, run_id: str) -> list[ObjectRef]:
         """Return the refs of a cell without `--map`, or [] if they are no longer available."""
-        record = self._cells.get(cell)
+        record = self._cells.get(run_id)
         if record is None:
             return []
         if isinstance(record.job, MapJob):
@@ -343,9 +345,9 @@ class CellServer:
         loaded = await self._loop.run_in_executor(self._threads, load_run, stored)
         self._cells[stored.run.id] = RestoredRecord(self._session, stored, loaded, self._loop)
 
-    async def settle(self, cell: str, is_success: bool) -> Saved:
+    async def settle(self, run_id: str, is_success: bool) -> Saved:
         """Complete the saved run of a cell, now that a kernel has received its end."""
-        record = self._cells.get(cell)
+        record = self._cells.get(run_id)
         saved = Saved()
         if record is None:
             return saved
@@ -358,40 +360,40 @@ class CellServer:
             self._trim_soon()
         return saved
 
-    async def settle_and_save(self, cell: str, is_success: bool) -> tuple[Saved, bool]:
+    async def settle_and_save(self, run_id: str, is_success: bool) -> tuple[Saved, bool]:
         """Like `settle`, for a kernel that has only refs. Also return whether all values are on the disk."""
-        record = self._cells.get(cell)
+        record = self._cells.get(run_id)
         if record is None or not record.has_results:
-            return await self.settle(cell, is_success), False
+            return await self.settle(run_id, is_success), False
         job = record.job
         if isinstance(job, EndedMap):
-            return await self.settle(cell, is_success), True
+            return await self.settle(run_id, is_success), True
         results = job.labels, job.pieces, job.refs, record.log()
         # The job settles first, because that removes the saved values of a quick run.
         saved = await self._loop.run_in_executor(self._threads, job.settle, is_success)
         is_kept = await self._loop.run_in_executor(self._threads, job.saver.keep, *results)
-        await self.settle(cell, is_success)
+        await self.settle(run_id, is_success)
         return saved, is_kept
 
-    async def delivered(self, cell: str) -> None:
+    async def delivered(self, run_id: str) -> None:
         """Drop the results of a cell, because the kernel has received them."""
-        record = self._cells.get(cell)
+        record = self._cells.get(run_id)
         if record is None or record.job.is_busy:
             return
         job = record.job
         if not (record.is_received or isinstance(job, EndedMap) or job.state.status is Status.RUNNING):
             is_success = job.state.status is Status.DONE and not job.state.uses_disk
             if record.timer is None:  # `_on_no_receipt` may be using the disk
-                await self.settle(cell, is_success)
+                await self.settle(run_id, is_success)
             else:
                 job.settle(is_success)
         record.advance(Handover.RELEASE)
         if record.timer is not None:
             record.timer.cancel()
 
-    async def log(self, cell: str) -> TaskLog:
+    async def log(self, run_id: str) -> TaskLog:
         """Return the output of a cell, or the last part of a long output. It is empty if the cell no longer exists."""
-        return self._cells[cell].log() if cell in self._cells else TaskLog([])
+        return self._cells[run_id].log() if run_id in self._cells else TaskLog([])
 
     async def log_of_object(self, oid: bytes) -> TaskLog:
         record = self._cell_of(oid)

@@ -86,7 +86,7 @@ class ReturningCell:
         self._waited_for = waited_for
         self._rules = rules
         self._variables = variables
-        self._forwarded: set[str] = set()
+        self._waiting_inputs: set[str] = set()
         self.results: dict[int, object] = {}
         self.cache_report: CellReport | None = None
         # In the notebook, these imports would have no effect. So they must come before the notebook's settings.
@@ -103,7 +103,7 @@ class ReturningCell:
             prepare_globals(self._source, self._file, space)
             first_states = space.pop(STATES_NAME, {})
             with unobserved():  # the reducer of a value may look at files
-                packer = Packer(space, self._rules, self._forwarded)
+                packer = Packer(space, self._rules, self._waiting_inputs)
             known_classes = set(by_identity) if is_cached else set()
             with contextlib.ExitStack() as stack:
                 if self._waited_for:  # otherwise the notebook continues with its own state meanwhile
@@ -187,15 +187,15 @@ class ReturningCell:
         used = space.keys() | _names_in_functions(compiled(self._source, self._file))
         space.update(variables)
         space.pop(GLOBALS_NAME, None)
-        forwarded = pickles.load_forwarded(space, space)
-        self._forwarded = set(forwarded)
-        space |= forwarded
-        del forwarded
+        waiting_inputs = pickles.load_waiting(space, space)
+        self._waiting_inputs = set(waiting_inputs)
+        space |= waiting_inputs
+        del waiting_inputs
         report_separation(space.pop(SHARED_NAME, ()), space)
 
         def drop_unused() -> None:
             # Functions keep `space` until the next garbage collection, and these values may be large.
-            for name in space.keys() - (used - self._forwarded):
+            for name in space.keys() - (used - self._waiting_inputs):
                 del space[name]
 
         try:
@@ -243,7 +243,7 @@ class MappedCell:
         self._code = compiled(source, file, target)
         self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
         # The worker searches `variables` for changes, so the values from the cluster belong there too.
-        variables |= pickles.load_forwarded(variables, self._space)
+        variables |= pickles.load_waiting(variables, self._space)
         self._space |= variables
         del self._space[GLOBALS_NAME]
         prepare_globals(source, file, self._space)

@@ -45,7 +45,7 @@ class WorkspaceCell:
         self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
     ) -> None:
         self._autoreloaded = variables.pop(AUTORELOAD_NAME, ())
-        variables |= pickles.load_forwarded(variables, workspace_globals)
+        variables |= pickles.load_waiting(variables, workspace_globals)
         self._shared = variables.pop(SHARED_NAME, ())
         rank.borrow(variables)
         prepare_globals(source, file, workspace_globals)

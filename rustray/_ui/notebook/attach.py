@@ -25,7 +25,7 @@ from rustray._runtime.cells.cell_client import (
 )
 from rustray._runtime.cells.cell_records import CellState
 from rustray._runtime.cells.map_owner import ServerOwner, saved_runs_of
-from rustray._runtime.cells.variables.records import RETURNED, WAITING
+from rustray._runtime.cells.variables.records import BACKGROUND, RETURNED
 from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id
 from rustray._runtime.client.program_identity import PROCESS_ID
 from rustray._runtime.maps.driver.card import MapCard
@@ -39,8 +39,8 @@ from rustray._ui.notebook.cell_card import CellCard
 from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
-from rustray._ui.notebook.variables.background import BackgroundCell, waiting_names
-from rustray._ui.notebook.variables.left_behind import left_behind
+from rustray._ui.notebook.variables.background import BackgroundCell, background_names
+from rustray._ui.notebook.variables.waiting import waiting_table
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -76,7 +76,7 @@ class Attached(dict[str, Any]):
         """
         chosen = {}
         for label, cell in self._cells.items():
-            own_names = {label, *cell.state.wanted, *waiting_names(cell.card.state, ())}
+            own_names = {label, *cell.state.wanted, *background_names(cell.card.state, ())}
             if label not in without and not (names and own_names.isdisjoint(names)):
                 chosen[label] = cell
         return Attached(chosen)
@@ -121,7 +121,7 @@ def attach() -> Attached:
             ]
         except RustRayError as error:
             print(f"rustray: the cells of an earlier kernel are not available: {error}")
-    found += _restore_saved({state.cell for _client, state in found})
+    found += _restore_saved({state.run_id for _client, state in found})
     if (program := notebook_session().project.program) is not None:
         program.receive_earlier()
         program.wait(None)
@@ -165,8 +165,8 @@ def _has_cells(notebook: str) -> bool:
 def _bind_variables(shell: InteractiveShell, label: str, cell: AttachedCell) -> None:
     """Assign the variables of a cell that the notebook does not have, as soon as the cell has ended."""
     refs = cast("Sequence[ObjectRef]", cell.results)
-    table = left_behind(shell.user_ns)
-    if WAITING in cell.state.wanted:
+    table = waiting_table(shell.user_ns)
+    if BACKGROUND in cell.state.wanted:
         if cell.results:
             waiting = BackgroundCell(label, cell.card.state, refs, cell.release, assigned=set(table.groups()))
             waiting.on_removed = cast(CellCard, cell.card).forget_variables
@@ -197,7 +197,7 @@ def _bind_returned(shell: InteractiveShell, cell: str, returned: ObjectRef, *res
     with contextlib.suppress(RustRayError):  # the card shows the error of the cell
         # This kernel has its own settings, random numbers and variables.
         variables = dataclasses.replace(core.get(returned), random_states={}, settings={})
-        conflicts = {*shell.user_ns, *left_behind(shell.user_ns).groups()}
+        conflicts = {*shell.user_ns, *waiting_table(shell.user_ns).groups()}
         arrival.receive(shell, cell, variables, results, conflicts)
 
 
@@ -215,22 +215,22 @@ def _bind_value(variables: dict[str, Any], name: str) -> None:
 
 def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     """Follow the cell or the map of an earlier kernel."""
-    layout, chunks = result_of(client.server.take_over.remote(cell.cell))
+    layout, chunks = result_of(client.server.take_over.remote(cell.run_id))
     state = MapState(layout, cell.started, cell.ended)
     state.keeps_stored = cell.mapped and bool(client.session.info.get("on_gateway"))
     state.add_inputs([decode(item) for chunk in chunks for item in chunk])
     state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
     if cell.mapped:
-        card = MapCard(state, cell.cell, label)
+        card = MapCard(state, cell.run_id, label)
     else:
-        card = CellCard(state, cell.cell, label)
-    owner = ServerOwner(client, cell.cell, state)
+        card = CellCard(state, cell.run_id, label)
+    owner = ServerOwner(client, cell.run_id, state)
     owner.is_attached = True
     if cell.ended is None:
         owner.show_output()
     refs = []
     if not cell.mapped:  # first, because the cell server may drop results that this kernel has received
-        refs = client.results(cell.cell)
+        refs = client.results(cell.run_id)
     reader = MapReader(state, owner, card)
     reader.receive(0.0)
     reader.follow_in_thread()

@@ -11,7 +11,7 @@ from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.text import clock, short_duration, time_left
 from rustray._runtime.api import core
-from rustray._runtime.cells.variables.records import RETURNED, WAITING
+from rustray._runtime.cells.variables.records import BACKGROUND, RETURNED
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.objects import ObjectRef, is_ready
 from rustray._runtime.client.session import current
@@ -19,7 +19,7 @@ from rustray._runtime.console.bars import laid_out
 from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.records import Status
 from rustray._runtime.maps.state import MapState
-from rustray._ui.notebook.variables.background import waiting_names
+from rustray._ui.notebook.variables.background import background_names
 
 CARD_S = 2.0
 """A cell without output for this many seconds gets a card. A card would disturb the output of other cells."""
@@ -49,7 +49,7 @@ class CellCard(MapCard):
     value
         The ref of a background cell.
     expected
-        See `background.waiting_names`.
+        See `background.background_names`.
     has_one_cpu
         Whether it is a background cell that would have more CPUs as a blocking cell.
     shows_sentences
@@ -72,13 +72,13 @@ class CellCard(MapCard):
 
     def forget_variables(self) -> None:
         """The variables of this background cell were fetched or replaced, so the card must no longer offer them."""
-        had_note = bool(self._waiting_names())
+        had_note = bool(self._background_names())
         self._has_variables = False
         if had_note:
             self.update()
 
-    def _waiting_names(self) -> list[str]:
-        return waiting_names(self.state, self.expected) if self._has_variables else []
+    def _background_names(self) -> list[str]:
+        return background_names(self.state, self.expected) if self._has_variables else []
 
     def display(self) -> None:
         is_due = self.quiet_since is None or time.monotonic() - self.quiet_since >= CARD_S
@@ -113,7 +113,7 @@ class CellCard(MapCard):
             line += f"; attempt {state.report.retries + 1}"
         if self._is_attached:
             line += f"; started {clock(state.started)}"
-            if (wanted := state.layout.outputs[1:]) and wanted[0] not in (RETURNED, WAITING):
+            if (wanted := state.layout.outputs[1:]) and wanted[0] not in (RETURNED, BACKGROUND):
                 line += f"; variables: {', '.join(wanted)}"
         return line
 
@@ -153,7 +153,7 @@ class CellCard(MapCard):
         # The user of a short cell has no reason to ask for more CPUs.
         if self.has_one_cpu and not self.state.has_ended and self.state.elapsed_s > LONG_CELL_S:
             notes.append("A background cell uses 1 CPU. For more, add --num-cpus N.")
-        if names := self._waiting_names():
+        if names := self._background_names():
             notes.append(f"Variables: {', '.join(names)}. To fetch: %rustray get {shlex.quote(self._label)}")
         return notes
 

@@ -15,14 +15,14 @@ from rustray._pickling.serialization.global_names import names_in_text
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
 from rustray._runtime.cells.variables.parts import NEAR_PARTS, parts_of
-from rustray._runtime.cells.variables.records import FORWARDED_NAME, forwarded_in
+from rustray._runtime.cells.variables.records import WAITING_NAME, waiting_in
 from rustray._runtime.cells.variables.sharing import to_check
 from rustray._runtime.cells.worker_cell import GLOBALS_NAME
 from rustray._runtime.cells.workspace_cell import AUTORELOAD_NAME
 from rustray._runtime.workspaces.workspace import Prepared
 from rustray._ui.notebook.cell_source import CellCode, Skips
 from rustray._ui.notebook.variables.arrival import fetch_needed, user_variables
-from rustray._ui.notebook.variables.left_behind import Group, left_behind
+from rustray._ui.notebook.variables.waiting import WaitingGroup, waiting_table
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -44,7 +44,7 @@ def _aliases(shell: InteractiveShell, variables: dict[str, object]) -> dict[str,
     If the cell changes an object, all its names must get the copy. A further name adds only a few bytes.
     """
     sent = {id(value) for value in variables.values() if type(value) not in (*ATOMS, ModuleType)}
-    searched = variables | {FORWARDED_NAME: [entry.originals for entry in forwarded_in(variables)]}
+    searched = variables | {WAITING_NAME: [entry.originals for entry in waiting_in(variables)]}
     parts = {key for name, value in searched.items() for key in parts_of({name: value}, NEAR_PARTS)}
     return {
         name: value
@@ -62,7 +62,7 @@ def for_map(shell: InteractiveShell, code: CellCode, own: Collection[str]) -> di
     while with_generators := {
         name: group
         for name, group in _waiting(shell, code, mentions, own).items()
-        if group.stayed.has_generators
+        if group.summary.has_generators
     }:
         fetch_needed(shell, with_generators)
     return _collect(shell, reads, mentions, _waiting(shell, code, mentions, own), hidden=own)
@@ -87,14 +87,16 @@ def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -
 
 def fetch_for_kernel(shell: InteractiveShell, source: str) -> None:
     """Fetch the waiting variables of code that a magic runs in the kernel. Raises the errors of `fetch_needed`."""
-    fetch_needed(shell, left_behind(shell.user_ns).needed_by(ast.parse(source).body, calls_definitions=True))
+    fetch_needed(
+        shell, waiting_table(shell.user_ns).needed_by(ast.parse(source).body, calls_definitions=True)
+    )
 
 
 def _waiting(
     shell: InteractiveShell, code: CellCode, mentions: Iterable[str], hidden: Iterable[str] = ()
-) -> dict[str, Group]:
+) -> dict[str, WaitingGroup]:
     """Return the variables on the cluster that a remote cell may read. One too many costs no download."""
-    table = left_behind(shell.user_ns)
+    table = waiting_table(shell.user_ns)
     if not table.newest():
         return {}
     statements = Skips().visit(ast.parse(code.source)).body
@@ -103,7 +105,7 @@ def _waiting(
 
 def remind(shell: InteractiveShell, names: Iterable[str], hidden: Iterable[str] = ()) -> None:
     """Print a line if code with these global names reads a variable that a background cell has not delivered."""
-    if reminder := left_behind(shell.user_ns).reminder(names, hidden):
+    if reminder := waiting_table(shell.user_ns).reminder(names, hidden):
         print(f"rustray: {reminder}", file=sys.stderr)
 
 
@@ -117,16 +119,16 @@ def _collect(
     shell: InteractiveShell,
     reads: Collection[str],
     mentions: set[str],
-    waiting: dict[str, Group],
+    waiting: dict[str, WaitingGroup],
     hidden: Collection[str] = (),
 ) -> dict[str, object]:
-    """A variable that is only mentioned is left out if it cannot be pickled. The `waiting` ones are forwarded."""
+    """A variable that is only mentioned is left out if it cannot be pickled. The `waiting` ones stay on the cluster."""
     remind(shell, reads, hidden)
     variables = captured(reads, shell)
     if waiting:
-        variables[FORWARDED_NAME] = left_behind(shell.user_ns).forward(waiting)
+        variables[WAITING_NAME] = waiting_table(shell.user_ns).inputs_for(waiting)
         # The functions inside these values need the notebook's variables too.
-        mentions = mentions.union(*(group.stayed.reads for group in waiting.values())).difference(hidden)
+        mentions = mentions.union(*(group.summary.reads for group in waiting.values())).difference(hidden)
     mentioned = captured(sorted(mentions - variables.keys()), shell)
     picklable = {name: value for name, value in mentioned.items() if can_be_pickled(value)}
     # This function shares its global variables with the functions and classes of the notebook. The cell runs with

@@ -42,7 +42,7 @@ from rustray._ui.notebook.plain_cell import run_cell
 from rustray._ui.notebook.process_state import note_mlflow_run
 from rustray._ui.notebook.setup_cell import run_setup_cell
 from rustray._ui.notebook.variables.arrival import fetch_needed
-from rustray._ui.notebook.variables.left_behind import left_behind
+from rustray._ui.notebook.variables.waiting import waiting_table
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -101,7 +101,7 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
     check_combination(options, code)
     if code.only_defines and "workspace" not in options:
         # A default argument or a decorator may read a variable.
-        fetch_needed(shell, left_behind(shell.user_ns).needed_by(ast.parse(code.source).body))
+        fetch_needed(shell, waiting_table(shell.user_ns).needed_by(ast.parse(code.source).body))
         define(shell, code, number, options)
         return None
     if options.pop("profile", False):
@@ -153,7 +153,7 @@ def _run(
     has_ranks = prepared is not None and prepared.ranks.gives_lists
     if has_ranks and type(value) is list and all(of_rank is None for of_rank in value):
         value = None
-    table = left_behind(shell.user_ns)
+    table = waiting_table(shell.user_ns)
     if loops or prepared:
         table.forget(wanted)
     if workspace is not None:
@@ -167,7 +167,7 @@ def _run(
 
 def _default_name(shell: InteractiveShell, number: int) -> str:
     """A run replaces the background cell of its name. But cell numbers repeat after a restart, and in a loop."""
-    taken = {cell.name for cell in left_behind(shell.user_ns).background()}
+    taken = {cell.name for cell in waiting_table(shell.user_ns).background()}
     name = f"cell_{number}"
     count = 1
     while name in taken:

@@ -46,7 +46,7 @@ from rustray._ui.notebook.connect import connected_cluster, has_own_cluster, not
 from rustray._ui.notebook.named_cells import CELLS
 from rustray._ui.notebook.run_list import RunList
 from rustray._ui.notebook.variables.arrival import fetch_needed
-from rustray._ui.notebook.variables.left_behind import left_behind
+from rustray._ui.notebook.variables.waiting import waiting_table
 from rustray.util import state
 
 LOG_LINES = 50
@@ -101,7 +101,7 @@ def logs(source: str = "", lines: int = LOG_LINES) -> Text | TaskLog:
         for client in reversed(known_clients(session)):
             for cell in reversed(client.cells()):
                 if cell.name == source:
-                    return client.log_of_cell(cell.cell)
+                    return client.log_of_cell(cell.run_id)
         shell = kernel_shell()
         if shell is not None and isinstance(ref := shell.user_ns.get(source), ObjectRef):
             return core.logs(ref)
@@ -179,7 +179,7 @@ def store(
         raise OptionError(
             "%rustray store needs the names of variables. Use -r to restore variables, or -l to list the names."
         )
-    fetch_needed(shell, left_behind(variables).needed_by(names=names))
+    fetch_needed(shell, waiting_table(variables).needed_by(names=names))
     remind(shell, names)
     for name in names:
         if name not in variables:
@@ -268,7 +268,7 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
     else:
         running = [(client, cell) for client, cell in running if cell.name == what][-1:]
     for client, cell in running:
-        print(f"rustray: {cell.name}: {client.stop(cell.cell)}.")
+        print(f"rustray: {cell.name}: {client.stop(cell.run_id)}.")
     if all or running:
         return
     try:
@@ -307,7 +307,7 @@ PANELS = "panels"
 LOGS = "logs"
 TASKS = "tasks"
 VALUES = "values"
-LEFT_BEHIND = "left behind"
+WAITING = "waiting"
 QUERY_TIMEOUT_S = 0.3
 """Maximum number of seconds that a query waits for the head."""
 MAX_NAMES = 20
@@ -323,11 +323,11 @@ def names(kind: str, space: Space) -> list[str]:
             return [cluster.name for cluster in reversed(clusters.list())]
         if kind == PANELS:
             return list(live_panels.PANELS)
-        if kind == LEFT_BEHIND:
-            table = left_behind(space)
+        if kind == WAITING:
+            table = waiting_table(space)
             return [
                 *(cell.name for cell in table.background()),
-                *table.waiting(),
+                *table.in_background(),
                 *table.groups(),
                 *table.workspaces,
             ]

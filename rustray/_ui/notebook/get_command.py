@@ -27,7 +27,7 @@ from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.background import BackgroundCell
-from rustray._ui.notebook.variables.left_behind import LeftBehind, left_behind
+from rustray._ui.notebook.variables.waiting import WaitingTable, waiting_table
 
 
 def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> None:
@@ -38,7 +38,7 @@ def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> No
     With `old`, the variables get the values back that the notebook had before they went to the cluster.
     """
     space = running_shell().user_ns
-    table = left_behind(space)
+    table = waiting_table(space)
     names = [name for word in names for name in word.split(",") if name]
     if old:
         if not names:
@@ -75,7 +75,9 @@ def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> No
         print("No background cell or map is left to wait for.")
 
 
-def _get_maps(names: Sequence[str], table: LeftBehind, session: Session) -> tuple[list[str], list[MapState]]:
+def _get_maps(
+    names: Sequence[str], table: WaitingTable, session: Session
+) -> tuple[list[str], list[MapState]]:
     """Assign the values of maps that this kernel follows, or that are only on the disk.
 
     Return the other names, and the followed maps, which may still be running.
@@ -98,7 +100,7 @@ def _get_maps(names: Sequence[str], table: LeftBehind, session: Session) -> tupl
     return others, followed
 
 
-def _is_known_here(name: str, table: LeftBehind) -> bool:
+def _is_known_here(name: str, table: WaitingTable) -> bool:
     """Return whether a name belongs to work of this kernel, which is newer than any saved run."""
     space = running_shell().user_ns
     return (
@@ -110,7 +112,7 @@ def _is_known_here(name: str, table: LeftBehind) -> bool:
     )
 
 
-def _may_mean_earlier_kernel(names: Sequence[str], table: LeftBehind) -> bool:
+def _may_mean_earlier_kernel(names: Sequence[str], table: WaitingTable) -> bool:
     if not names:
         return not table.has_had_background and not background_maps
     unknown = set(names).difference(table.groups(), table.workspaces, named_cells(running_shell().user_ns))
@@ -153,7 +155,7 @@ def _wait_for_map(state: MapState) -> None:
 def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
     """Wait for a cell, and return the variables that have arrived. After an interrupt, it can be fetched again."""
     shell = running_shell()
-    table = left_behind(shell.user_ns)
+    table = waiting_table(shell.user_ns)
     _wait(cell.state)
     for thread in cell.arrivals:
         thread.join()
@@ -174,7 +176,7 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
     return names
 
 
-def _fetch_from_background(names: Sequence[str], table: LeftBehind) -> set[str]:
+def _fetch_from_background(names: Sequence[str], table: WaitingTable) -> set[str]:
     """Fetch the newest background cell that has each variable. Return the variables that have arrived."""
     arrived: set[str] = set()
     missing = set(names)
@@ -193,25 +195,25 @@ def _fetch_from_background(names: Sequence[str], table: LeftBehind) -> set[str]:
 
 def _fetch_variables(names: Sequence[str], workspace: str) -> None:
     shell = running_shell()
-    table = left_behind(shell.user_ns)
+    table = waiting_table(shell.user_ns)
     if not workspace:
         arrived = _fetch_from_background(names, table)
         names = [name for name in names if name not in arrived]
-    stayed = []
+    waiting = []
     by_workspace = defaultdict(list)
     for name in names:
         if not workspace and name in table.groups() and name not in table.workspaces:
-            stayed.append(name)
+            waiting.append(name)
         else:
             by_workspace[_workspace_with(name, workspace, table)].append(name)
-    if stayed:
-        print(f"Fetched: {', '.join(arrival.fetch(shell, stayed))}.")
+    if waiting:
+        print(f"Fetched: {', '.join(arrival.fetch(shell, waiting))}.")
     for source, wanted in by_workspace.items():
         shell.run_cell_magic("remote", shlex.join([f"--workspace={source}", "-o", *wanted]), "pass")
         print(f"Fetched from the workspace {source!r}: {', '.join(wanted)}.")
 
 
-def _workspace_with(name: str, chosen: str, table: LeftBehind) -> str:
+def _workspace_with(name: str, chosen: str, table: WaitingTable) -> str:
     """Return the workspace from which to fetch a variable. Raises OptionError."""
     variables = variables_by_workspace()
     owners = [workspace for workspace, names in variables.items() if name in names]
@@ -231,6 +233,6 @@ def _workspace_with(name: str, chosen: str, table: LeftBehind) -> str:
     elif isinstance(running_shell().user_ns.get(name), ObjectRef | MapResults):
         problem = f"`{name}` is already in the notebook. To wait for its value: rustray.get({name})"
     else:
-        known = set(table.groups()).union(*variables.values(), *table.waiting().items())
+        known = set(table.groups()).union(*variables.values(), *table.in_background().items())
         problem = f"no cell has left `{name}` behind, and no workspace has it.{suggestion(name, known)}"
     raise OptionError(f"%rustray get: {problem}")

@@ -24,7 +24,7 @@ from rustray._runtime.console.tracebacks import format_frames, name_cell, render
 from rustray._ui.notebook import commands, connect, get_command, runs_command
 from rustray._ui.notebook.adopt import adopt
 from rustray._ui.notebook.attach import attach
-from rustray._ui.notebook.commands import CLUSTERS, LEFT_BEHIND, LOGS, PANELS, TASKS, VALUES
+from rustray._ui.notebook.commands import CLUSTERS, LOGS, PANELS, TASKS, VALUES, WAITING
 from rustray.util import state
 
 if TYPE_CHECKING:
@@ -110,7 +110,7 @@ get = RUSTRAY.add_command(
     "get",
     get_command.get,
     "Wait for background work, and fetch variables that are on the cluster.",
-    live_names={"names": LEFT_BEHIND},
+    live_names={"names": WAITING},
 )
 get.add_argument(
     "names",

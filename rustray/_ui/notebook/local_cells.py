@@ -15,8 +15,8 @@ from rustray._runtime.console.tracebacks import running_shell
 from rustray._ui.notebook.assigned_names import deleted_names
 from rustray._ui.notebook.cell_source import CellCode, read_cell
 from rustray._ui.notebook.variables import arrival
-from rustray._ui.notebook.variables.left_behind import TABLE_NAME, LeftBehind, left_behind
 from rustray._ui.notebook.variables.reads import calls_own_magic
+from rustray._ui.notebook.variables.waiting import TABLE_NAME, WaitingTable, waiting_table
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
@@ -38,7 +38,7 @@ class BeforeCell(ast.NodeTransformer):
 
     def visit_Module(self, tree: ast.Module) -> ast.AST:
         shell = running_shell()
-        table = left_behind(shell.user_ns)
+        table = waiting_table(shell.user_ns)
         if not table.newest():
             return tree
         try:
@@ -62,7 +62,7 @@ class WaitingNameChecker(PrefilterChecker):
 
     def check(self, line_info: LineInfo) -> object:
         shell: Any = self.shell
-        if line_info.ifun in left_behind(shell.user_ns).newest():
+        if line_info.ifun in waiting_table(shell.user_ns).newest():
             return shell.prefilter_manager.get_handler_by_name("normal")
         return None
 
@@ -93,7 +93,7 @@ def after_cell(result: ExecutionResult | None) -> None:
     if result is None or result.info is None:
         return
     shell = running_shell()
-    table = left_behind(shell.user_ns)
+    table = waiting_table(shell.user_ns)
     if hint := table.hint(result.error_in_exec):
         print(f"rustray: {hint}", file=sys.stderr)
     if code := _local_code(shell, table, result.info.raw_cell or ""):
@@ -107,7 +107,7 @@ def after_cell(result: ExecutionResult | None) -> None:
         cell.compare(shell.user_ns)
 
 
-def _local_code(shell: InteractiveShell, table: LeftBehind, source: str) -> CellCode | None:
+def _local_code(shell: InteractiveShell, table: WaitingTable, source: str) -> CellCode | None:
     """Return the code of a cell that has run in the kernel, unless it cannot concern the table."""
     names = table.groups()  # this also frees the values whose variables the cell has assigned
     if not table.background() and not any(name in source for name in names):

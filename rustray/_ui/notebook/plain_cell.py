@@ -29,13 +29,13 @@ from rustray._runtime.cells.cell_server import CellEnd
 from rustray._runtime.cells.variables.buffers import NEW_SOURCES
 from rustray._runtime.cells.variables.random_states import STATES_NAME, read_states
 from rustray._runtime.cells.variables.records import (
+    BACKGROUND,
     IMPORTED_NAME,
-    WAITING,
     CacheRules,
     Returned,
     ReturnRules,
-    forwarded_in,
     result_names,
+    waiting_in,
 )
 from rustray._runtime.cells.worker_cell import VALUE_NAME, ReturningCell
 from rustray._runtime.cells.workspace_cell import WorkspaceCell
@@ -56,8 +56,8 @@ from rustray._ui.notebook.map_cell import Cell, CellOptions
 from rustray._ui.notebook.named_cells import named_cells
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.background import BackgroundCell
-from rustray._ui.notebook.variables.left_behind import left_behind
 from rustray._ui.notebook.variables.slow_steps import SlowStep, preformatted
+from rustray._ui.notebook.variables.waiting import waiting_table
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -96,7 +96,7 @@ def run_cell(
     has_default_cpus = ranks is None and "num_cpus" not in options
     if block and has_default_cpus:
         task_options = task_options.updated({"_processes_on_node": 1})
-    received = [*cell.variables, *(name for entry in forwarded_in(cell.variables) for name in entry.names)]
+    received = [*cell.variables, *(name for entry in waiting_in(cell.variables) for name in entry.names)]
     if ranks is None:
         rules = _return_rules(session, cell, is_repeat=is_repeat)
         outputs = result_names(is_background=not block, new_sources=rules.new_sources)
@@ -142,7 +142,7 @@ def run_cell(
             )
             # If this run fails, the value of an earlier run must not remain under this name.
             named_cells(shell.user_ns).pop(name, None)
-            left_behind(shell.user_ns).remove_background(name)
+            waiting_table(shell.user_ns).remove_background(name)
             run.run()
         except BaseException as error:
             if isinstance(error, Exception):
@@ -210,14 +210,14 @@ def _returning_work(cell: Cell, rules: ReturnRules, map_options: MapOptions, *, 
 def _leave_in_background(shell: InteractiveShell, cell: Cell, owner: _Owner, received: list[str]) -> None:
     card = owner.card
     named_cells(shell.user_ns)[cell.name] = owner.refs[0]
-    if WAITING in card.state.layout.outputs:
+    if BACKGROUND in card.state.layout.outputs:
         waiting = BackgroundCell(cell.name, card.state, owner.refs, owner.drop_results, card.expected)
         waiting.remember(shell.user_ns, received)
         waiting.on_removed = card.forget_variables
     else:  # the variables of a workspace
         waiting = BackgroundCell(cell.name, card.state, owner.refs[:1])
         shell.user_ns.update(zip(cell.wanted, owner.refs[1:], strict=True))
-    left_behind(shell.user_ns).add_background(waiting)
+    waiting_table(shell.user_ns).add_background(waiting)
     owner.refs = []
 
 
@@ -255,7 +255,7 @@ def _receive(
     if returned is None:
         if failure is not None and arrival.may_have_run(state):
             failure.add_note(arrival.LOST.format(cell.name))
-            left_behind(shell.user_ns).note_failed(cell.name, cell.code.binds)
+            waiting_table(shell.user_ns).note_failed(cell.name, cell.code.binds)
         return None
     if is_repeat:
         returned = Returned()

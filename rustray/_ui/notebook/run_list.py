@@ -16,7 +16,7 @@ from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier,
 from rustray._runtime.cells.cell_client import known_clients
 from rustray._runtime.cells.map_owner import saved_runs_of
 from rustray._runtime.cells.variables import pickles
-from rustray._runtime.cells.variables.records import RETURNED, WAITING
+from rustray._runtime.cells.variables.records import BACKGROUND, RETURNED
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.history.loading import LoadedRun, load_run
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
@@ -115,7 +115,7 @@ class RunInfo:
     def variables(self) -> dict[str, Any]:
         """The variables that a cell has returned. With `--map`, these are the `results` for each variable of `-o`."""
         loaded = self._load()
-        if {RETURNED, WAITING} & set(loaded.layout.outputs):
+        if {RETURNED, BACKGROUND} & set(loaded.layout.outputs):
             return _returned_variables(loaded)
         columns = _variable_columns(loaded)
         return dict(zip(columns, _columns(loaded, list(columns.values())), strict=True))

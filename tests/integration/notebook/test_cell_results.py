@@ -14,12 +14,10 @@ from tests.support.notebook import OPEN, PATIENT, Notebook
 
 
 @pytest.fixture(scope="module")
-def notebook(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Notebook]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("RUSTRAY_DATA_DIR", str(tmp_path_factory.mktemp("data")))
-        with contextlib.closing(Notebook()) as opened:
-            ok(opened, f"{OPEN}\n{PATIENT}")
-            yield opened
+def notebook() -> Iterator[Notebook]:
+    with contextlib.closing(Notebook()) as opened:
+        ok(opened, f"{OPEN}\n{PATIENT}")
+        yield opened
 
 
 def ok(notebook: Notebook, source: str) -> str | None:

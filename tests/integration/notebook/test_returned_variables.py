@@ -42,7 +42,7 @@ class Cells:
         return shown.value
 
     def reset(self) -> None:
-        self.value("%reset_selective -f .\nimport rustray\nglobals().pop('__rustray_left_behind__', 0);")
+        self.value("%reset_selective -f .\nimport rustray\nglobals().pop('__rustray_waiting__', 0);")
 
 
 @pytest.fixture

@@ -146,8 +146,8 @@ def test_a_lost_value_is_an_error_and_its_cell_does_not_run_again(far: Notebook,
 
 
 def test_a_lost_value_does_not_stop_the_cell_that_assigns_it(far: Notebook) -> None:
-    ok(far, "from rustray._ui.notebook.variables.left_behind import left_behind")
-    ok(far, "left_behind(get_ipython().user_ns).groups()['fi' + 'eld'].session = None")
+    ok(far, "from rustray._ui.notebook.variables.waiting import waiting_table")
+    ok(far, "waiting_table(get_ipython().user_ns).groups()['fi' + 'eld'].session = None")
     assert "is lost" in far.run("first(0)").error
     assert ok(far, "%%remote\nfield = np.zeros(500_000)\nfirst(0)") == "0"
 

@@ -20,14 +20,14 @@ def refusal_of_variables(
     returned: Returned, bundles: Sequence[Bundle], space: dict[str, Any], rules: CacheRules
 ) -> str:
     """Return why the variables cannot be cached, or "". `bundles` are all bundles, with their large buffers."""
-    for stayed in returned.stayed:
-        if stayed.reason is Reason.NEVER_REPLACED:
-            return f"the cache cannot repeat the changes to {_listed(stayed.names)}"
-        if stayed.reason is Reason.ON_GPU:
-            return f"{_listed(stayed.names)} is on a GPU. {USE_FILTER}"
+    for summary in returned.waiting:
+        if summary.reason is Reason.NEVER_REPLACED:
+            return f"the cache cannot repeat the changes to {_listed(summary.names)}"
+        if summary.reason is Reason.ON_GPU:
+            return f"{_listed(summary.names)} is on a GPU. {USE_FILTER}"
         # Each `with open(path) as file` leaves such a variable, and nobody needs it.
-        lost = [name for name in stayed.names if not _is_closed_file(space.get(name))]
-        if stayed.position is None and lost:
+        lost = [name for name in summary.names if not _is_closed_file(space.get(name))]
+        if summary.position is None and lost:
             return f"{_listed(lost)} cannot be pickled. {USE_FILTER}"
     # A hit would replace the present value with a changed copy of the old one.
     if ignored := sorted(returned.in_place & {name.partition(".")[0] for name in rules.ignored}):

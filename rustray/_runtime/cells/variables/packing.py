@@ -25,7 +25,14 @@ from rustray._runtime.cells.variables.digests import digest
 from rustray._runtime.cells.variables.parts import Part, connected, parts_of
 from rustray._runtime.cells.variables.pickles import Writer
 from rustray._runtime.cells.variables.process_changes import ProcessWatch
-from rustray._runtime.cells.variables.records import Bundle, Import, Reason, Returned, ReturnRules, Stayed
+from rustray._runtime.cells.variables.records import (
+    Bundle,
+    Import,
+    Reason,
+    Returned,
+    ReturnRules,
+    WaitingSummary,
+)
 from rustray._runtime.cells.variables.sharing import shared_parts
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import Item, live_part
@@ -44,8 +51,8 @@ class Packer:
     ----------
     space
         The global variables of the cell.
-    forwarded
-        The variables that an earlier cell has left on the cluster. The notebook does not have their values.
+    waiting_inputs
+        The waiting variables that the cell has received. The notebook does not have their values.
 
     Attributes
     ----------
@@ -53,12 +60,12 @@ class Packer:
         After `pack`: why the variables of a cell with `--cache` cannot be cached, or "".
     """
 
-    def __init__(self, space: dict[str, Any], rules: ReturnRules, forwarded: Collection[str]) -> None:
+    def __init__(self, space: dict[str, Any], rules: ReturnRules, waiting_inputs: Collection[str]) -> None:
         session = current()
         self._space = space
         self._rules = rules
         self._targets = targets = rules.targets
-        self._forwarded = set(forwarded)
+        self._waiting_inputs = set(waiting_inputs)
         self._before = _variables(space)
         self._limit = rules.remote_bytes
         if rules.node != NO_NODE and rules.node == node_of(session.client):
@@ -79,18 +86,18 @@ class Packer:
         self._returned = Returned(received=set(self._before))
         self.refusal = ""
         self._not_compared: set[str] = set()
-        self._stored: list[tuple[Stayed, Bundle]] = []
+        self._waiting: list[tuple[WaitingSummary, Bundle]] = []
         self._originals: dict[str, dict[int, Part]] = {}
         """For each returned variable, its parts that belong to unchanged variables of the notebook."""
 
     def _digest(self, name: str) -> object | None:
         # The notebook's own generators get their new states separately, so a draw is no change.
-        return digest(self._before[name], with_generators=name in self._forwarded)
+        return digest(self._before[name], with_generators=name in self._waiting_inputs)
 
     def pack(self, value: object) -> tuple[Returned, list[object]]:
         """Pack the variables, once the cell has ended with this value.
 
-        Return the `Returned`, and the task's further results: the stored bundles, and the sources of large buffers.
+        Return the `Returned`, and the task's further results: the waiting bundles, and the sources of large buffers.
         """
         returned = self._returned
         after = _variables(self._space)
@@ -110,28 +117,28 @@ class Packer:
         fixed = {name for name in returned.in_place if issubclass(type(after[name]), type | ModuleType)}
         fixed |= imports & self._targets.edited
         if lost := (fixed - self._used_for_settings(fixed)) | self._process.changes():
-            returned.stayed.append(Stayed(tuple(sorted(lost)), Reason.NEVER_REPLACED, ""))
+            returned.waiting.append(WaitingSummary(tuple(sorted(lost)), Reason.NEVER_REPLACED, ""))
         assigned = rebound | returned.in_place
-        self._pack_values(assigned - imports - fixed, forwarded=self._forwarded & after.keys())
+        self._pack_values(assigned - imports - fixed, waiting_inputs=self._waiting_inputs & after.keys())
 
         for cls in self._writer.classes:
             classes.hand_over(cls)
         returned.value_name = next((name for name in assigned if after[name] is value), "")
-        whole = [*returned.bundles, *(bundle for _stayed, bundle in self._stored)]
+        whole = [*returned.bundles, *(bundle for _summary, bundle in self._waiting)]
         results = self._separate_buffers(whole)
         if self._rules.cache is not None:
             self.refusal = refusal_of_variables(returned, whole, self._space, self._rules.cache)
         return returned, results
 
     def _separate_buffers(self, whole: list[Bundle]) -> list[object]:
-        """Return the list of the stored bundles, and the sources of all large buffers."""
+        """Return the list of the waiting bundles, and the sources of all large buffers."""
         returned = self._returned
         count = len(returned.bundles)
         bundles, sources = buffers.separate(whole, self._rules.new_sources, self._received_objects)
-        returned.bundles, stored = bundles[:count], bundles[count:]
-        for position, (stayed, _whole) in enumerate(self._stored):
-            returned.stayed.append(stayed.with_bundle(stored[position], position))
-        return [stored, *sources]
+        returned.bundles, waiting = bundles[:count], bundles[count:]
+        for position, (summary, _whole) in enumerate(self._waiting):
+            returned.waiting.append(summary.with_bundle(waiting[position], position))
+        return [waiting, *sources]
 
     def _changed(self) -> set[str]:
         """Return the received variables whose objects have changed, or cannot be compared."""
@@ -175,15 +182,15 @@ class Packer:
             imports.update(names)
         return imports
 
-    def _pack_values(self, assigned: set[str], forwarded: set[str]) -> None:
+    def _pack_values(self, assigned: set[str], waiting_inputs: set[str]) -> None:
         """Pickle the `assigned` variables: for the notebook if they fit, or else to wait on the cluster.
 
-        An unchanged variable of `forwarded` is packed again if it shares an object with an assigned one, so that the
+        An unchanged waiting input is packed again if it shares an object with an assigned variable, so that the
         two stay connected.
         """
         if not assigned:
             return
-        parts = {name: parts_of({name: self._space[name]}) for name in sorted(assigned | forwarded)}
+        parts = {name: parts_of({name: self._space[name]}) for name in sorted(assigned | waiting_inputs)}
         if self._rules.only is None:
             for name in self._store_kept(parts):
                 del parts[name]
@@ -216,7 +223,7 @@ class Packer:
     def _store_kept(self, parts: dict[str, dict[int, Part]]) -> list[str]:
         """Store the changed variables for which a copy must not replace the notebook's object. Return their names."""
         by_text = defaultdict(list)
-        for name in sorted((parts.keys() & self._returned.in_place) - self._forwarded):
+        for name in sorted((parts.keys() & self._returned.in_place) - self._waiting_inputs):
             if _has_widget(parts[name].values()):
                 by_text["the notebook keeps its own widgets"].append(name)
             elif _is_figure(self._space[name]):
@@ -225,14 +232,14 @@ class Packer:
                 by_text["it could not be compared with its old value"].append(name)
         for text, names in by_text.items():
             for bundle in self._picklable(names, Reason.KEPT):
-                self._store(bundle, Reason.KEPT, text)
+                self._add_waiting(bundle, Reason.KEPT, text)
         return [name for names in by_text.values() for name in names]
 
     def _unchanged_parts(self, *, needed: bool) -> dict[int, Part]:
         """Return the parts of the notebook's unchanged variables."""
         if not needed:
             return {}
-        unchanged = self._digests.keys() - self._returned.changed - self._forwarded
+        unchanged = self._digests.keys() - self._returned.changed - self._waiting_inputs
         return parts_of({name: self._before[name] for name in sorted(unchanged)})
 
     def _select(self, groups: list[list[str]]) -> list[str]:
@@ -242,9 +249,9 @@ class Packer:
         free = self._limit
         for bundle in sorted(bundles, key=lambda bundle: bundle.size):
             if bundle.is_on_gpu:
-                self._store(bundle, Reason.ON_GPU, "on a GPU")
+                self._add_waiting(bundle, Reason.ON_GPU, "on a GPU")
             elif bundle.size > free:
-                self._store(bundle, Reason.LARGE, byte_size(bundle.size))
+                self._add_waiting(bundle, Reason.LARGE, byte_size(bundle.size))
             else:
                 free -= bundle.size
                 names += bundle.names
@@ -262,11 +269,13 @@ class Packer:
                 return []
             if len(good) < len(names):
                 return self._picklable(good, reason)
-        self._returned.stayed.append(Stayed(tuple(names), reason, message))
+        self._returned.waiting.append(WaitingSummary(tuple(names), reason, message))
         return []
 
-    def _store(self, bundle: Bundle, reason: Reason, text: str) -> None:
-        self._stored.append((Stayed(bundle.names, reason, text, content=_content_hash(bundle)), bundle))
+    def _add_waiting(self, bundle: Bundle, reason: Reason, text: str) -> None:
+        self._waiting.append(
+            (WaitingSummary(bundle.names, reason, text, content=_content_hash(bundle)), bundle)
+        )
 
 
 def _content_hash(bundle: Bundle) -> bytes:

@@ -21,7 +21,7 @@ from rustray._pickling.serialization.pickler import ByValuePickler, NumberedUnpi
 from rustray._pickling.serialization.random_generators import GeneratorSearch
 from rustray._runtime.cells.variables.buffers import Sources, join
 from rustray._runtime.cells.variables.parts import Part, Place, find, place_of
-from rustray._runtime.cells.variables.records import FORWARDED_NAME, Bundle
+from rustray._runtime.cells.variables.records import WAITING_NAME, Bundle
 from rustray._runtime.cells.variables.sharing import report_separation
 from rustray._runtime.maps.records import Item, decode
 from rustray.stable import stable_name
@@ -171,18 +171,18 @@ def load(
             space["__builtins__"] = builtins  # cloudpickle replaces the module by its dict
 
 
-def load_forwarded(variables: dict[str, Any], space: dict[str, Any]) -> dict[str, object]:
-    """In a worker, remove the list of `Forwarded` from the variables of a cell, and return their values.
+def load_waiting(variables: dict[str, Any], space: dict[str, Any]) -> dict[str, object]:
+    """In a worker, remove the list of `WaitingInput` from the variables of a cell, and return their values.
 
     Raises ObjectLostError.
     """
     values: dict[str, object] = {}
-    for forwarded in variables.pop(FORWARDED_NAME, ()):
+    for waiting in variables.pop(WAITING_NAME, ()):
         try:
-            bundle = decode(forwarded.bundles)[forwarded.position]
-            loaded = load(bundle, space, forwarded.originals, forwarded.sources)
+            bundle = decode(waiting.bundles)[waiting.position]
+            loaded = load(bundle, space, waiting.originals, waiting.sources)
         except ObjectLostError:
-            raise ObjectLostError(forwarded.lost_text) from None
-        values |= {name: loaded[name] for name in forwarded.names}
+            raise ObjectLostError(waiting.lost_text) from None
+        values |= {name: loaded[name] for name in waiting.names}
         report_separation(bundle.shared, variables | values)
     return values

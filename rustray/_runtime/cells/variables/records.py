@@ -15,13 +15,13 @@ from rustray._runtime.maps.records import Item
 from rustray.stable import stable_name
 
 RETURNED = "<returned>"
-WAITING = "<waiting>"
-"""The names of the first result after the value of a cell: its `Returned`. `WAITING` is for a background cell. A later
+BACKGROUND = "<waiting>"
+"""The names of the first result after the value of a cell: its `Returned`. `BACKGROUND` is for `-b`. A later
 kernel knows by this name that the variables wait for `%rustray get`."""
 IMPORTED_NAME = "__cell_imported__"
 """The variable of a cell with the modules that its first lines import, if the notebook has already imported them."""
-FORWARDED_NAME = "__cell_forwarded__"
-"""The variable of a cell with its list of `Forwarded`."""
+WAITING_NAME = "__cell_waiting__"
+"""The variable of a cell with its list of `WaitingInput`."""
 
 
 def result_names(*, is_background: bool, new_sources: int) -> tuple[str, ...]:
@@ -30,7 +30,7 @@ def result_names(*, is_background: bool, new_sources: int) -> tuple[str, ...]:
     These are its `Returned`, the list of the bundles that stay on the cluster, and the sources of `buffers`.
     Version 0.3 has saved only the first two.
     """
-    first = WAITING if is_background else RETURNED
+    first = BACKGROUND if is_background else RETURNED
     return first, "<stored>", REUSED_BUFFERS, *["<buffers>"] * new_sources
 
 
@@ -165,13 +165,13 @@ class Reason(Enum):
 
 
 @stable_name("Stayed")
-class Stayed(NamedTuple):
-    """Variables that have stayed on the cluster together, with all that the kernel must know without their bundle.
+class WaitingSummary(NamedTuple):
+    """Variables that wait on the cluster together, with all that the kernel must know without their bundle.
 
     Attributes
     ----------
     position
-        The index of their bundle among the stored ones, or None if they have none.
+        The index of their bundle among the waiting bundles, or None if they have none.
     reads, size, places, has_generators
         Copied from their `Bundle`, so that the kernel need not download it.
     sources
@@ -191,7 +191,7 @@ class Stayed(NamedTuple):
     sources: frozenset[int] = frozenset()
     content: bytes = b""
 
-    def with_bundle(self, bundle: Bundle, position: int) -> Stayed:
+    def with_bundle(self, bundle: Bundle, position: int) -> WaitingSummary:
         return self._replace(
             position=position,
             reads=bundle.reads,
@@ -222,7 +222,7 @@ class Returned:
     """
 
     bundles: list[Bundle] = field(default_factory=list)
-    stayed: list[Stayed] = field(default_factory=list)
+    waiting: list[WaitingSummary] = field(default_factory=list)
     deleted: set[str] = field(default_factory=set)
     received: set[str] = field(default_factory=set)
     changed: set[str] = field(default_factory=set)
@@ -231,15 +231,19 @@ class Returned:
     random_states: States = field(default_factory=dict)
     settings: dict[str, bytes] = field(default_factory=dict)
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        self.waiting = state.pop("stayed", [])  # its name in the runs of versions 0.3 and 0.4
+        vars(self).update(state)
+
     def names(self) -> tuple[str, ...]:
         """Return the variables whose new values have left the worker."""
         names = {name for bundle in self.bundles for name in bundle.names}
-        names.update(*(stayed.names for stayed in self.stayed if stayed.position is not None))
+        names.update(*(summary.names for summary in self.waiting if summary.position is not None))
         return tuple(sorted(names))
 
 
-class Forwarded(NamedTuple):
-    """Variables that an earlier cell has left on the cluster, as a later cell gets them.
+class WaitingInput(NamedTuple):
+    """Waiting variables, as a later cell gets them.
 
     Attributes
     ----------
@@ -264,6 +268,6 @@ class Forwarded(NamedTuple):
     content: bytes
 
 
-def forwarded_in(variables: Mapping[str, Any]) -> list[Forwarded]:
+def waiting_in(variables: Mapping[str, Any]) -> list[WaitingInput]:
     """Return the waiting values among the variables of a cell."""
-    return list(variables.get(FORWARDED_NAME, ()))
+    return list(variables.get(WAITING_NAME, ()))

@@ -10,7 +10,7 @@ Each variable has one value. A size may decide when that value is copied, but ne
    model (`parts`). If that variable is unchanged, the notebook uses its original part. If a pickle cuts such a link,
    in either direction, a line names the variables (`sharing`).
 4. Some values *wait* on the cluster: large values from another node, values on a GPU, and values that do not fit into
-   the kernel's memory. Their names leave the notebook, and the kernel has a table of them (`left_behind`). A name also
+   the kernel's memory. Their names leave the notebook, and the kernel has a table of them (`waiting`). A name also
    leaves if its new value cannot be pickled or loaded, because the old value is outdated.
 5. Code that reads such a name gets the waiting value (`reads`). A remote cell loads it from the object store. Before a
    local cell, the kernel fetches it (`arrival`, `downloads`). Any other read raises NameError.

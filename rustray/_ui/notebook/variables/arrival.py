@@ -29,7 +29,7 @@ from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.buffers import Sources
 from rustray._runtime.cells.variables.parts import MAX_PARTS, NEAR_PARTS, parts_of
 from rustray._runtime.cells.variables.random_states import write_states
-from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, Stayed
+from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, WaitingSummary
 from rustray._runtime.cells.variables.sharing import report_separation
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import current
@@ -38,7 +38,7 @@ from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook.named_cells import CELLS
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.downloads import download
-from rustray._ui.notebook.variables.left_behind import Group, left_behind
+from rustray._ui.notebook.variables.waiting import WaitingGroup, waiting_table
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -101,30 +101,34 @@ def receive(
     that the notebook has assigned since the start of the cell. They keep their values.
     """
     space = shell.user_ns
-    table = left_behind(space)
+    table = waiting_table(space)
     stored, *sources = results
     received = {name: space[name] for name in returned.received if name in space and name not in conflicts}
 
-    def group_of(stayed: Stayed, bundles: object, count: int) -> Group:
-        needed = {number: sources[number] for number in stayed.sources}
-        return Group(cell, stayed, bundles, count, needed, pickles.find_originals(stayed.places, received))
+    def group_of(summary: WaitingSummary, bundles: object, count: int) -> WaitingGroup:
+        needed = {number: sources[number] for number in summary.sources}
+        return WaitingGroup(
+            cell, summary, bundles, count, needed, pickles.find_originals(summary.places, received)
+        )
 
-    def postponed(bundle: Bundle, names: tuple[str, ...], reason: Reason, text: str) -> Group:
-        return group_of(Stayed(names, reason, text).with_bundle(bundle, 0), encode([bundle], cell), count=1)
+    def postponed(bundle: Bundle, names: tuple[str, ...], reason: Reason, text: str) -> WaitingGroup:
+        return group_of(
+            WaitingSummary(names, reason, text).with_bundle(bundle, 0), encode([bundle], cell), count=1
+        )
 
     in_place = frozenset(returned.in_place)
     groups = []
     # The worker has decided whether a change inside a module needs a note.
     modules = {name for name in in_place if issubclass(type(space.get(name)), ModuleType)}
     fixed = {name for name in in_place - modules if name in space and _belongs_to_module(space[name])}
-    stored_count = sum(stayed.position is not None for stayed in returned.stayed)
-    for stayed in returned.stayed:
-        if stayed.reason is Reason.NEVER_REPLACED:
-            fixed.update(stayed.names)
-        elif stayed.position is None:
-            groups.append(Group(cell, stayed))
+    stored_count = sum(summary.position is not None for summary in returned.waiting)
+    for summary in returned.waiting:
+        if summary.reason is Reason.NEVER_REPLACED:
+            fixed.update(summary.names)
+        elif summary.position is None:
+            groups.append(WaitingGroup(cell, summary))
         else:
-            groups.append(group_of(stayed, stored, stored_count))
+            groups.append(group_of(summary, stored, stored_count))
 
     values: dict[str, object] = {}
     interrupt = None
@@ -154,13 +158,13 @@ def receive(
     if occupied := table.newest().keys() & conflicts & set(returned.names()):
         sentences.append(f"Skipped {_listed(sorted(occupied))} of {cell}: a newer value is on the cluster.")
     groups = [part for group in groups for part in _divided(group, conflicts, untouched | occupied)]
-    leaving = {name for group in groups if group.is_newest for name in group.stayed.names if name in space}
+    leaving = {name for group in groups if group.is_newest for name in group.summary.names if name in space}
     waiting = {name for name, group in table.newest().items() if group.is_stored}
-    leaving |= {name for group in groups if not group.is_stored for name in group.stayed.names} & waiting
+    leaving |= {name for group in groups if not group.is_stored for name in group.summary.names} & waiting
     write_states(returned.random_states)
     receive_changes(returned.settings)
     _update(shell, values, groups, returned.deleted.difference(conflicts), returned.changed)
-    _report(sentences + _stayed_sentences([group.stayed for group in groups], fixed, leaving, space))
+    _report(sentences + _waiting_sentences([group.summary for group in groups], fixed, leaving, space))
     if interrupt is not None:
         raise interrupt
     return values
@@ -178,7 +182,7 @@ def receive_background(
     conflicts = cell.conflicts(space, returned.received)
     conflicts -= set(returned.names()).intersection(forced)
     inherited = {}
-    for later in left_behind(space).background():
+    for later in waiting_table(space).background():
         if later.state.started > cell.state.started:
             later.compare(space)
             inherited[later] = set(returned.names()) - later.assigned
@@ -192,14 +196,16 @@ def _has(space: dict[str, object], name: str, value: object) -> bool:
     return name in space and space[name] is value
 
 
-def _divided(group: Group, conflicts: Collection[str], dropped: Collection[str]) -> list[Group]:
+def _divided(group: WaitingGroup, conflicts: Collection[str], dropped: Collection[str]) -> list[WaitingGroup]:
     """Return a group without the `dropped` variables. The `conflicts` get a group of their own."""
-    names = [name for name in group.stayed.names if name not in dropped]
-    newest = group.stayed._replace(names=tuple(name for name in names if name not in conflicts))
-    kept = group.stayed._replace(names=tuple(name for name in names if name in conflicts), reason=Reason.KEPT)
+    names = [name for name in group.summary.names if name not in dropped]
+    newest = group.summary._replace(names=tuple(name for name in names if name not in conflicts))
+    kept = group.summary._replace(
+        names=tuple(name for name in names if name in conflicts), reason=Reason.KEPT
+    )
     if kept.position is not None:
         kept = kept._replace(text=CONFLICT.format(group.cell))
-    return [dataclasses.replace(group, stayed=stayed) for stayed in (newest, kept) if stayed.names]
+    return [dataclasses.replace(group, summary=summary) for summary in (newest, kept) if summary.names]
 
 
 def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:
@@ -208,7 +214,7 @@ def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:
     Raises ObjectLostError and DeserializationError. The variables before the failed one have arrived.
     """
     space = shell.user_ns
-    table = left_behind(space)
+    table = waiting_table(space)
     fetched: list[str] = []
     for name in names:
         if name in fetched:
@@ -234,15 +240,15 @@ def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:
     return fetched
 
 
-def fetch_needed(shell: InteractiveShell, needed: Mapping[str, Group]) -> None:
+def fetch_needed(shell: InteractiveShell, needed: Mapping[str, WaitingGroup]) -> None:
     """Fetch the variables that code in the kernel is about to read. Raises OptionError, and the errors of `fetch`."""
     if not needed:
         return
     free = free_memory()
     for group, name in {group: name for name, group in needed.items()}.items():
-        size = group.stayed.size
+        size = group.summary.size
         # Loading it would take a GPU of the kernel's machine, which no scheduler has granted.
-        if group.stayed.reason is Reason.ON_GPU:
+        if group.summary.reason is Reason.ON_GPU:
             raise OptionError(
                 f"`{name}` of {group.cell} is on a GPU. Use it in a cell with %%remote, or fetch it: "
                 f"%rustray get {name}"
@@ -281,14 +287,14 @@ def _load(
 def _update(
     shell: InteractiveShell,
     values: dict[str, object],
-    groups: Sequence[Group],
+    groups: Sequence[WaitingGroup],
     deleted: Collection[str],
     changed: set[str],
 ) -> None:
     space = shell.user_ns
-    table = left_behind(space)
+    table = waiting_table(space)
     new = values | {
-        name: group.originals for group in groups if group.is_newest for name in group.stayed.names
+        name: group.originals for group in groups if group.is_newest for name in group.summary.names
     }
     replaced = {name: space[name] for name in sorted(changed) if name in new and name in space}
     space.update(values)
@@ -334,24 +340,24 @@ def _memory_of(variables: dict[str, object], limit: int, *, have_changed: bool =
     return ids
 
 
-def _stayed_sentences(
-    groups: list[Stayed], fixed: set[str], leaving: set[str], space: dict[str, object]
+def _waiting_sentences(
+    groups: list[WaitingSummary], fixed: set[str], leaving: set[str], space: dict[str, object]
 ) -> list[str]:
     """`leaving` are the variables whose old values have left the notebook."""
     sentences = []
     stored = []
-    for stayed in groups:
-        if stayed.reason is Reason.NOT_LOADED:
+    for summary in groups:
+        if summary.reason is Reason.NOT_LOADED:
             sentences.append(
-                f"The new {_listed(stayed.names)} cannot be loaded in the notebook: {stayed.text.rstrip('.')}."
+                f"The new {_listed(summary.names)} cannot be loaded in the notebook: {summary.text.rstrip('.')}."
             )
-        elif stayed.position is not None:
-            stored.append(stayed)
-        elif kept := [name for name in stayed.names if name in space]:
+        elif summary.position is not None:
+            stored.append(summary)
+        elif kept := [name for name in summary.names if name in space]:
             sentences.append(
                 f"The notebook keeps its old {_listed(kept)}, because the new value cannot be pickled. {WAY_OUT}"
             )
-        elif replaced := [name for name in stayed.names if name in leaving]:
+        elif replaced := [name for name in summary.names if name in leaving]:
             sentences.append(f"The new {_listed(replaced)} cannot be pickled. {WAY_OUT}")
     if fixed:
         sentences.append(
@@ -359,12 +365,12 @@ def _stayed_sentences(
             "or with %%remote --setup."
         )
     if stored:
-        described = ", ".join(f"{_listed(stayed.names)} ({stayed.text})" for stayed in stored)
+        described = ", ".join(f"{_listed(summary.names)} ({summary.text})" for summary in stored)
         sentences.append(f"Not copied to the notebook: {described}.")
     if leaving:
         sentences.append(f"The notebook no longer has its old {_listed(sorted(leaving))}.")
     if stored:  # last, so that nothing follows the command
-        sentences.append(f"To fetch: %rustray get {' '.join(stayed.names[0] for stayed in stored)}")
+        sentences.append(f"To fetch: %rustray get {' '.join(summary.names[0] for summary in stored)}")
     return sentences
 
 

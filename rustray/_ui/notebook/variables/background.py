@@ -9,7 +9,7 @@ from types import ModuleType
 
 from rustray._base.model.atoms import ATOMS
 from rustray._runtime.cells.variables.digests import digest
-from rustray._runtime.cells.variables.records import WAITING
+from rustray._runtime.cells.variables.records import BACKGROUND
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.state import MapState
@@ -17,9 +17,9 @@ from rustray._runtime.maps.state import MapState
 _MISSING = object()
 
 
-def waiting_names(state: MapState, expected: Iterable[str]) -> list[str]:
+def background_names(state: MapState, expected: Iterable[str]) -> list[str]:
     """Return the variables of a background cell. Without a success, only those are known that its code names."""
-    if WAITING not in state.layout.outputs:
+    if BACKGROUND not in state.layout.outputs:
         return []
     if state.done:
         return list(state.value(0))
@@ -37,7 +37,7 @@ class BackgroundCell:
     release
         Lets the cell server drop these results.
     expected
-        See `waiting_names`. It is None for a cell of an earlier kernel.
+        See `background_names`. It is None for a cell of an earlier kernel.
     before
         The variables that the notebook had at the start of the cell, and has not assigned since.
     received
@@ -73,7 +73,7 @@ class BackgroundCell:
         return len(self.refs) > 1
 
     def names(self) -> list[str]:
-        return waiting_names(self.state, self.expected or ())
+        return background_names(self.state, self.expected or ())
 
     def may_return(self, name: str) -> bool:
         """A cell that is running, or has failed, counts for each variable that it could have changed."""

@@ -1,6 +1,7 @@
 """Finds the global variables that code reads when it runs, also through the functions that it calls.
 
-The search only decides which values are fetched or forwarded. If it misses a variable, the code raises NameError.
+The search only decides which values are fetched, or passed to a remote cell. If it misses a variable, the code
+raises NameError.
 """
 
 from __future__ import annotations

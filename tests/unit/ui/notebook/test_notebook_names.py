@@ -10,7 +10,7 @@ from rustray._base.errors.task_error import TaskError
 from rustray._ui.notebook import extension
 from rustray._ui.notebook.local_cells import after_cell
 from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, NamedCells, named_cells
-from rustray._ui.notebook.variables.left_behind import LeftBehind
+from rustray._ui.notebook.variables.waiting import WaitingTable
 
 
 def test_loading_keeps_existing_variables() -> None:
@@ -54,7 +54,7 @@ def test_the_error_for_a_missing_result_names_the_cell() -> None:
     ],
 )
 def test_hint_for_a_name_that_exists_only_on_a_worker(error: BaseException | None, expected: str) -> None:
-    table = LeftBehind({})
+    table = WaitingTable({})
     table.note_dropped("fit", ["model"])
     table.workspaces["net"] = "train"
     text = table.hint(error)

@@ -13,27 +13,27 @@ from typing import Any
 from rustray._base.errors import ObjectLostError, OptionError, TaskError
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables.buffers import Sources
-from rustray._runtime.cells.variables.records import Bundle, Forwarded, Reason, Stayed
+from rustray._runtime.cells.variables.records import Bundle, Reason, WaitingInput, WaitingSummary
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.records import decode
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.reads import ReadSearch, names_read_by
 
-TABLE_NAME = "__rustray_left_behind__"
+TABLE_NAME = "__rustray_waiting__"
 """The table is a variable of the notebook, so that `%reset` frees its values."""
 _UNDEFINED = re.compile(r"name '(\w+)' is not defined")
 _MISSING = object()
 
 
 @dataclass(eq=False)
-class Group:
-    """Variables that one cell has left on the cluster together.
+class WaitingGroup:
+    """Variables of one cell that wait on the cluster together.
 
     Attributes
     ----------
     bundles
-        The encoded list of all stored bundles of that cell, or its ref. `count` is the length of the list.
+        The encoded list of all waiting bundles of that cell, or its ref. `count` is the length of the list.
     sources
         The results of that cell that have the large buffers of this group.
     originals
@@ -41,7 +41,7 @@ class Group:
     """
 
     cell: str
-    stayed: Stayed
+    summary: WaitingSummary
     bundles: object = None
     count: int = 1
     sources: Sources = field(default_factory=dict)
@@ -51,21 +51,21 @@ class Group:
     @property
     def is_newest(self) -> bool:
         """Whether these values replace those of the notebook."""
-        return self.stayed.reason is not Reason.KEPT
+        return self.summary.reason is not Reason.KEPT
 
     @property
     def is_stored(self) -> bool:
         """Whether the values have left their worker, so that the cluster has them."""
-        return self.stayed.position is not None
+        return self.summary.position is not None
 
     def position(self, name: str) -> int:
         """Return the index of the bundle. Raises OptionError if there is none, and ObjectLostError."""
-        if self.stayed.position is None:
+        if self.summary.position is None:
             raise OptionError(self.advice(name))
         is_on_cluster = ObjectRef in map(type, (self.bundles, *self.sources.values()))
         if is_on_cluster and self.session is not current_or_none():
             raise ObjectLostError("The notebook has left the cluster that had the value.")
-        return self.stayed.position
+        return self.summary.position
 
     def bundle(self, name: str) -> Bundle:
         position = self.position(name)
@@ -78,13 +78,13 @@ class Group:
         return bundle
 
     def advice(self, name: str) -> str:
-        if self.stayed.position is None:
+        if self.summary.position is None:
             return (
-                f"`{name}` of {self.cell} could not leave its worker: {self.stayed.text}. Create it in the cell that "
+                f"`{name}` of {self.cell} could not leave its worker: {self.summary.text}. Create it in the cell that "
                 "uses it, or run both cells in a workspace: %%remote -w NAME"
             )
         return (
-            f"`{name}` of {self.cell} has stayed on the cluster ({self.stayed.text}). To fetch it: "
+            f"`{name}` of {self.cell} has stayed on the cluster ({self.summary.text}). To fetch it: "
             f"%rustray get {name}"
         )
 
@@ -108,15 +108,15 @@ class _Entry:
         What the notebook has under this name. The entry ends when that changes. For a newest value, it is nothing.
     older
         The notebook's own value, which has left the notebook. It is the way back if the newest value is lost.
-        If the newest value could not leave its worker, this is the `Group` of the value that was waiting before.
+        If the newest value could not leave its worker, this is the `WaitingGroup` of the value that was waiting before.
     """
 
-    group: Group
+    group: WaitingGroup
     visible: object = _MISSING
     older: object = _MISSING
 
 
-class LeftBehind:
+class WaitingTable:
     """The table. An entry lasts until the notebook fetches, assigns or deletes its variable.
 
     Attributes
@@ -156,7 +156,7 @@ class LeftBehind:
                 self.remove_background(cell.name)
         return sorted(self._background.values(), key=lambda cell: cell.state.started)
 
-    def waiting(self) -> dict[str, str]:
+    def in_background(self) -> dict[str, str]:
         """Return the newest background cell of each variable that the notebook has not assigned since."""
         return {
             name: cell.name
@@ -165,22 +165,22 @@ class LeftBehind:
             if name not in cell.assigned
         }
 
-    def add(self, group: Group) -> None:
+    def add(self, group: WaitingGroup) -> None:
         """Add a group. If its values are the newest ones, the old values leave the notebook."""
         waiting = self.newest()
         entries = {}
-        for name in group.stayed.names:
+        for name in group.summary.names:
             if not group.is_newest:
                 entries[name] = _Entry(group, visible=self._space.get(name, _MISSING))
             elif name in self._space:
                 entries[name] = _Entry(group, older=self._space.pop(name))
             elif not group.is_stored and name in waiting and waiting[name].is_stored:
                 # A copy, because `forget` releases the group.
-                earlier = replace(waiting[name], stayed=waiting[name].stayed._replace(names=(name,)))
+                earlier = replace(waiting[name], summary=waiting[name].summary._replace(names=(name,)))
                 entries[name] = _Entry(group, older=earlier)
             else:
                 entries[name] = _Entry(group, older=self._older(name))
-        self.forget(group.stayed.names)
+        self.forget(group.summary.names)
         self._entries |= entries
 
     def _older(self, name: str) -> object:
@@ -191,7 +191,7 @@ class LeftBehind:
         if name not in self.groups() or (older := self._older(name)) is _MISSING:
             raise OptionError(f"%rustray get --old: the notebook has no older value of `{name}`.")
         self.forget([name])
-        if type(older) is Group:
+        if type(older) is WaitingGroup:
             self._entries[name] = _Entry(older)
         else:
             self._space[name] = older
@@ -242,14 +242,14 @@ class LeftBehind:
         if removed is not None and all(entry.group is not removed.group for entry in self._entries.values()):
             removed.group.release()
 
-    def groups(self) -> dict[str, Group]:
+    def groups(self) -> dict[str, WaitingGroup]:
         """Return the group of each variable, after removing the entries that are out of date."""
         for name, entry in list(self._entries.items()):
             if self._space.get(name, _MISSING) is not entry.visible:
                 self._remove(name)
         return {name: entry.group for name, entry in list(self._entries.items())}
 
-    def newest(self) -> dict[str, Group]:
+    def newest(self) -> dict[str, WaitingGroup]:
         """Return the `groups` whose values replace those of the notebook."""
         return {name: group for name, group in self.groups().items() if group.is_newest}
 
@@ -260,7 +260,7 @@ class LeftBehind:
         *,
         hidden: Iterable[str] = (),
         calls_definitions: bool = False,
-    ) -> dict[str, Group]:
+    ) -> dict[str, WaitingGroup]:
         """Return the waiting variables that these statements, or code with these global names, may read.
 
         `hidden` is described at `ReadSearch`. `calls_definitions`: whether each function that they define counts too.
@@ -269,7 +269,7 @@ class LeftBehind:
         groups = {name: group for name, group in self.newest().items() if group.is_stored}
         if not groups:
             return {}
-        reads = {name: group.stayed.reads for name, group in groups.items()}
+        reads = {name: group.summary.reads for name, group in groups.items()}
         search = ReadSearch(self._space, reads, hidden)
         search.add_names(names)
         search.add_statements(statements)
@@ -282,40 +282,40 @@ class LeftBehind:
 
     def reminder(self, names: Iterable[str], hidden: Iterable[str] = ()) -> str:
         """Return a message if code with these global names reads a variable that a background cell has not brought."""
-        waiting = self.waiting()
-        if not waiting:
+        unfetched = self.in_background()
+        if not unfetched:
             return ""
         read = set(names).difference(hidden)
         # Each local cell comes here, so other values are not searched for their functions.
         for name in read.copy():
             if type(self._space.get(name)) is FunctionType:
                 read |= names_read_by(self._space[name], self._space).difference(hidden)
-        old = sorted(read & waiting.keys() & (self._space.keys() | self.newest().keys()))
+        old = sorted(read & unfetched.keys() & (self._space.keys() | self.newest().keys()))
         if not old:
             return ""
         described = ", ".join(f"`{name}`" for name in old)
-        cells = shlex.join(dict.fromkeys(waiting[name] for name in old))
+        cells = shlex.join(dict.fromkeys(unfetched[name] for name in old))
         return f"This cell reads the old {described}. To fetch the result of the background cell: %rustray get {cells}"
 
-    def forward(self, needed: dict[str, Group]) -> list[Forwarded]:
+    def inputs_for(self, needed: dict[str, WaitingGroup]) -> list[WaitingInput]:
         """Return how a worker gets these variables, and the others of their groups. Raises ObjectLostError."""
         groups = self.groups()
-        forwarded = {}
+        waiting_inputs = {}
         for name, group in needed.items():
             try:
                 position = group.position(name)
             except ObjectLostError:
                 raise ObjectLostError(self.lost_text(name)) from None
-            forwarded[group] = Forwarded(
-                names=tuple(other for other in group.stayed.names if groups.get(other) is group),
+            waiting_inputs[group] = WaitingInput(
+                names=tuple(other for other in group.summary.names if groups.get(other) is group),
                 bundles=group.bundles,
                 position=position,
                 sources=group.sources,
                 originals=group.originals,
                 lost_text=self.lost_text(name),
-                content=group.stayed.content,
+                content=group.summary.content,
             )
-        return list(forwarded.values())
+        return list(waiting_inputs.values())
 
     def lost_text(self, name: str) -> str:
         cell = self._entries[name].group.cell
@@ -339,7 +339,7 @@ class LeftBehind:
         return self.advice(match[1])
 
     def advice(self, name: str) -> str:
-        if cell := self.waiting().get(name):
+        if cell := self.in_background().get(name):
             return f"`{name}` belongs to a background cell. To fetch it: %rustray get {shlex.quote(cell)}"
         if name in self.workspaces:
             return f"`{name}` is in the workspace {self.workspaces[name]!r}. To fetch it: %rustray get {name}"
@@ -350,9 +350,9 @@ class LeftBehind:
         return self._dropped.get(name, "")
 
 
-def left_behind(space: dict[str, Any]) -> LeftBehind:
+def waiting_table(space: dict[str, Any]) -> WaitingTable:
     """Return the table of the notebook with these variables."""
     if TABLE_NAME not in space:
-        space[TABLE_NAME] = LeftBehind(space)
-    table: LeftBehind = space[TABLE_NAME]
+        space[TABLE_NAME] = WaitingTable(space)
+    table: WaitingTable = space[TABLE_NAME]
     return table
