@@ -28,7 +28,6 @@ BY_NAME = {
     ],
     "rustray": [f"rustray.{name}" for name in rustray._LOADED_ON_USE],
     "rustray.stable": [],  # only an unpickler causes its imports, as for any other name in a pickle
-    "rustray._pickling.integrations": [],  # the same
     "rustray._integrations.registry": [
         registry.integration_name(name)
         for name in (

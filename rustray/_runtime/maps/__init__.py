@@ -10,6 +10,5 @@ The job runs in the *owner* of the tasks. The owner is the driver itself, or the
 survives a restart of the kernel. The owner never unpickles an input or a value.
 
 `history/` saves finished values. The driver, the job and the workers share it, and the modules beside these folders.
-Pools also use `plan` and `paces`. The stored pickles of version 0.2 refer to `kinds`, `records` and `results`, so these
-modules must not move.
+Pools also use `plan` and `paces`.
 """

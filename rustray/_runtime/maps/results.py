@@ -296,7 +296,7 @@ class MapResults(Sequence[T]):
         }
         layout = {name: getattr(state.layout, name) for name in _STORED_LAYOUT}
         # The run times are left out, so that equal results have equal keys in the cache.
-        return _restored, (
+        return _restore_results, (
             layout,
             state.inputs if type(state.inputs) is range else list(state.inputs),
             values,
@@ -437,8 +437,8 @@ def _fields(value: Any, name: str) -> Mapping[object, object]:
 
 
 @stable_name("map_results")
-def _restored(
-    layout: dict[str, Any] | Layout,
+def _restore_results(
+    layout: dict[str, Any],
     inputs: list[object],
     values: dict[int, object],
     errors: dict[int, bytes],
@@ -447,9 +447,7 @@ def _restored(
     index: object = None,
 ) -> MapResults[Any]:
     """Rebuild pickled `MapResults`."""
-    if not isinstance(layout, Layout):  # version 0.2 has stored the class itself
-        layout = Layout(**layout)
-    state = MapState(layout, 0.0)
+    state = MapState(Layout(**layout), 0.0)
     state.add_inputs(inputs)
     state.index = index
     state.values = [values.get(position, MISSING) for position in range(len(inputs))]

@@ -1,4 +1,4 @@
-"""The data folders of all releases stay readable. tests/data_folders/write.py has written them."""
+"""The data folders of all releases since 0.3 stay readable. tests/data_folders/write.py wrote them."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ import pandas as pd
 import pytest
 
 import rustray
+from rustray.errors import DeserializationError
 from tests.support import ROOT
 
-ARCHIVES = sorted((ROOT / "tests/data_folders").glob("*.zip"))
+UNSUPPORTED = ROOT / "tests/data_folders/0.2.0.zip"
+ARCHIVES = sorted(path for path in UNSUPPORTED.parent.glob("*.zip") if path != UNSUPPORTED)
 
 
 def test_this_version_has_a_data_folder() -> None:
@@ -38,6 +40,17 @@ def test_durable_values(archive: Path, tmp_path: Path, monkeypatch: pytest.Monke
         assert key == "b" and isinstance(error, ValueError)
 
 
+def test_an_unreadable_value_names_its_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    shutil.unpack_archive(UNSUPPORTED, tmp_path)
+    (tmp_path / "durable-values").chmod(0o700)
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
+    with rustray.init("local", num_cpus=1, namespace="stored"):
+        for name in ("masked", "broadcast", "results"):
+            with pytest.raises(DeserializationError, match=rf"'{name}' .* stored with .*rustray 0\.2\.0"):
+                rustray.get(name)
+            assert name in rustray.names()
+
+
 READ_RUN = """
 import sys
 sys.modules["IPython"] = None  # a script needs no Jupyter
@@ -50,9 +63,7 @@ assert isinstance(run.results[2], ZeroDivisionError)
 """
 
 
-@pytest.mark.parametrize(
-    "archive", [path for path in ARCHIVES if path.stem != "0.2.0"], ids=lambda archive: archive.stem
-)
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: archive.stem)
 def test_a_failed_run(archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shutil.unpack_archive(archive, tmp_path)  # the files get the present time, so the run has not expired
     assert not any(b"rustray._" in file.read_bytes() for file in tmp_path.glob("runs/*/*/values"))

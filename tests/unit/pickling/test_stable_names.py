@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import functools
+import pickle
 import re
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import pytest
 
 import rustray
 from rustray import stable
+from rustray._integrations import numpy_memmap
 from rustray._pickling.serialization import serialize, serialize_code
 
 
@@ -62,6 +64,13 @@ def test_a_new_process_finds_the_names() -> None:
     data = serialize_code(everyday_values(), "values").pickle
     program = "import pickle, sys; pickle.load(sys.stdin.buffer)"
     subprocess.run([sys.executable, "-c", program], input=data, check=True)
+
+
+@pytest.mark.parametrize("package", ["_pickling.integrations", "_integrations"], ids=["0.3", "0.4"])
+def test_the_names_of_writable_memory_maps_in_saved_runs(package: str) -> None:
+    for name in ("_view", "_Region"):
+        reference = pickle.GLOBAL + f"rustray.{package}.numpy_memmap\n{name}\n".encode() + pickle.STOP
+        assert pickle.loads(reference) is getattr(numpy_memmap, name)
 
 
 def test_each_name_is_defined_where_the_table_says() -> None:
