@@ -416,8 +416,10 @@ def main(side: str, keys: list[str]) -> None:
             print(key, side, getattr(shapes, key)(side), file=results)
         return
     if group in ("fits", "joblib"):  # as in the first cell of a notebook
-        for name in ("pandas", "sklearn.linear_model", *(["sklearn.ensemble"] * (group == "joblib"))):
+        for name in ("pandas", "sklearn.linear_model"):
             importlib.import_module(name)
+    if group == "joblib":
+        importlib.import_module("sklearn.ensemble")
     began = time.perf_counter()
     system = start(side, group)
     try:

@@ -50,7 +50,7 @@ def count_primes(start: int, stop: int, base: npt.NDArray[np.int64]) -> int:
         primes = base[: np.searchsorted(base, math.isqrt(high) + 1)]
         # For each prime, the first odd multiple that is at least its square and at least `low`.
         multiples = np.maximum(primes * primes, -(-low // primes) * primes)
-        multiples += primes * (multiples % 2 == 0)
+        multiples += np.where(multiples % 2 == 0, primes, 0)
         for prime, first in zip(primes.tolist(), ((multiples - low) // 2).tolist(), strict=True):
             flags[first::prime] = False
         count += int(np.count_nonzero(flags))

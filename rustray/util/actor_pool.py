@@ -118,7 +118,8 @@ class ActorPool:
         if not ready:
             if ignore:
                 self._idle_again(self._take(ref))
-            raise TimeoutError("The result is not ready yet." + " It will be skipped." * ignore)
+                raise TimeoutError("The result is not ready yet. It will be skipped.")
+            raise TimeoutError("The result is not ready yet.")
         result = self._running[ref].result
         actor = self._take(ref)
         try:

@@ -53,7 +53,12 @@ def test_metrics_are_received_only_while_the_sidebar_is_visible(
     lab: Lab, page: Page, cluster: Cluster
 ) -> None:
     opened: list[WebSocket] = []
-    page.on("websocket", lambda socket: opened.extend([socket] * ("/rustray/" in socket.url)))
+
+    def on_websocket(socket: WebSocket) -> None:
+        if "/rustray/" in socket.url:
+            opened.append(socket)
+
+    page.on("websocket", on_websocket)
     page.goto(lab.page("seen"))
     tab = page.get_by_role("tab", name="RustRay clusters")
     tab.wait_for()

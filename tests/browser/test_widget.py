@@ -85,7 +85,7 @@ def running(panels: Locator) -> float:
 
 def complaint(message: ConsoleMessage) -> list[str]:
     """Return the message if it is an error."""
-    return [message.text] * (message.type == "error")
+    return [message.text] if message.type == "error" else []
 
 
 def test_dashboards_survive_a_reload_and_leave_a_picture(lab: Lab, page: Page, cluster: Cluster) -> None:

@@ -143,7 +143,8 @@ class Cluster:
             if driver.alive:
                 driver.free_slots()
         self._rest("after the last fault")
-        self.clock.run_until(self.clock.now + 8.0 * bool(faults and self._laptops()))  # the planned repairs
+        repair_s = 8.0 if faults and self._laptops() else 0.0
+        self.clock.run_until(self.clock.now + repair_s)  # the planned repairs
         for driver in self._laptops()[:1]:
             self._close_lid(driver)
         for driver in list(self.drivers):
@@ -165,7 +166,7 @@ class Cluster:
         for name in self.names():
             self.network.cut(gateway.name, name)
             self.network.cut(name, gateway.name)
-        sleeping = [gateway.loop, *(one.loop for one in gateway.drivers)] * (random.random() < 0.5)
+        sleeping = [gateway.loop, *(one.loop for one in gateway.drivers)] if random.random() < 0.5 else []
         for loop in sleeping:
             loop.pause()
         self._pass(random.uniform(0.0, 8.0))

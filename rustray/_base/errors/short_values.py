@@ -54,7 +54,11 @@ def rounded(value: Any, depth: int = 2) -> object:
 
 def named(pairs: Iterable[tuple[str, object]], depth: int = 2) -> list[str]:
     """Return "name=value" for each pair, or only the value if the name is "". Secrets are hidden."""
-    return [f"{name}{'=' * bool(name)}{_unless_secret(name, value, depth)}" for name, value in pairs]
+    texts = []
+    for name, value in pairs:
+        text = _unless_secret(name, value, depth)
+        texts.append(f"{name}={text}" if name else text)
+    return texts
 
 
 def _unless_secret(name: object, value: object, depth: int) -> str:

@@ -75,7 +75,7 @@ def walk(
             is_folder = not is_file and os.path.isdir(entry)
             if is_never_synced(entry.path, is_folder) or not (is_folder or is_file):
                 continue  # also sockets, pipes and broken links
-            path = entry.path + "/" * is_folder
+            path = entry.path + "/" if is_folder else entry.path
             is_ignored = _is_ignored(rules + last, path)
             if is_ignored and (entry.name.startswith(".") or not with_ignored):
                 continue

@@ -28,8 +28,11 @@ class IdleStop(Part):
         counts = {"program": sum(job.end is None for job in state.jobs.values())}
         counts["detached actor"] = len(actors) - servers
         users = [counted(count, what) for what, count in counts.items() if count]
-        users += ["cells that run or are not saved"] * bool(servers and not counts["program"])
-        return users + ["named values that are not durable"] * state.versions.has_values
+        if servers and not counts["program"]:
+            users.append("cells that run or are not saved")
+        if state.versions.has_values:
+            users.append("named values that are not durable")
+        return users
 
     def tick(self, now: float) -> None:
         if self._limit_s and self._users():

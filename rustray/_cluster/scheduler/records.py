@@ -508,7 +508,8 @@ class Lease:
         """Update the sums of the node, after the lease has begun or ended, or its size or its class has changed."""
         host = self.node.machine
         expected = self.demand.cls.shape.memory or 0
-        counted = 0 if ended else max(self.size, expected) + self.is_watched * RAMP_BYTES
+        ramp = RAMP_BYTES if self.is_watched else 0
+        counted = 0 if ended else max(self.size, expected) + ramp
         host.memory_counted += counted - self.bytes
         self.bytes = counted
         if counted > SMALL_BYTES:

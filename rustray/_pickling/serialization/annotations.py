@@ -261,7 +261,9 @@ def _reduce_parameter(value: TypeParameter) -> Reduced:
     if _is_declared(value):
         identity, source, parts = _declaration(value)
         return _declared_parameter, (identity, source), parts or None, None, None, _set_parts
-    names = ["bound", "covariant", "contravariant", *["infer_variance"] * (sys.version_info >= (3, 12))]
+    names = ["bound", "covariant", "contravariant"]
+    if sys.version_info >= (3, 12):
+        names.append("infer_variance")
     options = {name: option for name in names if (option := getattr(value, f"__{name}__", None))}
     if sys.version_info >= (3, 13) and value.has_default():
         options["default"] = value.__default__

@@ -177,7 +177,8 @@ class Explainer:
         ids = []
         for id, function, _seconds in running:
             shown[function] += 1
-            ids += [id] * (shown[function] <= SHOWN)
+            if shown[function] <= SHOWN:
+                ids.append(id)
         actors = [
             load["actor"]
             for load in loads

@@ -89,7 +89,9 @@ class _Outline(pickle.Unpickler):
 
 def input_text(args: Sequence[object], kwargs: Mapping[str, object]) -> str:
     parts = named(islice(chain(zip(repeat(""), args), kwargs.items()), MAX_ITEMS))
-    return ", ".join(parts + ["…"] * (len(parts) < len(args) + len(kwargs)))
+    if len(parts) < len(args) + len(kwargs):
+        parts.append("…")
+    return ", ".join(parts)
 
 
 def outline(value: Value | None) -> Any:

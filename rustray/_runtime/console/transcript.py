@@ -343,7 +343,7 @@ class Transcript:
                 over = self._rewrites and (continues or self._is_bar)
                 text = "\r" + line.ljust(self._width) if over else "\n" + line
             self._width = len(line)
-        shown.append((stream, text + "\n" * whole))
+        shown.append((stream, text + "\n" if whole else text))
         self._open = None if whole else (stream, source)
         self._is_bar = replaces
 

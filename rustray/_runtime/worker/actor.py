@@ -371,7 +371,7 @@ class Threads(ConcurrentCalls):
     def __init__(self, host: ActorHost, limits: dict[str, int]) -> None:
         super().__init__(host)
         self._pools = {
-            group: ThreadPoolExecutor(count, f"rustray-actor{'-' * bool(group)}{group}")
+            group: ThreadPoolExecutor(count, f"rustray-actor-{group}" if group else "rustray-actor")
             for group, count in limits.items()
         }
         self._futures: dict[tuple[int, int], tuple[Future[None], Call]] = {}

@@ -470,7 +470,8 @@ class OpenLine:
             if newline:
                 first, *others = lines.split("\n")
                 replaces = self._begun and "\r" in first.rstrip("\r")
-                lines = "\n".join(["\r" * replaces + _visible(first), *map(_visible, others)])
+                prefix = "\r" if replaces else ""
+                lines = "\n".join([prefix + _visible(first), *map(_visible, others)])
             rest = _shortened(rest)
         self._unsent = rest
         if not newline:
@@ -516,4 +517,5 @@ def _shortened(part: str) -> str:
     """Shorten an unfinished line to its visible part. Keep one "\\r" before it and one after it, if there were any."""
     body = part.rstrip("\r")
     _hidden, returned, visible = body.rpartition("\r")
-    return returned + visible + "\r" * (len(body) < len(part))
+    end = "\r" if part.endswith("\r") else ""
+    return returned + visible + end

@@ -57,7 +57,8 @@ class Screen:
             output = self._leave()
         if not self._rows:
             if _HIDE_CURSOR in text:
-                output += "\n" * self._has_open_line  # the first step would replace that line
+                if self._has_open_line:
+                    output += "\n"  # the first step would replace that line
             elif not _FIRST_STEP.match(text):
                 if text:
                     self._has_open_line = not text.endswith("\n")
@@ -142,7 +143,8 @@ class Screen:
         output = self._finish_rows(self._row) + self._step()
         if self._rows:
             self._has_open_line = True
-            output += "\r" * self._is_at_line_start
+            if self._is_at_line_start:
+                output += "\r"
             self._reset()
         return output
 

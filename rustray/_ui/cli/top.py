@@ -81,7 +81,9 @@ def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:
             bar = Text(no_wrap=True)
             for row, right, colour in zip(parts["y"], parts["right"], parts["color"], strict=True):
                 if row == y:
-                    bar.append("━" * (round(right * BAR) - len(bar)), colour[:7] + " dim" * (len(colour) > 7))
+                    has_alpha = len(colour) > 7
+                    style = f"{colour[:7]} dim" if has_alpha else colour
+                    bar.append("━" * (round(right * BAR) - len(bar)), style)
             label = rows["name"][y]
             details = rows["details"][y]
             if "text" in rows:  # a `ListRow`

@@ -341,7 +341,8 @@ def test_only_a_busy_node_gets_more_time_for_a_dial(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(channels, "accepts_connections", AsyncMock(return_value=is_busy))
     with pytest.raises(ChannelUnavailable):
         asyncio.run(channels.dial_patiently("node:1", None, Security("t" * 64), 3.0))
-    assert [call.args[3] for call in attempts.call_args_list] == [3.0] + [channels.BUSY_DIAL_S] * is_busy
+    timeouts = [3.0, channels.BUSY_DIAL_S] if is_busy else [3.0]
+    assert [call.args[3] for call in attempts.call_args_list] == timeouts
 
 
 def test_outbox_keeps_unacknowledged_messages() -> None:

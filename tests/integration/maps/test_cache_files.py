@@ -30,7 +30,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def way(file: str, given: object, expression: str, modules: str = "") -> Any:
     """`expression` reads `file` for the input `x`."""
-    marks = [pytest.mark.slow] * bool(modules)
+    marks = [pytest.mark.slow] if modules else []
     return pytest.param(file, given, expression, modules, id=expression, marks=marks)
 
 

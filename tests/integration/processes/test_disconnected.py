@@ -67,8 +67,9 @@ def test_a_program_keeps_its_job_and_returns_its_idle_leases(
     def work(number: int) -> bytes:
         gate.wait()
         tick(runs)
-        for stream in (sys.stdout, sys.stderr) * 40 * (number == 0):  # more than the window of a relay
-            print("x" * 100_000, file=stream)
+        if number == 0:
+            for stream in (sys.stdout, sys.stderr) * 40:  # more than the window of a relay
+                print("x" * 100_000, file=stream)
         return bytes([number]) * 200_000
 
     rustray.init(cluster.address, log_to_driver=False)

@@ -167,7 +167,8 @@ edit("cell of a table", "", F + "import pandas\nx = pandas.DataFrame({'a': [«1|
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.slow] * ("pandas" in EDITS[name][1])) for name in EDITS]
+    "name",
+    [pytest.param(name, marks=[pytest.mark.slow] if "pandas" in EDITS[name][1] else []) for name in EDITS],
 )
 def test_an_edit_gives_no_stale_hit(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     part, program, files = EDITS[name]
@@ -175,7 +176,8 @@ def test_an_edit_gives_no_stale_hit(name: str, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(modules, "STARTED", float("inf"))  # each version stands for a new process
     with decimal.localcontext():
         write({path: version(text, 1) for path, text in files.items()})
-        time.sleep(FINE_TICK_S * bool(files))
+        if files:
+            time.sleep(FINE_TICK_S)
         before = describe(version(program, 1))[0]
         digest = digest_of(version(program, 1)) if "chdir" not in program else ""
         write({})
