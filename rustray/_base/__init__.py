@@ -1,4 +1,4 @@
-"""What all other groups use. This is the bottom group.
+"""The foundations that all other groups use. This is the bottom group.
 
 - `patches`: the one way to change Python and other libraries.
 - `advice`: the one way to warn the user.
@@ -10,4 +10,6 @@
 - `text`: sizes, times and tables as people read them.
 - `runtime_env`: the variables, files and packages of a task's environment.
 - `wire`: messages, sockets, gRPC channels and TLS.
+
+Start with `model`, because its types appear in all other packages.
 """

@@ -6,4 +6,6 @@
 - `consensus`: Raft, which keeps the state of all heads equal.
 - `grpc_api`: the service for programs in other languages.
 - `deploy`: starts, finds and stops clusters, also through SSH and Slurm.
+
+Start with `node/agent.py`, and then read `head/control_plane.py`.
 """

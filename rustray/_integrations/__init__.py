@@ -5,6 +5,8 @@ write its file and add it to the lists in `registry`. docs/libraries.md describe
 what the files share.
 
 A reducer must never be worse than the library's own pickle. If it cannot be faithful, it raises `NotSendable`.
+
+Start with `registry`.
 """
 
 from __future__ import annotations

@@ -10,4 +10,6 @@
 - `project`: syncs modules and files to other machines.
 - `engines`: runs tasks on Ray and Dask clusters.
 - `console`: the output of tasks, progress bars and tracebacks.
+
+Start with `api/core.py`, and follow a task through `client/tasks.py` to `worker/executor.py`.
 """

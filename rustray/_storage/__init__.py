@@ -2,4 +2,6 @@
 
 - `store`: objects in shared memory, their spilling, and their reference counts.
 - `durable`: named values and cached results on disk.
+
+Start with `store/ledger.py`.
 """

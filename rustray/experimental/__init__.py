@@ -1,1 +1,1 @@
-"""The supported part of `ray.experimental`: the module `tqdm_ray`."""
+"""Interfaces that may still change: Ray's `tqdm_ray`, and the `queries` that a cluster answers."""

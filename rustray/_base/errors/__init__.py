@@ -2,6 +2,8 @@
 
 Each message states what happened, where, and what to do. Each class can be created with only a message, and keeps other
 data in attributes. So pickle can send the complete error to other processes.
+
+Start with the classes below. Then read `error_packing`, which sends the exception of a task to its caller.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ other processes. `merge` combines the environments of a job and a task. `apply` 
 
 The files of a job are copied by `init`, and again after a module was reloaded. The folder of a copy is named after its
 content, so tasks with the same content can share workers. `rustray._runtime.project` takes the files to other machines.
+
+Start with `prepare` in this file.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 No other package reads `sys.platform` or /proc, or uses a name that only one system has. This package imports only
 `advice` and `patches` from RustRay.
+
+Each module covers one subject. Start with `processes` or `files`.
 """
 
 import sys

@@ -2,4 +2,6 @@
 
 `call_settings` reads the few settings that each task gets, and `task_settings` applies them in a worker. Maps and cells
 get all settings, through `read_settings` and `use_settings` of `cell_settings`.
+
+Start with `call_settings`.
 """

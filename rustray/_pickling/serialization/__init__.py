@@ -9,6 +9,8 @@ code.
 
 Arrays of all sizes are sent as buffers, so small and large arrays behave in the same way. A received array is writable
 if the original was. Other processes do not see the changes.
+
+Start with `serialize` in this file, and then read `pickler`.
 """
 
 from __future__ import annotations

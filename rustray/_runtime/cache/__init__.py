@@ -1,5 +1,7 @@
 """Saved results, for the cache and for `resume`. docs/cache.md has the rules for users.
 
+Start with `fingerprints`.
+
 A *fingerprint* identifies what a map computes. Its *parts* are functions, classes, variables, settings and so on.
 
 1. The cache compares code and variables. `resume` compares only the variables, so that the user can fix the code.

@@ -2,6 +2,8 @@
 
 The public functions, the notebook and the workers use the same `Session` as on RustRay's own clusters. But there is no
 RustRay node: `engines.backend` passes tasks, actors and large values to an `Engine`.
+
+Start with `Engine` in this file, and then read `backend`. `ray_engine` and `dask_engine` implement the protocol.
 """
 
 from __future__ import annotations

@@ -11,4 +11,6 @@ survives a restart of the kernel. The owner never unpickles an input or a value.
 
 `history/` saves finished values. The driver, the job and the workers share it, and the modules beside these folders.
 Pools also use `plan` and `paces`.
+
+Start with `driver/run.py`, and then read `job/core.py`.
 """

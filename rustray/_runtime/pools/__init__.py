@@ -1,5 +1,7 @@
 """What the three *drop-ins* share: `Pool`, `Executor` and the joblib backend, whose public classes are in `util/`.
 
+Start with `sending`.
+
 A *submission* is one call of `map`, `imap`, `submit`, `apply_async` or `joblib.Parallel`. Its calls travel in *chunks*.
 A chunk is what the original library pickles together: one call, `chunksize` calls, or a batch of joblib.
 

@@ -1,4 +1,8 @@
-"""The durable store: the values of one user on one machine that outlive all clusters."""
+"""The durable store: the values of one user on one machine that outlive all clusters.
+
+Start with `store`, which contains the files of named values. `results` stores cached results, and `runs` stores the
+saved runs of cells and maps.
+"""
 
 from __future__ import annotations
 

@@ -7,4 +7,6 @@ The gateway (`node/ssh_gateway.py`) runs ssh (`login`). The server's Python firs
 RustRay and the packages of the laptop (`packages`). Then it becomes the remote agent (`remote_agent`), which finds or
 starts the cluster. From then on, all connections of the gateway share the standard input and output of ssh
 (`multiplexer`).
+
+Start with `login`.
 """

@@ -1,5 +1,7 @@
 """Brings the variables that a `%%remote` cell assigns or changes back to the notebook.
 
+Start with `arrival`.
+
 Each variable has one value. A size may decide when that value is copied, but never which value is used.
 
 1. A variable returns if the cell has given it another object, or has changed its object (`packing`, `digests`). This
