@@ -1,6 +1,6 @@
 """Advice for the user: one line that begins with "rustray:", and that the filters of `warnings` can hide.
 
-Many notebooks ignore all warnings. So a report that the user must see, such as lost variables, is output, not advice.
+Many notebooks ignore all warnings. If the user must see a report, such as lost variables, print it as normal output.
 """
 
 from __future__ import annotations

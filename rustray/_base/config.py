@@ -1,7 +1,7 @@
 """All settings of RustRay. docs/settings.md is generated from `SETTINGS`.
 
 The first of these places that has a value wins: an argument, the environment, the user's file, the site's file.
-A process keeps the content of the files until `reload`. So a half-finished edit cannot break a running cluster.
+A process keeps the content of the files until `reload`, so that a half-finished edit cannot break a running cluster.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class Setting(Generic[T]):
         return value
 
     def origin(self) -> str:
-        """Return the variable or the file that has the value, for messages."""
+        """Return the variable or the file that sets the value, for messages."""
         if os.environ.get(self.variable):
             return self.variable
         return _files().paths.get(self.key, self.variable)

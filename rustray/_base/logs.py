@@ -61,7 +61,7 @@ def start_in_driver(argument: int | str | None = None) -> None:
 
 def start_in_worker(session_folder: str) -> None:
     """Append the debug records to one file for all workers of the node, apart from the output of their tasks."""
-    # The driver's level arrives through `variables`. So a worker reads no file at its start.
+    # A worker reads no settings file at its start, because the driver's level arrives through `variables`.
     if os.environ.get(LOGGING_LEVEL.variable):
         _set_level(LOGGING_LEVEL.get())
     if is_debug:

@@ -65,7 +65,7 @@ def set_item(name: str, table: Any, key: str, value: object) -> None:
 
 
 def add_import_hook(finder: Any, *, outlives_session: bool = False) -> None:
-    """Put a finder in front of `sys.meta_path`, unless the list has it."""
+    """Put a finder in front of `sys.meta_path`, unless the list already contains it."""
     if finder not in sys.meta_path:
         sys.meta_path.insert(0, finder)
         _patches.append(

@@ -62,7 +62,7 @@ def failed_frames(error: BaseException) -> list[FailedFrame]:
 def read_traceback(
     error: BaseException, frames: list[FailedFrame], hide_rustray: bool = False, hide_cause: bool = False
 ) -> tuple[str, tuple[Section, ...]]:
-    """Return the traceback of `error` and its causes, as Python prints it and as data. `frames` has the variables.
+    """Return the traceback of `error` and its causes, as Python prints it and as data. `frames` holds the variables.
 
     RustRay's frames are shown if there are no other frames, because then the error is a bug of RustRay. With
     `hide_rustray`, they are never shown. `hide_cause` leaves out the cause, because the message already contains the

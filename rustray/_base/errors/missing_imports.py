@@ -45,7 +45,7 @@ def missing_import_note(imports: Imports) -> str:
     return _note(imports, len(sys.modules))
 
 
-# All elements of a map may fail in the same way. So these two results are kept until the next import.
+# These two results are cached until the next import, because all elements of a map may fail in the same way.
 
 
 @functools.lru_cache(maxsize=1)

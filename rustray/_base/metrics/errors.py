@@ -1,4 +1,4 @@
-"""The recent errors of a cluster's tasks. A group has the errors of one type from one line of one function."""
+"""The recent errors of a cluster's tasks. They are grouped by type, function and line."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class LoggedGroup(NamedTuple):
 
 
 class ErrorLog:
-    """`examples` has the latest failed tasks by their ids."""
+    """The recent groups of errors. `examples` contains the latest failed tasks by their ids."""
 
     def __init__(self) -> None:
         self._entries: dict[str, LoggedGroup] = {}

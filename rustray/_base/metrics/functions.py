@@ -307,7 +307,7 @@ class FunctionMetrics:
         return self
 
     def row(self, name: str, present: list[OwnerMetrics], histograms: bool) -> FunctionRow:
-        """`present` has the unfinished tasks of this function."""
+        """Return the row of this function. `present` describes its unfinished tasks."""
         maps = [owner.map for owner in present] or [self.map]
         run = self.run
         wait = self.wait

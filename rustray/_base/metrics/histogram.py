@@ -24,7 +24,7 @@ class Histogram:
     Attributes
     ----------
     counts
-        Number of values per bucket. The last bucket has the values above all bounds.
+        Number of values per bucket. The last bucket counts the values above all bounds.
     count, sum
         Number and sum of all values.
     """

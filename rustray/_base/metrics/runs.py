@@ -17,7 +17,7 @@ LOST = "Its script, kernel or cluster was stopped or killed."
 
 
 class LoggedRun(NamedTuple):
-    """The latest report, with the latest details. `owner` is the client that has the tasks."""
+    """The latest report, with the latest details. `owner` is the client that owns the tasks."""
 
     report: RunReport
     owner: ClientNumber
@@ -32,7 +32,7 @@ class LoggedRun(NamedTuple):
 
 
 class RunLog:
-    """`entries` has the runs by their ids, in the order of their latest reports."""
+    """The running and recent runs. `entries` contains the runs by their ids, in the order of their latest reports."""
 
     def __init__(self) -> None:
         self.entries: dict[str, LoggedRun] = {}

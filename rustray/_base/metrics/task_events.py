@@ -75,7 +75,7 @@ def _weight(event: Event) -> float:
 class TaskEvents:
     """The latest events, with consecutive numbers.
 
-    Tasks without an event have a number too. So readers can calculate how many events they have missed.
+    Tasks without an event have a number too, so that readers can calculate how many events they have missed.
     """
 
     def __init__(self, keep: int = MAX_EVENTS) -> None:

@@ -67,7 +67,7 @@ class UsageHistory:
         self._smoothed = Usage()
 
     def add(self, sample: Sample) -> None:
-        # A sample has the rates since the sample before it. Idle nodes send fewer samples, so each has a weight.
+        # A sample contains the rates since the previous one. Samples are weighted, because idle nodes send fewer.
         seconds = min(MAX_SAMPLE_S, sample["time"] - self._time)
         self._time = sample["time"]
         if seconds <= 0:  # the first sample, or the clock was set back

@@ -6,7 +6,7 @@ from typing import TypedDict
 
 
 class VersionInfo(TypedDict, total=False):
-    """What the writer of a version has added: its versions, its namespace (`origin`), and hashes of its classes."""
+    """Metadata from the writer of a version: its package versions, namespace (`origin`), and class hashes."""
 
     python: str
     packages: dict[str, str]
@@ -20,7 +20,7 @@ class DurableVersion(TypedDict):
     """One durable version of a name.
 
     key: identifies the bytes of the value in all stores.
-    store: the id of the durable store that has the bytes. "" stands for the store that has the record.
+    store: the id of the durable store that contains the bytes. "" means the store that contains the record.
     """
 
     key: bytes

@@ -1,4 +1,4 @@
-"""What a worker process is doing at one moment: its tasks, their stacks, and its use of CPU and memory."""
+"""The state of a worker process at one moment: its tasks, their stacks, and its use of CPU and memory."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class ThreadStack(NamedTuple):
 class TaskView(NamedTuple):
     """A running task. `input` is "" if the worker does not know it.
 
-    `awaits` has the ids of the objects that the task is waiting for. It needs all of them if `needs_all` is true.
+    `awaits` contains the ids of the objects that the task is waiting for. It needs all of them if `needs_all` is true.
     """
 
     task: str

@@ -1,4 +1,4 @@
-"""What launchers report to the head, and which launcher is responsible for which work.
+"""The reports that launchers send to the head, and the choice of a launcher for waiting work.
 
 `choose_launcher` is the only rule. The autoscalers, the scheduler and the errors of the head all follow it.
 """
@@ -103,9 +103,9 @@ class Launch(NamedTuple):
     problem
         Its last error, such as the answer of sbatch.
     size
-        The resources of one machine. Until it `is_measured`, only those that the options of sbatch give.
+        The resources of one machine. Until it `is_measured`, they come from the options of sbatch.
     is_measured
-        Whether nodes have shown the size. Then it is the most that a machine has had of each resource.
+        Whether nodes have reported their resources. `size` is then the largest reported amount of each resource.
     minimum, maximum
         The limits for the number of its nodes.
     machines

@@ -1,8 +1,8 @@
 """Checks of the values that users pass as options.
 
-A check takes the name of the option and its value, and returns the value to store. It converts numbers and texts of
-NumPy to built-in values, so that other processes need no NumPy to read them. A check raises OptionError, whose message
-contains the given value and the allowed values.
+A check takes the name of the option and its value, and returns the value to store. It converts NumPy's numbers and
+strings to built-in values, so that other processes need no NumPy to read them. A check raises OptionError, whose
+message contains the given value and the allowed values.
 """
 
 from __future__ import annotations

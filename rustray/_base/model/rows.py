@@ -283,7 +283,7 @@ class NodeSample(Sample):
 
 
 class ClusterSample(Sample):
-    """`levels` has the waiting leases of each priority level."""
+    """A sample of the whole cluster. `levels` counts the waiting leases of each priority level."""
 
     waiting: int
     levels: list[int]

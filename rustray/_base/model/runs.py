@@ -1,6 +1,6 @@
-"""What the sidebar, `%rustray runs` and the overview show about cells, maps, workspaces and actors.
+"""Records of cells, maps, workspaces and actors, for the sidebar, `%rustray runs` and the overview.
 
-These records have only numbers and strings. So heads and the Jupyter server never unpickle the user's data.
+These records contain only numbers and strings, so that heads and the Jupyter server never unpickle the user's data.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,7 +21,7 @@ MAX_FAILURES = 10
 
 
 class RunUsage(NamedTuple):
-    """What the ended tasks of a cell or a map have used. Users choose the size of their Slurm jobs by it.
+    """The resources that the finished tasks of a cell or a map used. This helps users to size their Slurm jobs.
 
     Attributes
     ----------
@@ -30,9 +30,9 @@ class RunUsage(NamedTuple):
     reserved_seconds
         The run time of each task, multiplied by its reserved CPUs.
     peak_memory
-        The most bytes that one of these processes has had.
+        The highest memory use of any of these processes, in bytes.
     peak_input
-        The input that has caused this peak, if it was alone in its task. Otherwise "".
+        The input that caused this peak, if it was alone in its task. Otherwise "".
     killed
         The number of tasks whose workers were killed. They are not measured, and may have needed more memory.
     """
@@ -122,7 +122,7 @@ def replaced_ids(runs: Iterable[Run]) -> set[str]:
 
 
 def latest_state(live: Run, saved: Run | None) -> Run:
-    """Choose between the cluster's and the disk's state of one run. What remains of a lost run is on the disk."""
+    """Choose between the cluster's and the disk's state of one run. A lost run remains only on the disk."""
     if live.state == "lost" and saved is not None and not saved.is_active:
         return saved
     return live
@@ -153,9 +153,9 @@ class RunReport(NamedTuple):
     details
         None if they have not changed since the last report.
     job, namespace
-        Of the program that has started the run.
+        The job and the namespace of the driver that started the run.
     needs_inputs
-        Whether the run continues only if this program sends more inputs.
+        Whether the run continues only if this driver sends more inputs.
     """
 
     run: Run

@@ -147,7 +147,7 @@ def merge(job: PreparedEnv, task: PreparedEnv) -> PreparedEnv:
 
 
 def moved(env: PreparedEnv, places: Mapping[str, str]) -> PreparedEnv:
-    """Return the files and packages of an environment for another machine. `places` has the new folder of each copy."""
+    """Return the files and packages of an environment for another machine. `places` maps copies to new folders."""
     copies = [places.get(path, path) for path in env["sys_path"] if path in env.get("origins", ())]
     there: PreparedEnv = {"env_vars": {}, "cwd": places.get(env["cwd"], env["cwd"]), "sys_path": copies}
     if "packages" in env:
@@ -161,7 +161,7 @@ def moved(env: PreparedEnv, places: Mapping[str, str]) -> PreparedEnv:
 def key(env: PreparedEnv, updates: int = 0) -> bytes:
     """Return a hash that is equal for equal environments, or b"" for the empty environment.
 
-    `updates` counts the updates of the workers' packages. So tasks do not run in workers that have imported old ones.
+    `updates` counts the updates of the workers' packages, so that tasks avoid workers that imported old versions.
     """
     if not env:
         return b""
@@ -289,7 +289,7 @@ def _packages(tool: str, value: object, folder: str) -> dict[str, list[str]]:
 
 
 def _requirements(tool: str, lines: Iterable[str], folder: str) -> Iterator[str]:
-    """Yield the lines with those of included files. Local packages get absolute paths, without "-e".
+    """Yield the lines and expand included files. Local packages get absolute paths, without "-e".
 
     A path that does not exist here stays as it is, because the nodes may have it.
     """
@@ -351,7 +351,7 @@ _CHECKS: dict[str, Callable[[object], object]] = {
 }
 
 
-# -- warning filters: workers use the filters of the program ------------------------------------------------
+# -- warning filters: workers use the filters of the driver -------------------------------------------------
 
 Filter = tuple[str, str, str, str, int]
 """Action, pattern of the message, class, pattern of the module ("" for any), and line (0 for any)."""
@@ -405,7 +405,7 @@ def _category(path: str) -> type[Warning]:
 
 
 class _CategoryByName(type):
-    """The metaclass of a placeholder for a library's warning class. So a worker need not import the library."""
+    """The metaclass of a placeholder for a library's warning class, so that workers need not import the library."""
 
     path: str
 

@@ -35,8 +35,8 @@ def copy_once(
 ) -> str:
     """Copy `path` into a subfolder of `folder`, unless there is already a copy, and return the subfolder.
 
-    `path` is a folder, an archive (.zip, .whl) or a single file. `excludes` has patterns of .gitignore. With
-    `keep_name`, the copy has a folder with the name of `path`, so that a package can be imported.
+    `path` is a folder, an archive (.zip, .whl) or a single file. `excludes` contains .gitignore patterns. With
+    `keep_name`, the copy contains a folder with the name of `path`, so that a package can be imported.
 
     Raises RuntimeEnvSetupError if `path` cannot be read, or has more than `MAX_BYTES`.
     """

@@ -47,9 +47,10 @@ def walk(
     """Yield the path of each file and folder below `top`, and whether it is ignored. Paths of folders end with "/".
 
     `.gitignore` files decide what is ignored. `patterns` take precedence, and then `.rustrayignore` in the outer folder
-    `project` and in `top`. The order is fixed, and ignored folders come last. Links are followed, except in circles.
+    `project` and in `top`. The order is fixed, and ignored folders come last. Links are followed, except in cycles.
     `enter` is called before a folder is listed, and can refuse it.
-    There are at most `limit` entries. A folder whose entries do not all fit gives none, and goes to `on_too_many`.
+    There are at most `limit` entries. A folder that would exceed the limit yields no entries, and is passed to
+    `on_too_many`.
     """
     top = os.path.join(top, "")
     project = os.path.join(project or top, "")

@@ -19,9 +19,9 @@ _SECRET = re.compile(
 
 
 def for_other_machines(now: Mapping[str, str], at_start: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that the program has set since its start.
+    """Return the variables that the driver has set since its start.
 
-    Heads store them. So probable secrets are left out: `load_dotenv()` sets a whole file of them.
+    Probable secrets are left out, because heads store these variables. `load_dotenv()` often sets many secrets.
     """
     return {
         name: value

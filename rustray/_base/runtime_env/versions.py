@@ -59,7 +59,7 @@ def modules_of(package: Package) -> set[str]:
 
 @functools.cache
 def is_local(package: Package) -> bool:
-    """Return whether a package was installed from a local folder. No index has it, so its files are synced."""
+    """Return whether a package was installed from a local folder. No index offers it, so its files are synced."""
     with suppress(ValueError, KeyError):  # most packages have no such file
         origin = json.loads(_read(package, "direct_url.json"))
         is_folder = "dir_info" in origin and os.path.isdir(unquote(origin["url"].removeprefix("file://")))
@@ -79,7 +79,7 @@ def installed() -> dict[str, str]:
 
 
 def used() -> dict[str, str]:
-    """Return the part of `installed` that is in `PACKAGES`, or that the program's global variables come from.
+    """Return the part of `installed` that is in `PACKAGES`, or that the driver's global variables come from.
 
     Local packages are left out, because their code is synced.
     """

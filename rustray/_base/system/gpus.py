@@ -29,7 +29,7 @@ def nvml() -> Iterator[Any]:
 
 
 def _has_driver_library() -> bool:
-    """This check saves most machines the import of `pynvml`, for which `init` would wait."""
+    """Return whether NVIDIA's library can be loaded. Without it, `init` skips the slow import of `pynvml`."""
     import ctypes
 
     try:

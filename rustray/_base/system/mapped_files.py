@@ -46,7 +46,7 @@ def is_mapped_at(fd: int, address: int) -> bool:
         return False
     if not os.path.exists(_MAPS):
         return _has_other_descriptor(fd)
-    # On some file systems, the device in this list differs from `st_dev`. So compare with a second mapping.
+    # Compare with a second mapping, because on some file systems the device in this list differs from `st_dev`.
     with mmap.mmap(fd, 1, access=mmap.ACCESS_COPY) as probe:
         probe_address = ctypes.addressof(ctypes.c_char.from_buffer(probe))
         with open(_MAPS, "rb") as file:

@@ -80,7 +80,7 @@ def _memfd_create(name: str) -> int:
 def disk_file(folder: str, size: int) -> int:
     """Create a file of `size` bytes without a name, and return its descriptor. Raises OSError.
 
-    All space is reserved now. So a full disk is an error here, and not a crash (SIGBUS) at a later write.
+    All space is reserved now, so that a full disk is an error here, and not a crash (SIGBUS) at a later write.
     """
     import tempfile
 

@@ -172,7 +172,7 @@ def has_file_lock(group: int) -> bool:
 
 
 def _has_opened_locked_file(pid: int) -> bool:
-    """macOS does not list its locks. So this also counts a lock of another process on a file that `pid` has open."""
+    """Return whether `pid` or a descendant has a locked file open. macOS does not report who holds the lock."""
     import psutil
 
     paths: set[str] = set()
@@ -277,7 +277,7 @@ def peak_memory() -> int:
 
 
 class ProcessCounters(NamedTuple):
-    """What this process and its ended children have used. `own_peak` counts from the last `reset_own_peak`."""
+    """The usage of this process and its exited children. `own_peak` counts from the last `reset_own_peak`."""
 
     cpu_seconds: float
     own_peak: int
@@ -321,7 +321,7 @@ def waited_for_cpu() -> float:
 
 
 def held_resources() -> dict[str, object]:
-    """Return what this process holds that its forks would lose or share. Only Linux supports this.
+    """Return the resources of this process that its forks would lose or share. Only Linux supports this.
 
     A GPU in use is an open file. The threads of jemalloc are left out, because jemalloc works without them in a fork.
     """

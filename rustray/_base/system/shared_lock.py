@@ -14,7 +14,7 @@ But a rename is atomic on all of them. So the lock is the only file in the folde
    finds the name of its own machine, the holder has died, and there is no need to wait.
 4. A holder that was frozen for `EXPIRY_S` may have lost the lock. So it calls `confirm` before a final step.
 
-`ssh.bootstrap` needs this lock before any package is installed. So this file uses only Python 3.6, and no package.
+This file uses only the standard library of Python 3.6, because `ssh.bootstrap` needs it before any installation.
 """
 
 import contextlib
@@ -155,7 +155,7 @@ class SharedLock:
         return next((name for name in names if not name.startswith(".")), "")
 
     def _create(self) -> None:
-        """Create the folder with its file in one step, unless it has a file already."""
+        """Create the folder with its file in one step, unless it already contains a file."""
         new = f"{self._folder}-{os.urandom(8).hex()}"
         os.mkdir(new, 0o700)
         try:

@@ -39,6 +39,6 @@ def enlarge_buffers(sock: socket.socket) -> None:
 def needs_receipts() -> bool:
     """Return whether the sender of a socket's descriptor must keep it open until the receiver has it.
 
-    macOS may take a socket for garbage while only a message refers to it. The socket then loses its data.
+    macOS may garbage-collect a socket while only a message refers to it. The socket then loses its data.
     """
     return sys.platform == "darwin"

@@ -43,7 +43,7 @@ def kind_of(error: bytes) -> Kind:
 
 
 def short_traceback(text: str) -> str:
-    """Limit a traceback for cards and panels. Its start has the user's code, and its end has the error."""
+    """Limit a traceback for cards and panels. Its start shows the user's code, and its end shows the error."""
     excess = len(text) - TRACEBACK_CHARS
     if excess <= 0:
         return text

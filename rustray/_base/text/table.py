@@ -42,7 +42,7 @@ class Row(dict[str, Any]):
 
 
 class Table(list[Row]):
-    """Rows with the same fields. `columns` has the fields to show. A column without any value is left out."""
+    """Rows with the same fields. `columns` lists the fields to show. A column without any value is left out."""
 
     def __init__(
         self,
@@ -132,7 +132,7 @@ class _Cell:
 
 
 def html_table(head: Iterable[str], rows: Iterable[Iterable[str]], numbers: Collection[int] = ()) -> str:
-    """Return an HTML table of plain text. `numbers` has the indices of the columns that are aligned to the right."""
+    """Return an HTML table of plain text. `numbers` contains the indices of the right-aligned columns."""
 
     def line(cells: Iterable[str], tag: str) -> str:
         html = ""

@@ -61,7 +61,7 @@ def version_mismatch(versions: object, what: str, pickles: bool = True) -> str:
 
 
 def with_remedy(reason: str, what: str) -> str:
-    """Add to the cluster's `version_mismatch` what only the refused process knows."""
+    """Add advice to the cluster's `version_mismatch`. Only the refused process knows whether its files changed."""
     if changed := changed_files(what):
         return f"The cluster has another build of RustRay than this {what}. {changed}"
     return (

@@ -1,6 +1,6 @@
 """Encodes and decodes the body of a frame: a list of messages.
 
-The usual format is MessagePack. It has no space for surrogates in texts, which file names can contain, or for integers
+The usual format is MessagePack. It cannot encode strings with surrogates, which file names can contain, or integers
 beyond 64 bits. A list with such a value is encoded with `marshal` instead. The first byte shows the format. Both
 formats create only plain values, so reading a frame never runs code from the sender.
 
@@ -63,7 +63,7 @@ def to_plain(value: object) -> object:
 
 
 def _to_builtin(value: object) -> object:
-    """Convert the scalars of users that msgspec refuses: those of NumPy, and subclasses such as of `str`."""
+    """Convert the scalars that msgspec refuses: NumPy scalars, and subclasses of built-in types such as `str`."""
     builtin = option_checks.plain(value)
     if builtin is value:
         raise TypeError(f"A message cannot contain {option_checks.type_text(value)}.")

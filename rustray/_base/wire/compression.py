@@ -58,7 +58,7 @@ class Compression:
         return batch
 
     def on_written(self, size: int, seconds: float) -> None:
-        """The link has taken `size` bytes after this time. For small batches, the time says nothing about its speed."""
+        """Record that writing `size` bytes took `seconds`. Small batches do not count toward the link's speed."""
         if self._slow_bytes > 0:
             self._slow_bytes -= size
         elif size >= MIN_BYTES:

@@ -260,7 +260,7 @@ class Connection:
         except BlockingIOError:
             return b""
         except OSError as error:
-            if error.errno in (errno.EMFILE, errno.EMSGSIZE):  # macOS has these in place of MSG_CTRUNC
+            if error.errno in (errno.EMFILE, errno.EMSGSIZE):  # macOS raises these instead of MSG_CTRUNC
                 self.error = TooManyOpenFilesError.reached()
             raise ConnectionClosed(str(self.error or error)) from error
         if not data:

@@ -1,7 +1,7 @@
 """The checksums of RustRay's source files.
 
-On a network file system, each opened file costs a round trip. So a small file keeps the checksums, and they count as
-long as the size, the times and the inode of each source file are the same. Git's index works in the same way.
+On a network file system, each opened file costs a round trip. So a small file keeps the checksums, and they stay valid
+as long as the size, the times and the inode of each source file are the same. Git's index works in the same way.
 """
 
 from __future__ import annotations

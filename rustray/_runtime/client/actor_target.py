@@ -1,4 +1,4 @@
-"""What the calls of an actor need on every backend: its target, and the methods that callers know."""
+"""The parts of actor calls that all backends share: the target of the calls, and the actor's methods."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class ActorTarget(Target, Protocol):
         """The actor has died and does not restart."""
 
     def disconnect(self) -> None:
-        """This process no longer has a handle, or its session has ended."""
+        """Stop using the actor, because this process has dropped its last handle or closed its session."""
 
 
 def call_name(actor: str, function: str) -> str:

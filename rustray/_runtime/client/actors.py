@@ -471,7 +471,7 @@ class Actors:
         return self._channels.get(actor)
 
     def _on_forgotten(self, actor: bytes) -> None:
-        """The last strong handle or the last weak handle is gone. The caller has the lock."""
+        """Handle the release of the last strong or the last weak handle. The caller has the lock."""
         weak = self._weak.get(actor)
         if weak is not None and weak.count == 0:
             weak = None

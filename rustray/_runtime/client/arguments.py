@@ -54,7 +54,7 @@ class PackedArguments(NamedTuple):
 class Arguments:
     """Packs the arguments of one session's tasks, and holds back tasks until their arguments are ready.
 
-    `waiting` has the tasks that wait for arguments, by number. Calls of actors wait in the queue of their actor.
+    `waiting` contains the tasks that wait for arguments, by number. Calls of actors wait in the queue of their actor.
     """
 
     _objects: ObjectTable
@@ -152,7 +152,7 @@ class Arguments:
         is_awaited = task.limit is None and self._is_awaited_by_backend(task)
         entries = [] if is_awaited else [entry for _position, entry in task.deps]
         if task.limit is not None:
-            # The task may `get` a reference inside an argument. So it must not take the place that this result needs.
+            # The task may `get` a ref inside an argument. Wait for that ref if its task needs the same limit.
             entries += [entry for entry in task.pins if _waits_for_limit(entry.task, task.limit)]
         if borrowed := [entry for entry in entries if entry.state == PENDING and not entry.owned]:
             objects.want(borrowed)

@@ -1,10 +1,11 @@
-"""The seam between a session and its cluster.
+"""The interface (or *seam*) between a session and its cluster.
 
 A `Session` owns objects, tasks, arguments, streams, retries and cancellation on every cluster. Its `Backend` finds
 workers, stores large values, and answers queries. `client.node_backend` is the backend of RustRay's own clusters, and
 `engines.backend` the backend of Ray and Dask.
 
-Code above the seam uses only `Backend`, `Target`, `Runner` and the states of a `Task`. So it is written once.
+Code above the seam works on every cluster, because it uses only `Backend`, `Target`, `Runner` and the states of a
+`Task`.
 """
 
 from __future__ import annotations
@@ -29,17 +30,17 @@ if TYPE_CHECKING:
 class Backend(Protocol):
     """The cluster of one session. Any thread may call the methods.
 
-    `is_native` is True for RustRay's own clusters. Their workers import the program's modules from files, and they can
+    `is_native` is True for RustRay's own clusters. Their workers import the driver's modules from files, and they can
     host the cell server of a notebook.
     """
 
     is_native: bool
 
     def open_store(self, session: Session) -> Store:
-        """Return the store for large values. The session has its `objects` and `requests` by now."""
+        """Return the store for large values. The session's `objects` and `requests` already exist."""
 
     def attach(self, session: Session) -> None:
-        """Prepare to serve a session that has all its parts."""
+        """Prepare to serve a session whose parts have all been created."""
 
     def start(self, timeout: float) -> None:
         """Join the cluster within `timeout` seconds."""

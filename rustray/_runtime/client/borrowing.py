@@ -112,7 +112,7 @@ class Sharing:
     def lending(self, lent: list[Entry], renamed: dict[bytes, bytes] | None = None) -> _Lending:
         """Unpickle arguments in this context. `lent` receives their references, which the submitter holds.
 
-        `renamed` has the new ids of objects that were freed and computed again.
+        `renamed` contains the new ids of objects that were freed and computed again.
         """
         return _Lending(self._local, lent, renamed)
 

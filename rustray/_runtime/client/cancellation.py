@@ -25,7 +25,7 @@ CHECK_EVERY_S = 0.01
 class Stopped:
     """The numbers of stopped tasks, grouped by how they ended. `left` tasks are still running.
 
-    `functions` has the names of the functions that are still running, without the methods of actors.
+    `functions` contains the names of the functions that are still running, without the methods of actors.
     """
 
     dropped: int = 0

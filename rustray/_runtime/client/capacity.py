@@ -8,7 +8,7 @@ from rustray._runtime.client.session import auto_init
 
 
 def max_cpus() -> int:
-    """Return how many CPUs the cluster can grow to: those of its nodes, and those that a launcher would add.
+    """Return how many CPUs the cluster can grow to: the CPUs of its nodes, plus the CPUs that a launcher would add.
 
     The number can rise, so long work should ask again. A job of unknown size counts as one CPU until the first one has
     joined, and users can add nodes by hand. It is 0 if the cluster has neither CPUs nor a launcher.

@@ -215,7 +215,7 @@ def _failed(packed: bytes) -> Description:
     if error.cancelled:
         return {"state": "cancelled"}
     message = error.message
-    if len(message) > ERROR_CHARACTERS:  # the traceback has the rest
+    if len(message) > ERROR_CHARACTERS:  # the traceback contains the rest
         message = message[: ERROR_CHARACTERS - 1] + "…"
     details: Description = {
         "state": "failed",

@@ -64,7 +64,7 @@ class Futures:
         def resolve() -> None:
             # `await f.remote()` keeps no reference. This closure keeps `ref` until the value is here.
             entry = ref._entry
-            # This runs in the event loop and must not block. So it first requests a block that is not in memory.
+            # If the block is not in memory, request it first, because the event loop must not wait.
             with self._table.lock:
                 in_store = entry.state == BLOCK
                 if in_store and not (entry.reading or entry.no_space) and self._link.ended is None:

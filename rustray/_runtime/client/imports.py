@@ -1,10 +1,10 @@
-"""Reports which of the tested packages a program uses, so that nodes can import them before its workers start.
+"""Reports which of the tested packages a driver uses, so that nodes can import them before its workers start.
 
 A package may seed a generator in compiled code when it is imported. All forks of that process would then draw the same
 numbers, and no check can see this. So only the packages of a list are imported in advance.
 
-A kernel or a test runner has imported hundreds of modules for itself. So a package counts only if `__main__` refers
-to it, directly or through other modules. `node.warm_zygote` describes the other side.
+A package counts only if `__main__` refers to it, directly or through other modules. This excludes the hundreds of
+modules that a kernel or a test runner imports for itself. `node.warm_zygote` describes the other side.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ def import_key(changes: Changes) -> bytes:
 
 
 def used_modules() -> tuple[list[str], list[str]]:
-    """Return the imported modules of the listed packages that the program refers to. Parents come first.
+    """Return the imported modules of the listed packages that the driver refers to. Parents come first.
 
-    Also return the program's own packages, because another machine may have installed packages with the same names.
+    Also return the driver's own packages, because another machine may have installed packages with the same names.
     """
     listed = TESTED.union(config.WARM_WORKERS.get() or ())
     packages: dict[str, dict[str, dict[str, Any]]] = {}

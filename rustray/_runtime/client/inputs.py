@@ -1,7 +1,7 @@
 """Shows the input of a task in one line, for `explain` and the dashboard.
 
-The owner of a task has only pickles. Looking must not change or block anything, so their imports and constructors do
-not run. Only builtin values, paths and NumPy's scalars are restored. Other objects appear as their classes.
+The owner of a task has only pickles. Their imports and constructors do not run, because an inspection must not change
+or block anything. Only builtin values, paths and NumPy's scalars are restored. Other objects appear as their classes.
 """
 
 from __future__ import annotations

@@ -127,7 +127,7 @@ class Lineage:
                 self._stop_keeping(entry)
 
     def _stop_keeping(self, entry: Entry) -> None:
-        """A result has arrived after the end of tasks that had its ref inside their arguments."""
+        """Unpin a result that arrived late, after the tasks with its ref inside their arguments had finished."""
         for recipe in list(self._pinned[entry]):
             if recipe.task is not None and (result := self._input(entry)) is not None:
                 recipe.inputs = (*recipe.inputs, (entry.id, result))
@@ -358,7 +358,7 @@ def _existing(result: Recoverable) -> Entry | None:
 def _bytes(entry: Entry) -> int:
     """Return the size of a value, as far as this process knows."""
     payload = entry.payload
-    if entry.state in (PENDING, BLOCK):  # on other engines, the payload of a block is no location
+    if entry.state in (PENDING, BLOCK):  # on other engines, the payload of a block is not a location
         return payload.size if isinstance(payload, Location) else entry.size or UNKNOWN_BYTES
     if type(payload) is tuple:
         pickle, buffers = payload

@@ -92,8 +92,8 @@ def of_job_time(
     """Return how the worker has ended if the cause is the time limit of its Slurm job. Otherwise return "".
 
     Slurm signals all processes of the job at once. So the node's own report may name any of them, or may not arrive.
-    If the task has had the whole job, it loses its retries, because the next job would be too short as well.
-    But a user who has given `max_retries` may have a task that continues from a checkpoint.
+    If the task used the job's whole time, it loses its retries, because the next job would be too short as well.
+    An explicit `max_retries` still applies, because the task may continue from a checkpoint.
     `job` was measured `held_s` seconds ago, and the task has run for `run_s` seconds.
     """
     if kind not in (*BY_ITSELF, NODE) or held_s < job.left_s - JOB_CLOCK_S:
@@ -217,7 +217,7 @@ def error_line(error: ErrorSummary) -> str:
 
 
 def grouped_failures(total: int, failures: Sequence[tuple[int, str]], what: str) -> str:
-    """Describe failed results, with equal errors grouped. `failures` has their positions and error lines.
+    """Describe failed results, with equal errors grouped. `failures` contains their positions and error lines.
 
     `what` is the word for one of the `total` results, such as "element".
     """

@@ -1,4 +1,4 @@
-"""What workers need so that their imports find the program's modules. `serialization.modules` has the other half."""
+"""Tracks changes of the driver's module path and packages, so that its workers can import the same modules."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from rustray._integrations.cython import magic_folders
 
 
 class ModuleChanges:
-    """The changes of a program's search for modules since the start of its session.
+    """The changes of a driver's module path and packages since the start of its session.
 
     The workers of an engine do not follow these changes.
 
     Attributes
     ----------
     update_packages
-        Installs the program's new packages for the workers, if they follow it. It returns the number of updates.
+        Installs the driver's new packages for the workers, if they follow it. It returns the number of updates.
     """
 
     def __init__(self, is_engine: bool) -> None:

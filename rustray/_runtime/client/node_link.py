@@ -293,9 +293,9 @@ class Requests:
                 self.head.check(asked, query.title, query.changes)
 
     def ask_driver(self, timeout: float | None, query: DriverQuery[T]) -> T:
-        """Ask the program that has submitted the work of this process: see `Session.questions`.
+        """Ask the driver that submitted the work of this process: see `Session.questions`.
 
-        Raises SessionError if the program has ended, or has not answered after `timeout` seconds.
+        Raises SessionError if the driver has exited, or has not answered after `timeout` seconds.
         """
         reply = self._ask(
             client_node.AskDriver(0, query, self._link.info["driver"]),

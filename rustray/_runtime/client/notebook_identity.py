@@ -1,6 +1,6 @@
 """The notebook of this kernel. Stored variables, cells, unfinished maps and workspaces belong to its id.
 
-`durable.notebooks` has the rules by which the id follows a renamed notebook.
+`durable.notebooks` defines the rules by which the id follows a renamed notebook.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def this_notebook() -> NotebookRecord:
 
 
 def take_id(other_id: str) -> None:
-    """From now on, this notebook has the id of another one. Raises OSError and ValueError."""
+    """Give this notebook the id of another notebook. Raises OSError and ValueError."""
     global _notebook
     _notebook = notebooks.reassign(_identify(), other_id)  # it may have been renamed since the first call
 

@@ -121,7 +121,7 @@ class ObjectTable:
             self.unpin(before)
 
     def add_hold(self, entry: Entry) -> None:
-        """The node counts one more hold of this process on an object. The caller has the lock."""
+        """Record that the node counts one more hold of this process. The caller has the lock."""
         entry.held += 1
         if not entry.known:
             entry.known = True
@@ -527,7 +527,7 @@ class ObjectRef(Generic[T_co]):
         return f"ObjectRef({self.hex()}{state})"
 
 
-# Other packages use these functions instead of `ObjectRef._entry`. They are not methods, because users see those.
+# Other packages use these functions instead of `ObjectRef._entry`. Methods would be visible to users.
 
 
 def is_ready(ref: ObjectRef) -> bool:

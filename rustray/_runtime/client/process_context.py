@@ -1,7 +1,7 @@
-"""The working directory and the environment variables that a program has changed since it joined the cluster.
+"""The working directory and the environment variables that a driver has changed since it joined the cluster.
 
 Workers start with the values of that time. Each task and each new actor carries the changes at the moment of its call,
-and its worker applies them: see `worker.process_state`. So only the variables that the program has set are sent.
+and its worker applies them: see `worker.process_state`. So only the variables that the driver has set are sent.
 
 Reading the directory and the variables would take a fifth of the time of `f.remote()`, and an audit hook would make
 `copy.deepcopy` 60 % slower. So the functions of `os` that change them are replaced by functions that count the calls.

@@ -20,7 +20,7 @@ _RUNNER = re.compile(r"\b(papermill|nbclient|nbconvert|jupyter-execute)\b")
 
 
 class Program(NamedTuple):
-    """All notebooks whose files are unknown share one `id`. Only they have a `kernel`, which tells them apart.
+    """Identifies a script or notebook. Notebooks with unknown files share one `id`, and differ only in `kernel`.
 
     `file` is the path of a batch notebook, or "".
     """

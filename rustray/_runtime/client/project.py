@@ -1,4 +1,4 @@
-"""What each client knows about the folders of its program, and passes on with its tasks: see `project/`."""
+"""The state of the driver's folders, which each client sends with its tasks: see `project/`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rustray._base.runtime_env import PreparedEnv
 
 
 class ProjectState(NamedTuple):
-    """The folders of a program at the moment of a call. All paths are paths of the program's machine."""
+    """The folders of a driver at the moment of a call. All paths are paths on the driver's machine."""
 
     project: str
     """Names the machine and the folder of `init`. The next kernel of a notebook has the same name."""
@@ -42,7 +42,7 @@ class Program(Protocol):
 
 
 class ProjectLink:
-    """`state` and its pickle `packed` are None as long as the cluster is on one machine.
+    """A client's link to the driver's folders. On a single machine, `state` and its pickle `packed` are None.
 
     Attributes
     ----------
@@ -53,7 +53,7 @@ class ProjectLink:
     explain
         Adds a note to the error of a task if a missing file has caused it.
     is_receiving
-        Whether a task has written files that the program does not have yet.
+        Whether a task has written files that the driver does not have yet.
     """
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ class ProjectLink:
             self._received = packed
 
     def on_written(self, time: int) -> bool:
-        """Let later tasks see the files that a task has written. Return whether this process is the program."""
+        """Let later tasks see the files that a task has written. Return whether this process is the driver."""
         if self.state is not None:
             self.use(self.state._replace(written=time))
         if self.program is not None:

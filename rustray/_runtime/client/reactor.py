@@ -55,7 +55,7 @@ class Reactor:
     Parameters
     ----------
     on_tick
-        Called about ten times a second by the thread that has the turn.
+        Called about ten times a second by the thread that holds the turn.
     on_alarm
         Called with the present time when `clock.now()` reaches `alarm`.
     on_defect
@@ -91,7 +91,7 @@ class Reactor:
         self._poll_s = TICK_S  # longer while an idle worker sleeps
         self._on_sleep_end: Callable[[], None] | None = None
         self.had_events = False  # set by each event
-        self.alarm = NEVER  # set by the thread that has the turn
+        self.alarm = NEVER  # set by the thread that holds the turn
         self._closed = False
         self._ended = False
         self._is_asleep = False
@@ -126,7 +126,7 @@ class Reactor:
         on_messages: Callable[[list[Any]], None],
         on_closed: Callable[[], None],
     ) -> None:
-        """Poll `connection` from now on. Handlers run in the thread that has the turn."""
+        """Poll `connection` from now on. Handlers run in the thread that holds the turn."""
 
         def on_ready(events: int) -> None:
             if events & _WRITE and (connection.flush() or connection.short):
@@ -291,7 +291,7 @@ class Reactor:
             awaited.remove_waiter(event.set)
 
     def poll(self, timeout: float) -> None:
-        """Handle events, and wait up to `timeout` seconds for the first one. The caller has the turn."""
+        """Handle events, and wait up to `timeout` seconds for the first one. The caller holds the turn."""
         if timeout and self.alarm < NEVER:
             timeout = min(timeout, max(0.0, self.alarm - clock.now()))
         for key, events in self._selector.select(timeout):
@@ -324,7 +324,7 @@ class Reactor:
             on_end()
 
     def poll_now(self) -> bool:
-        """Handle pending events without waiting. Return False if another thread has the turn."""
+        """Handle pending events without waiting. Return False if another thread holds the turn."""
         with self.shield:
             if not self._turn.acquire(blocking=False):
                 return False

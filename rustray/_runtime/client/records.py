@@ -226,7 +226,7 @@ class Task:
     """Lease and number of the task in this worker that submitted this one."""
     cancelled: bool = False  # whether the program has cancelled the task; a sent task may still finish
     stream: ItemReceiver | None = None  # only if `returns` is `Streamed`
-    input: str | None = None  # what users see as the input of a cell or a batch, instead of the arguments
+    input: str | None = None  # shown as the input of a cell or a batch, instead of the arguments
     is_element: bool = False  # if it runs out of memory, its map decides where it runs again
     attempt: int = 1  # rises when the task runs again because its worker has died
     lost_on: NodeNumber = NO_NODE  # the node of its latest worker that has died
@@ -375,7 +375,7 @@ class Target(Protocol):
         """Take a task that runs again. It goes before later calls of an actor, because they may need its results."""
 
     def resume(self, task: Task) -> None:
-        """Continue, because a task in the queue has ended or is no longer WAITING."""
+        """Process the queue again, because one of its tasks has finished or is no longer WAITING."""
 
     def withdraw(self, tasks: Container[Task]) -> list[Task]:
         """Remove `tasks` from the queue of a function, and return the tasks that were in it."""
@@ -550,7 +550,7 @@ class OwnActor(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class WorkerHooks:
-    """The functions and the state that a worker process adds to its session. A driver has the defaults.
+    """The functions and the state that a worker process adds to its session. A driver uses the defaults.
 
     The functions are passed to the constructor. The worker updates the last four fields while it runs.
     """

@@ -1,8 +1,8 @@
 """Stores a large value once, although it is an argument of many calls, or a variable of many snapshots.
 
-Each call is pickled, because the program may have changed the value in place. Then the large *parts* of the call, its
+Each call is pickled, because the caller may have changed the value in place. Then the large *parts* of the call, its
 buffers and the middle of a long pickle, are compared with the calls that are still stored. A reference replaces each
-part with the same bytes. The worker puts the call together again, so it unpickles exactly what the program has pickled.
+part with the same bytes. The worker puts the call together again, so it unpickles exactly what the caller pickled.
 Each task maps the stored parts privately, so its changes reach no other task.
 
 The variables of `%%remote` cells use this in both directions. The kernel and the worker `remember` the objects that
@@ -139,7 +139,7 @@ class RepeatedParts:
     def _put_rest(self, packed: Packed) -> ObjectRef:
         """Store a snapshot without its large parts, unless an equal one is still stored.
 
-        The id of the object is a part of the code. So a new object would need new leases.
+        A new object would need new leases, because its id is a part of the code.
         """
         content = fast_hash()
         for part in (memoryview(packed.pickle), *packed.buffers):
@@ -186,7 +186,7 @@ class RepeatedParts:
         return kept[1]
 
     def find(self, parts: Sequence[memoryview]) -> dict[int, StoredPart]:
-        """Return where the store has the same bytes, by the position in `parts`."""
+        """Return the stored parts with the same bytes, by their positions in `parts`."""
         similar: dict[tuple[ObjectRef, int], list[tuple[int, int]]] = {}
         with self._table.lock:
             for at, part in enumerate(parts):
@@ -195,7 +195,7 @@ class RepeatedParts:
                     similar.setdefault((self._table.new_ref(entry), size), []).append((at, position))
         found: dict[int, StoredPart] = {}
         for (ref, size), pairs in similar.items():
-            # A worker on another node copies the whole object. So at least half of it must be needed.
+            # At least half of the object must be needed, because a worker on another node copies all of it.
             if 2 * sum(len(parts[at]) for at, _position in pairs) >= size:
                 with suppress(RustRayError):  # the store has no space to read it from the disk
                     old = _read(ref)

@@ -84,6 +84,6 @@ class RunReporter:
                 self._requests.notify_head(ReportRuns(reports))
 
     def flush(self) -> None:
-        """Wait until the head has the present state."""
+        """Wait until the head has received the current state."""
         self.send()
         self._requests.query(ReportRuns([]))

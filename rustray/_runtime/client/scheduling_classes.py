@@ -44,9 +44,10 @@ def scheduling_class(
     """Return the scheduling class of a function's tasks, for `Tasks.submit`.
 
     `content` is the key under which the function's run times are kept: see `api.functions.code_hash`. By default it
-    is the hash of the pickle. `environment` is a result of `class_environment`, and `changes` has the changed working
-    directory and variables. By default, both come from this process. `is_batch` is described at `Code`. `limit` is the
-    number of tasks with this `content` that may run at once in the whole job. For `recipes`, see `PackedSnapshot`.
+    is the hash of the pickle. `environment` is a result of `class_environment`, and `changes` contains the changed
+    working directory and variables. By default, both come from this process. `is_batch` is described at `Code`. `limit`
+    is the number of tasks with this `content` that may run at once in the whole job. For `recipes`, see
+    `PackedSnapshot`.
     """
     session.backend.check_options(options)
     key = key_of(code.pickle)
@@ -124,9 +125,9 @@ ClassEnvironment = tuple[runtime_envs.PreparedEnv | None, bytes]
 def class_environment(
     session: Session, env: Mapping[str, object] | None, is_detached: bool = False, is_internal: bool = False
 ) -> ClassEnvironment:
-    """Return the environment of a task or actor. Those that a worker submits inherit the worker's environment.
+    """Return the environment of a task or actor. If a worker submits it, it inherits the worker's environment.
 
-    `is_detached`: the work continues without this program. `is_internal`: it needs none of the program's files.
+    `is_detached`: the work continues without this driver. `is_internal`: it needs none of the driver's files.
     """
     info = session.info
     folders, updates = ([], 0) if is_internal or session.is_worker else session.code.modules.for_workers()

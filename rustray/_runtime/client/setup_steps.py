@@ -36,7 +36,7 @@ _KEY_SEPARATOR = b"+setup:"
 
 
 class StepKey(NamedTuple):
-    """What a step adds to the keys of the cache. `PartHasher` describes the fields."""
+    """A step's contribution to cache keys. `PartHasher` describes the fields."""
 
     digest: bytes
     libraries: frozenset[str]
@@ -242,7 +242,7 @@ def _in_folder_of(step: Step) -> contextlib.chdir[str]:
 
 @contextlib.contextmanager
 def _settings_of(step: Step) -> Iterator[None]:
-    """Handle the settings that arrive with each task. The driver has those of its steps, but not those of the hook."""
+    """Keep the library settings that the hook changes. The settings of other steps arrive with each task."""
     if step.name == HOOK:
         with task_settings.setting_up(keeps_changes=True), cell_settings.keeping_changes():
             yield

@@ -1,11 +1,11 @@
-"""Sends code with its variables: takes snapshots in the program, and gives each call in a worker its copy.
+"""Sends code with its variables: takes snapshots in the driver, and gives each call in a worker its copy.
 
 For a task, a variable is like an argument:
 
-1. Before each call, the program looks for changes, and takes a new snapshot if there are any.
+1. Before each call, the driver looks for changes, and takes a new snapshot if there are any.
 2. A worker keeps its copy. If a task has changed the copy, the next task gets a new one. Only a variable without a
    value keeps what a task has loaded into it.
-3. The *context* of a call has its seeds for random generators, and the variables for the code among its arguments.
+3. The *context* of a call contains its seeds for random generators, and the variables for the code among its arguments.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ SLOW_VARIABLE = (
 )
 
 
-# -- in the program ------------------------------------------------------------------------------------------
+# -- in the driver -------------------------------------------------------------------------------------------
 
 
 class Watched(NamedTuple):
@@ -196,7 +196,7 @@ def _load_with_loggers(settings: LoggerSettings, code: bytes) -> Any:
 
 
 class _WithLoggers(NamedTuple):
-    """The pickle of a function or class. A worker that loads it gets the program's settings of `logging`."""
+    """The pickle of a function or class. A worker that loads it gets the driver's settings of `logging`."""
 
     settings: LoggerSettings
     code: bytes
@@ -206,7 +206,7 @@ class _WithLoggers(NamedTuple):
 
 
 class FreshCopy:
-    """Gives each call the variables as the program has sent them. `code` is the pickle of a snapshot."""
+    """Gives each call the variables as the driver sent them. `code` is the pickle of a snapshot."""
 
     def __init__(self, code: bytes, is_addition: bool = False) -> None:
         self._code = code

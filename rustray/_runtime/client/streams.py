@@ -101,7 +101,7 @@ class Stream(Waiters):
         self.end()
 
     def drop(self) -> None:
-        """Discard all values, because the program can no longer take them. As in Ray, the task continues.
+        """Discard all values, because the caller can no longer read them. As in Ray, the task continues.
 
         The caller has the lock.
         """

@@ -111,7 +111,7 @@ class SchedulingClass:
         return max(0, len(self.queue) - self._cancelled)
 
     def resume(self, task: Task) -> None:
-        """A task in the queue was cancelled. The caller has the lock."""
+        """Handle the cancellation of a queued task. The caller has the lock."""
         self._cancelled += 1
         queue = self.queue
         while queue and queue[0].cancelled:
@@ -332,7 +332,7 @@ class RunTimes:
         if estimate is None or run_s > estimate * 4:
             self.expect(run_s)
         else:
-            # Each task has the same weight. So one delay of a worker does not cause small batches for long.
+            # All tasks have the same weight, so that one delay of a worker does not cause small batches for long.
             self.expect(run_s + 0.75**count * (estimate - run_s))
 
     def take(self, now: float | None = None) -> tuple[int, float] | None:
@@ -405,7 +405,7 @@ def has_big(task: Task) -> bool:
 
 
 def _nearest(task: Task) -> NodeNumber:
-    """Return the node that has the most bytes of the large arguments, or 0 if there are none."""
+    """Return the node that stores the most bytes of the large arguments, or 0 if there are none."""
     sizes = bytes_by_node((task,))
     return max(sizes, key=sizes.__getitem__) if sizes else NO_NODE
 
@@ -433,7 +433,7 @@ def bring_forward(queue: deque[Task], node: NodeNumber) -> None:
 def bind_to_nodes(queue: Iterable[Task], leases: Mapping[NodeNumber, int]) -> dict[NodeNumber, list[bytes]]:
     """Bind one of the first tasks to each lease. Return the ids of the arguments to copy, by node.
 
-    `leases` has the number of leases by node.
+    `leases` contains the number of leases by node.
     """
     tasks = [task for task in first_of(queue) if has_big(task)]
     free = Counter(leases)

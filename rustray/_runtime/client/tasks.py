@@ -84,7 +84,7 @@ def any_arguments(*args: object, **kwargs: object) -> None:
 
 
 class TaskTemplate(Struct, eq=False):
-    """What the calls of one function or method have in common. `Task` and `Arguments.pack` describe the fields."""
+    """The fields that all calls of one function or method share. `Task` and `Arguments.pack` describe them."""
 
     method: str = ""
     returns: Returns = 1

@@ -260,9 +260,9 @@ FETCH_S = 0.05
 
 
 class ReadAhead:
-    """Requests objects of this node in groups. So a program that reads many of them seldom waits for the node.
+    """Requests objects of this node in groups, so that a caller that reads many of them seldom waits for the node.
 
-    A group is requested when the program reads one of its objects. For a moment after that, the other objects can be
+    A group is requested when the caller reads one of its objects. For a moment after that, the other objects can be
     read without another message.
     """
 
@@ -283,7 +283,7 @@ class ReadAhead:
             self._groups.update(dict.fromkeys(group, group))
 
     def request(self, oid: bytes) -> None:
-        """The program is about to read an object. Request its group, unless the object was already requested."""
+        """Request the group of an object that is about to be read, unless the object was already requested."""
         group = self._groups.get(oid)
         if group is None or self._was_requested(oid):
             return

@@ -1,7 +1,7 @@
 """The list of refs that `wait` watches.
 
 A loop with `ready, rest = wait(rest)` passes almost the same list each time. Checking and watching each ref again would
-take a time that grows with the square of their number. So the next call continues with the `WaitList` of `rest`.
+take quadratic time. So the next call continues with the `WaitList` of `rest`.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ class Engine(Protocol):
     def lend(self) -> Callable[[], AbstractContextManager[None]] | None: ...
 
     def function(self, name: str, code: bytes, spec: ClassSpec) -> Native:
-        """Prepare a function for `submit`. `spec` has its "resources", "runtime_env" and "constraint"."""
+        """Prepare a function for `submit`. `spec` contains its "resources", "runtime_env" and "constraint"."""
 
     def submit(
         self,
@@ -131,7 +131,7 @@ class Engine(Protocol):
         """Return False if the user has closed the connection, or the cluster has ended."""
 
     def close(self) -> None:
-        """Release what this engine has created in the cluster."""
+        """Release the resources that this engine has created in the cluster."""
 
 
 def unsupported(engine: Engine | type[Engine], what: str) -> UnsupportedError:

@@ -128,7 +128,7 @@ class Calls:
         origin = Origin(self.engine.event_address, call.number)
         parent = session.hooks.running()
         if origin.address is None and parent is not None and isinstance(parent.channel, EngineChannel):
-            # A worker receives events only after it has submitted a generator. Until then, they go to the program.
+            # A worker receives events only after it has submitted a generator. Until then, they go to the driver.
             origin = replace(parent.channel.origin, is_nested=True)
         return Request(
             session.client,
@@ -515,7 +515,8 @@ class EngineActor(EngineTarget):
         self.dispatch()
 
     def dispatch(self) -> None:
-        passes = self._out_of_order and not self.dead  # whether calls pass those that wait for arguments
+        # Whether a call may overtake calls that wait for their arguments.
+        passes = self._out_of_order and not self.dead
         while task := next(
             (queued for queued in self.queue.values() if not (passes and queued.state is WAITING)), None
         ):

@@ -1,4 +1,4 @@
-"""What the nodes of an engine offer: how many tasks can run at once, and which tasks can run nowhere."""
+"""The capacity of an engine's nodes: how many tasks can run at once, and which tasks can run nowhere."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Resources = Mapping[str, float]
 
 
 class Demand(NamedTuple):
-    """A function or an actor with unfinished work, and what one of its tasks needs.
+    """A function or an actor with unfinished work, and the resources that one of its tasks needs.
 
     `backlog_s` is the run time of the elements that its map has not submitted yet.
     """

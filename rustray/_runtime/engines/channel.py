@@ -33,7 +33,7 @@ _HOST_NAME = socket.gethostname()
 
 
 class EngineChannel:
-    """The `Submitter` of one task or call. `status` has its result when it has ended."""
+    """The `Submitter` of one task or call. `status` contains the result when the task has finished."""
 
     def __init__(self, engine: Engine, store: EngineStore, lease: int, request: Request) -> None:
         self._engine = engine

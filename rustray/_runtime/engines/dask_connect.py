@@ -106,7 +106,7 @@ def _prepare(client: distributed.Client) -> None:
 def _local_cluster(workers: int) -> Iterator[str]:
     """Start a cluster on this machine. Yield its address, and stop it afterwards.
 
-    The workers of `distributed.LocalCluster` would import the program's main file, and start clusters themselves.
+    The workers of `distributed.LocalCluster` would import the driver's main file, and start clusters themselves.
     """
     command = [sys.executable, "-m", "distributed.cli.dask_worker", "--no-dashboard", "--nthreads=1"]
     with (

@@ -1,4 +1,4 @@
-"""Runs tasks on Dask, with a `distributed.Client` in the program and in the workers."""
+"""Runs tasks on Dask, with a `distributed.Client` in the driver and in the workers."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ class DaskEngine:
     # -- tasks -----------------------------------------------------------------------------------------
 
     def function(self, name: str, code: bytes, spec: ClassSpec) -> Native:
-        # Each further task of a function has a lower priority. So a new cell does not wait behind a long map.
+        # Each further task of a function has a lower priority, so that a new cell does not wait behind a long map.
         # Nested tasks keep the highest priority, because their parents wait for them.
         priorities = itertools.repeat(0) if self._worker else itertools.count(0, -1)
         return _Function(name, code, self._resources(spec), priorities)
@@ -400,7 +400,7 @@ class DaskEngine:
         return rows
 
     def announce(self, seconds: float) -> None:
-        """Dask scales by the expected run time of its tasks. So tasks that no worker can run stand for the work."""
+        """Submit placeholder tasks that no worker can run, because Dask scales by the expected run time of tasks."""
         count = min(int(seconds / UNKNOWN_TASK_S), MAX_PLACEHOLDERS)
         del self._placeholders[count:]
         while len(self._placeholders) < count:

@@ -56,7 +56,7 @@ class GraphSender:
         """Send the tasks now. Call this before any other message that may name one of them."""
         with self._lock, large_graphs():
             unsent, self._unsent = self._unsent, []
-            # Dask cancels a whole graph if one of its inputs was cancelled. So only tasks with equal inputs share one.
+            # Only tasks with equal inputs share a graph, because one cancelled input makes Dask cancel the whole graph.
             for (resources, _inputs), group in groupby(
                 unsent, lambda row: (row.resources, row.task.dependencies)
             ):

@@ -1,4 +1,4 @@
-"""Lets Dask workers know whether a program of RustRay is connected. Each program has an empty worker plugin."""
+"""Lets Dask workers know whether a RustRay driver is connected. Each driver registers an empty worker plugin."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def register(client: distributed.Client, program: str) -> None:
 
 
 def unregister(client: distributed.Client, program: str) -> None:
-    """Remove the plugin of a program whose client stays connected."""
+    """Remove the plugin of a driver whose client stays connected."""
     client.unregister_scheduler_plugin(_PREFIX + program)
     client.unregister_worker_plugin(_PREFIX + program)
 

@@ -1,6 +1,6 @@
 """Large values on Dask. Workers may come and go at any time, so no value exists only on a worker.
 
-1. Each process that has a reference to a value also has its bytes.
+1. Each process that has a reference to a value also stores its bytes.
 2. A result is a part of its task's status. The submitter downloads it once, and Dask then forgets the task.
 3. When a task first needs a value, the value is uploaded as a task that returns these bytes. Unlike scattered data,
    such a task can wait for the first worker, and the scheduler runs it again after the loss of all copies.
@@ -30,7 +30,7 @@ _values: WeakValueDictionary[str, DaskValue] = WeakValueDictionary()
 
 
 class DaskValue:
-    """A `LargeValue` in one piece of memory. `sizes` has the length of each part."""
+    """A `LargeValue` in one piece of memory. `sizes` contains the length of each part."""
 
     def __init__(self, id: str, data: memoryview, sizes: Sequence[int], sources: Sources) -> None:
         self._id = id
@@ -69,7 +69,7 @@ def _value(id: str, data: bytes | memoryview, sizes: Sequence[int], sources: Sou
 
 
 def _for_scheduler(data: memoryview) -> OnArrival:
-    """Return what becomes a `PickleBuffer` in the scheduler, which passes it to the workers without further copies."""
+    """Wrap `data` so that the scheduler unpickles a `PickleBuffer`, which it forwards without further copies."""
     # The scheduler has no RustRay, and so no `pickle_buffer`. One copy makes its buffer safe.
     copy = OnArrival(bytes, pickle_buffer(data))
     return OnArrival(pickle.PickleBuffer, copy)

@@ -111,7 +111,7 @@ def _import_thread_libraries(settings: str) -> None:
 
 @dataclass(eq=False)
 class _Claim:
-    """A task needs `shared` from its process. `settings` also has those of its thread."""
+    """The environment that a task needs. `shared` is process-wide, and `settings` includes per-thread settings."""
 
     turn: Turn
     shared: Environment
@@ -121,7 +121,7 @@ class _Claim:
 
 
 class WorkerEnvironment:
-    """The environment of a worker process. A `task` is the lease of its channel.
+    """The environment of a worker process. The parameter `task` identifies a task by the lease of its channel.
 
     1. A Dask worker has several threads, but one environment. So tasks with different environments take turns, by the
        rules of `turns`. The environment is never replaced while a task has its turn.
@@ -197,7 +197,7 @@ class WorkerEnvironment:
         return [other.turn for other in (*self._running, *ahead)]
 
     def _fits(self, wanted: Environment) -> bool:
-        """Return whether this process has the environment. A nested task wants it with the changes of its parent."""
+        """Return whether `wanted` is in effect. For a nested task, it includes the changes that the parent made."""
         applied = self._applied
         if applied is None or wanted == applied:
             return applied is not None

@@ -93,7 +93,7 @@ class UnsyncedFiles:
 
 
 def _channel_elsewhere() -> EngineChannel | None:
-    """Return the channel of the running task, if the task has another working directory than its submitter."""
+    """Return the channel of the running task, if the task and its submitter have different working directories."""
     task = running.get()
     if (
         task is not None

@@ -1,4 +1,4 @@
-"""Runs an actor of RustRay itself in a thread of the program, because another engine cannot host it.
+"""Runs an actor of RustRay itself in a thread of the driver, because another engine cannot host it.
 
 The cell server of a notebook is such an actor. It uses the session to submit tasks and to receive their output.
 """

@@ -115,7 +115,7 @@ class EngineStore:
 
     @contextlib.contextmanager
     def holding(self, sources: Sources) -> Iterator[None]:
-        """Keep the sources of a task while it runs. Afterwards, drop those to which this process has no reference."""
+        """Keep the sources of a task while it runs. Then drop the sources that this process no longer refers to."""
         objects = self._objects
         with objects.lock:
             self.add_sources(sources)

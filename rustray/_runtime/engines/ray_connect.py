@@ -99,7 +99,7 @@ def _start(given: Mapping[str, object]) -> None:
 
 
 def _kill_if_from_ray(process: psutil.Process) -> None:
-    """Another thread of the program may have started its own process meanwhile."""
+    """Kill a process and its children only if it belongs to Ray. Other threads may have started processes too."""
     ray_folder = os.path.dirname(os.path.abspath(ray.__file__)) + os.sep
     with contextlib.suppress(psutil.Error):  # it has ended
         if any(word.startswith(ray_folder) for word in process.cmdline()):

@@ -1,4 +1,4 @@
-"""What is sent between a submitter and a worker of another engine, inside the arguments and results of its tasks.
+"""The records that a submitter and a Ray or Dask worker exchange, inside the arguments and results of tasks.
 
 A reference that leaves a process is sent together with its *source*: where the receiver finds the value. The engine
 counts the references to its own objects, so a process only has to keep the sources of the objects that it uses.
@@ -24,9 +24,9 @@ Native = Any
 class EngineJob:
     """A task or a call that was submitted to the engine.
 
-    `status` refers to its `Status`, which contains the small results. `values` has one reference for each result. The
-    value of this reference is None for a small result. If `values` is empty, the status also contains the references
-    to large results.
+    `status` refers to its `Status`, which contains the small results. `values` contains one reference for each result.
+    The value of this reference is None for a small result. If `values` is empty, the status also contains the
+    references to large results.
     """
 
     status: Native
@@ -45,7 +45,7 @@ class Known:
 
 @dataclass(frozen=True)
 class Promised:
-    """The source of the result `index` of an unfinished task. The job has only the reference to this result."""
+    """The source of the result `index` of an unfinished task. The job contains only the reference to this result."""
 
     job: EngineJob
     index: int
@@ -150,7 +150,7 @@ Event = TaskNotice | Yielded | Timed | Position | Note
 
 @dataclass(frozen=True)
 class Events:
-    """What a running task has sent. The first message may have no events. It shows that the task is running."""
+    """A message with events of a running task. The first message may be empty, and only reports the start."""
 
     origin: Origin
     events: Sequence[Event]
@@ -158,7 +158,7 @@ class Events:
 
 @dataclass(frozen=True)
 class Status:
-    """What a task returns to its submitter. `events` are its last ones, after `sent` earlier messages."""
+    """A task's final message to its submitter. It contains the last `events`, and follows `sent` earlier messages."""
 
     answer: TaskAnswer
     sources: Sources
@@ -171,7 +171,7 @@ class Status:
 
 
 class EngineNode(TypedDict):
-    """A part of a `NodeRow`. `usage` has the fields of a `Sample` that the engine measures."""
+    """A part of a `NodeRow`. `usage` contains the fields of a `Sample` that the engine measures."""
 
     name: str
     alive: bool

@@ -129,7 +129,7 @@ class EngineWorker:
 
     @contextlib.contextmanager
     def taking(self, turn: Turn) -> Iterator[None]:
-        """Keep the local modules of a task or an actor apart from those of other threads.
+        """Keep the local modules of a task or an actor apart from the modules of other threads.
 
         A thread that holds modules never waits for its environment. This order prevents a deadlock.
         """
@@ -170,7 +170,7 @@ class EngineWorker:
         turn.resume()
 
     def _abandon(self, channel: EngineChannel) -> None:
-        """Let no task wait for one that cannot be stopped, and whose result nobody will receive."""
+        """Release the turn and the slot of a task that cannot be stopped, so that other tasks do not wait for it."""
         if (turn := self._turns.get(channel.thread)) is not None:
             turn.abandon()
         self.environment.remove(channel.lease)
@@ -292,7 +292,7 @@ class EngineWorker:
         return channel.status.result()
 
     def run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
-        """Run a task. `ready` has the status of each awaited argument, and then large values that have arrived."""
+        """Run a task. `ready` contains the status of each awaited argument, and then large values that have arrived."""
         with self._backend.store.holding(request.sources):
             return self._run_task(code, request, ready)
 

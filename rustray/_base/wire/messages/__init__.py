@@ -37,7 +37,7 @@ def union_of(*directions: type[Message]) -> object:
 class Invalid(Message):
     """Takes the place of a received message that is unknown, or that has a field of a wrong type.
 
-    `unchecked` has the fields as they have arrived, or is None. It only serves to send the error to the right place.
+    `unchecked` contains the fields as they arrived, or is None. It only serves to send the error to the right place.
     """
 
     name: str

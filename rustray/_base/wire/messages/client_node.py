@@ -163,7 +163,7 @@ class NeedLeases(ClientToNode, Reported):
 
 
 class NewLease(NodeToClient):
-    """A lease of a class. The message has a socket and a page."""
+    """A lease of a class. The message carries a socket and a page."""
 
     key: bytes
     lease: LeaseNumber
@@ -192,7 +192,7 @@ class LeaseLost(NodeToClient):
     kind: str
     reason: str
     position: Position | None = None
-    answers: list[TaskAnswer] = []  # those that the page has kept
+    answers: list[TaskAnswer] = []  # the unsent answers from the lease's page
 
 
 class WithdrawTasks(ClientToNode, NodeToNode):
@@ -302,7 +302,7 @@ class SetupFailed(ClientToNode, tag="setup_failed"):
 
 
 class Serve(NodeToClient):
-    """The worker runs tasks of this client. The message has a socket and a page. Calls of actors have `lease` < 0."""
+    """The worker runs tasks of this client. The message carries a socket and a page. Actor calls have `lease` < 0."""
 
     lease: Int
     client: ClientNumber
@@ -406,7 +406,7 @@ class MeasuredRunTimes(ClientToNode, Reported):
 
 
 class CreateActor(Request, Acknowledged):
-    """Create an actor. The result in `Answer` is a `FoundActor`: this actor, or the one that has the name."""
+    """Create an actor. The result in `Answer` is a `FoundActor`: this actor, or an existing one with its name."""
 
     actor: Id
     spec: ActorSpec
@@ -480,7 +480,7 @@ class ConnectActor(ClientToNode, Acknowledged):
 
 
 class ActorConnected(NodeToClient):
-    """A connection to an actor. The message has a socket and a page."""
+    """A connection to an actor. The message carries a socket and a page."""
 
     actor: Id
     worker: ClientNumber
@@ -566,7 +566,7 @@ class MapSegment(Request):
 
 
 class SegmentOpened(Response):
-    """The message has the file descriptor of a segment."""
+    """The message carries the file descriptor of a segment."""
 
     size: Count
 

@@ -1,4 +1,4 @@
-"""The messages between a node and the leading head. `client_node` has those that a node only passes on."""
+"""The messages between a node and the leading head. `client_node` defines the messages that a node only forwards."""
 
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
@@ -87,7 +87,7 @@ class NodeDown(HeadToNode):
 
 
 class Joined(HeadToNode):
-    """The node belongs to the cluster with this number. `heads` has the addresses of all heads."""
+    """The node belongs to the cluster with this number. `heads` contains the addresses of all heads."""
 
     number: NodeNumber
     epoch: Count
@@ -385,7 +385,7 @@ class Unkeep(HeadToNode):
 
 
 class DurableRecords(Acknowledged):
-    """The node's durable store has these new records, or cannot be read because of `problem`."""
+    """The node's durable store contains these new records, or cannot be read because of `problem`."""
 
     is_ordered = True
     store: Text
@@ -438,7 +438,7 @@ class LinkUsage(NamedTuple):
 
 
 class UsageSample(Reported):
-    """The usage of a machine and a node. `values` has the `SAMPLED` numbers: see docs/metrics.md."""
+    """The usage of a machine and a node. `values` contains the `SAMPLED` numbers: see docs/metrics.md."""
 
     machine: Text
     values: dict[str, Int | Number]

@@ -1,4 +1,4 @@
-"""The messages between two nodes. `client_node` and `node_head` have those that are also sent in other directions."""
+"""The messages between two nodes. Messages with further directions are in `client_node` and `node_head`."""
 
 from typing import TYPE_CHECKING
 

@@ -17,7 +17,7 @@ class ZygoteToNode(Message):
 
 
 class Fork(NodeToZygote):
-    """Start a worker. The message has the worker's socket to the node. `log` is a path.
+    """Start a worker. The message carries the worker's socket to the node. `log` is a path.
 
     If `is_warm`, a warm zygote forks the worker. Both zygotes get this message, and a socket for `zygote.adopt`.
     """
@@ -30,7 +30,7 @@ class Fork(NodeToZygote):
 
 
 class Forked(ZygoteToNode):
-    """The worker has a process."""
+    """The worker's process has started."""
 
     worker: ClientNumber
     pid: int
@@ -64,7 +64,7 @@ class KillLeftovers(NodeToZygote):
 
 
 class Preload(NodeToZygote):
-    """Fork a warm zygote that imports the first of these modules. The message has its socket to the node."""
+    """Fork a warm zygote that imports the first of these modules. The message carries its socket to the node."""
 
     modules: list[str]
     own: list[str]

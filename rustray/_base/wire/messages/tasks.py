@@ -166,7 +166,7 @@ class Printed(_Part):
 
 
 class Logged(_Part):
-    """A log record for the handlers of the program. Its fields are arbitrary, so it is JSON: see `SentRecord`."""
+    """A log record for the handlers of the driver. Its fields are arbitrary, so it is JSON: see `SentRecord`."""
 
     record: str
 
@@ -188,7 +188,7 @@ class Samples(_Part):
 
 
 class FilesWritten(_Part):
-    """A task has written files of the program. `time` is described at `ProjectState.written`."""
+    """A task has written files of the driver. `time` is described at `ProjectState.written`."""
 
     time: Count
 
@@ -253,7 +253,7 @@ class CancelTask(FromSubmitter):
 
 
 class ItemsTaken(FromSubmitter):
-    """The program has taken this many values of a generator."""
+    """The submitter has read this many values of a generator."""
 
     number: Count
     count: Count
