@@ -238,6 +238,8 @@ class Cluster:
             for process in dead:
                 if process.role == "head":  # first, because a node needs a leader
                     restart_head(process)
+            for node in nodes:
+                node.tls_folder = registry.tls_folder(self.processes)  # the folders of dead nodes are removed
             with _undone_on_failure() as started:
                 processes.start_all(nodes, started)
         return [process.name for process in dead]

@@ -14,6 +14,7 @@ from rustray._base.wire.security import (
     is_loopback,
     plain_address,
     read_token,
+    resolves_to_loopback,
     split_address,
 )
 from rustray._cluster.deploy import processes, registry
@@ -128,6 +129,7 @@ def start_gateway(address: str) -> processes.StartedProcess:
         heads,
         token,
         resources={},
+        host=default_host(group),
         tls_folder=find_tls_folder(group),
         insecure=is_insecure(group),
         gateway=True,
@@ -143,6 +145,12 @@ def find_tls_folder(group: Sequence[Process]) -> str:
     """
     folder = registry.tls_folder(group) or config.TLS_DIR.get()
     return os.path.abspath(folder) if folder else ""
+
+
+def default_host(group: Sequence[Process]) -> str:
+    """Return the host of a new node or gateway: the loopback interface if its head listens only there, or ""."""
+    hosts = [process.node.get("host") for process in group if process.role == "head"]
+    return "127.0.0.1" if any(host and resolves_to_loopback(host) for host in hosts) else ""
 
 
 def is_insecure(group: Sequence[Process]) -> bool:

@@ -36,7 +36,7 @@ from rustray._base.system.limits import memory, usable_cpus
 from rustray._base.system.memory import warn_without_memfd
 from rustray._base.system.processes import create_time, this_machine
 from rustray._base.wire.builds import BUILD, FOLDER, PYTHON
-from rustray._base.wire.security import Certificates
+from rustray._base.wire.security import Certificates, read_certificates
 from rustray._cluster.deploy import registry
 
 STOP_TIMEOUT_S = 10.0
@@ -241,6 +241,11 @@ class StartedProcess:
             # This is not in the constructor, so that the new process can import its modules meanwhile.
             self.settings.certificates = _own_certificates(self.settings)
         try:
+            if isinstance(self.settings, NodeSettings) and self.settings.tls_folder:
+                # A node keeps a copy, because it may outlive its head's folder. The next head gets them from there.
+                certificates = read_certificates(self.settings.tls_folder)
+                self.settings.tls_folder = os.path.join(self.folder, registry.LOCAL_TLS_FOLDER)
+                registry.store_certificates(self.settings.tls_folder, certificates)
             self._register()  # first, because the process updates the file
         except OSError as error:
             raise ClusterStartError(f"Cannot write to {self.folder}: {error}.") from error

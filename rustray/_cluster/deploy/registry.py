@@ -33,7 +33,7 @@ CONNECTION_FILE = "cluster.json"
 TOKEN_FILE = "token"
 """The name of a file that contains only the cluster's token. It is stored next to the head's state."""
 LOCAL_TLS_FOLDER = "local-tls"
-"""The name of the folder beside the token, with the certificates of a cluster that has created its own."""
+"""The name of the TLS folder beside a head's token, and in a node's session folder."""
 MAX_SOCKET_PATH = 103  # bytes; the limit of macOS
 NAMING_TIMEOUT_S = 60.0  # maximum time to wait for other programs that are starting a head, in seconds
 CHANGE_TIMEOUT_S = 90.0
@@ -244,7 +244,8 @@ def token_file(group: Collection[Process]) -> str:
 
 def tls_folder(group: Collection[Process]) -> str:
     """Return the path of a folder with the certificates of this cluster. "" if there is none."""
-    return next((process.tls_folder for process in group if has_certificates(process.tls_folder)), "")
+    heads_first = sorted(group, key=lambda process: process.role != "head")
+    return next((process.tls_folder for process in heads_first if has_certificates(process.tls_folder)), "")
 
 
 def remove_replaced(folder: str) -> None:

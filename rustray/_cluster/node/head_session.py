@@ -106,6 +106,7 @@ class HeadSession:
         """Heads that did not answer in this round. Another head may still name one of them as the leader."""
         self._pause = MIN_PAUSE_S
         self._next_try = 0.0
+        self._refusing: set[str] = set()  # the addresses that refused the first join
         self._last_received = self._last_beat = self._started = 0.0
         self._counter = 0
         self._kept: dict[int, Numbered] = {}
@@ -175,9 +176,12 @@ class HeadSession:
 
     def on_refused(self, now: float, reason: str, differs: str = "") -> list[Action]:
         if self.number == 0:
-            self.state = SessionState.OVER
-            return [Refused(reason, differs)]
-        # The cluster accepted this node before, so another program or another build now uses the address.
+            self._refusing.add(self.head)
+            # Another program may have the port of a dead head, while the other heads are a majority.
+            if differs or 2 * len(self._refusing) > len(self.addresses):
+                self.state = SessionState.OVER
+                return [Refused(reason, differs)]
+        # Another program or another build now uses the address.
         return self._lose(now, reason)
 
     def on_closed(self, now: float, reason: str) -> list[Action]:

@@ -256,12 +256,6 @@ def _start_head(options: argparse.Namespace, started: list[processes.StartedProc
     host = options.host or "127.0.0.1"
     _check_not_running(host, port)
     storage = os.path.abspath(options.storage) if options.storage else ""
-    earlier_storage = storage or registry.head_storage(join_address(host, port))
-    token = read_token(options.token_file) or _stored_token(earlier_storage)
-    if len(heads) > 1 and not token:
-        raise OptionError(
-            "Several heads need the same token. Give each of them the same --token-file or RUSTRAY_TOKEN."
-        )
     tls_folder = options.tls_dir or discovery.find_tls_folder(group=())
     has_own_certificates = not tls_folder and not options.insecure
     if has_own_certificates and not resolves_to_loopback(host):
@@ -269,6 +263,20 @@ def _start_head(options: argparse.Namespace, started: list[processes.StartedProc
             f"Refused to listen at {host} without a TLS folder, which the other machines need too. Run 'rustray certs "
             "DIR' and give --tls-dir DIR, or listen at 127.0.0.1. If nobody else uses the network and its machines, "
             "you can give --insecure instead."
+        )
+    earlier_storage = storage or registry.head_storage(join_address(host, port))
+    stored_token = _stored_token(earlier_storage)
+    stored_tls = os.path.join(earlier_storage, registry.LOCAL_TLS_FOLDER)
+    if stored_token and has_own_certificates and not has_certificates(stored_tls):
+        echo(
+            f"The token in {earlier_storage} is ignored, because it may have been sent without TLS, as in RustRay 0.4. "
+            "Stop the nodes that still use it, and replace any copy of it."
+        )
+        stored_token = None
+    token = read_token(options.token_file) or stored_token
+    if len(heads) > 1 and not token:
+        raise OptionError(
+            "Several heads need the same token. Give each of them the same --token-file or RUSTRAY_TOKEN."
         )
     node_settings = _node_settings(options)
     expected = heads or ([reachable_address(join_address(host, port))] if port else [])
@@ -347,6 +355,7 @@ def _start_node(options: argparse.Namespace, started: list[processes.StartedProc
         )
     settings = processes.NodeSettings(heads, token, port=options.port or 0, **_node_settings(options))
     settings.tls_folder = options.tls_dir or discovery.find_tls_folder(group)
+    settings.host = options.host or discovery.default_host(group)
     settings.insecure = options.insecure or discovery.is_insecure(group)
     _add_node(options, started, settings)
 

@@ -75,8 +75,8 @@ def port_of(address: str) -> int:
     return split_address(address)[1]
 
 
-def kill(process: registry.Process) -> None:
-    os.kill(process.pid, signal.SIGKILL)
+def kill(process: registry.Process, number: int = signal.SIGKILL) -> None:
+    os.kill(process.pid, number)
     eventually(lambda: not process.is_running)
     eventually(lambda: is_free(process.address))  # the last thread of the process closes its ports
 
@@ -106,22 +106,46 @@ def test_a_node_refuses_a_stranger_and_returns_to_its_restarted_head(
     assert {path.stat().st_mode & 0o777 for path in folder.iterdir()} == {0o600}
 
 
-def test_each_kind_of_client_refuses_a_stranger(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_stopped_head_gets_the_certificates_back_from_its_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(TOKEN_VARIABLE, "t" * 32)
+    start = ["start", "--head", "--port", str(free_ports(1)[0])]
+    assert main(start) == 0
+    head, node = registry.processes()
+    kill(head, signal.SIGTERM)
+    assert not os.path.exists(head.tls_folder)
+    assert main(start) == 0
+    assert registry.read(node.folder).joined
+
+
+def test_each_kind_of_client_refuses_a_stranger_and_finds_the_other_heads(tmp_path: Path) -> None:
     cluster = rustray.clusters.start("work", num_cpus=1, heads=3, nodes=0)
+    eventually(lambda: not any(head.waits for head in cluster.processes))  # the first start needs all heads
     first = cluster.processes[0]  # clients try this head first
     kill(first)
-    with stranger(port_of(first.address), tmp_path) as outcomes:
-        for connect in (
-            lambda: rustray.init("work"),  # through a gateway
-            lambda: rustray.clusters.contact("work"),  # as the server extension does
-            lambda: cluster.scale(1),
-        ):
-            with pytest.raises(ClusterStartError, match="certificate is not signed"):
-                connect()
-        for command in (["status", "work"], ["start", "--address", cluster.address]):
-            assert main(command) == 1
-            assert "certificate is not signed" in capsys.readouterr().err
-    assert set(outcomes) == {"refused"}
+
+    @contextmanager
+    def refusal() -> Iterator[None]:
+        with stranger(port_of(first.address), tmp_path) as outcomes:
+            yield
+        assert set(outcomes) == {"refused"}
+
+    with refusal(), rustray.init("work"):  # through a gateway
+        pass
+    with refusal(), rustray.clusters.contact("work"):  # as the server extension does
+        pass
+    with refusal():
+        assert main(["status", "work"]) == 0
+    with refusal():
+        assert main(["start", "--address", cluster.address]) == 0
+
+
+def test_a_token_that_was_used_without_tls_is_replaced(tmp_path: Path) -> None:
+    start = ["start", "--head", "--port", "0", "--storage", str(tmp_path / "head")]
+    assert main([*start, "--insecure"]) == 0  # it leaves the same files as version 0.4
+    exposed = registry.processes()[0].token
+    assert main(["stop"]) == 0
+    assert main(start) == 0
+    assert registry.processes()[0].token != exposed
 
 
 def test_heads_show_the_certificate_of_the_cluster_and_refuse_a_stranger(tmp_path: Path) -> None:

@@ -213,7 +213,7 @@ def test_removed_node_joins_as_a_new_node() -> None:
 def test_wrong_token_is_final_only_before_the_first_join() -> None:
     session = make()
     session.tick(0.0)
-    assert session.on_refused(0.0, "wrong token") == [Refused("wrong token")]
+    assert session.on_refused(0.0, "wrong token", "token") == [Refused("wrong token", "token")]
     assert session.state == SessionState.OVER and session.tick(10.0) == []
     session = joined()
     session.on_closed(1.0, "reset")
