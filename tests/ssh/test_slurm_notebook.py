@@ -30,6 +30,13 @@ arguments = ["--partition=gpu", "--gpus=1", "--mem=3G", "--time=2", "--signal=B:
 # Sites set such variables for their users.
 BASHRC = "export SBATCH_PARTITION=gpu SBATCH_TIMELIMIT=30 SQUEUE_PARTITION=all SCANCEL_PARTITION=all\n"
 DATA = "/home/ann/.rustray/data"
+PROJECT = """
+import pathlib
+for number in range(1500):
+    path = pathlib.Path(f"inputs/site{number // 20}/{number}.csv")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(str(number))
+"""
 FUNCTIONS = """
 import os, pathlib, time
 import rustray
@@ -45,6 +52,7 @@ def analyse(megabytes):
     return job()
 
 def simulate(number):
+    assert pathlib.Path(f"inputs/site{number}/{number * 20}.csv").read_text() == str(number * 20)
     with open(f"out-{number}.txt", "w") as file:
         for step in range(5):
             print(step, file=file, flush=True)
@@ -104,6 +112,7 @@ def test_each_piece_of_work_gets_the_job_that_it_needs(hosts: Hosts, notebook: L
     def value(expression: str) -> set[int]:
         return ast.literal_eval(notebook.run(f"set({expression})").value)
 
+    notebook.ok(PROJECT)
     notebook.ok("%load_ext rustray")
     # The GPU jobs come first and have the most memory, so they could run everything.
     notebook.ok("%rustray init ssh://login --on gpu --on cpu --on bigmem --max 2 --node-idle 30m")

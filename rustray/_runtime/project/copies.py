@@ -1,30 +1,34 @@
-"""The copy of a project on a node. All workers that see its folder share it, and take turns with a lock.
+"""The copy of a project on a node. All workers that see its folder share it.
 
-The file /home/ann/x.csv of the program is `files/home/ann/x.csv` in the copy, so relative paths keep their meaning.
-A file that was not sent is a broken link. So `glob` lists it and `open` fails, instead of a result without this file.
+The driver's file /home/ann/x.csv is `files/home/ann/x.csv` in the copy, so relative paths keep their meaning.
+A file that was not sent is a broken link. `glob` lists it and `open` fails, so no result silently omits this file.
+
+The record stores the version of each file that the file server knows. A worker compares it with the disk and with the
+file server before it takes the lock. Under the lock, it checks only the paths that may differ.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
-import pickle
 import shutil
 import socket
-import stat
 import time
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field, replace
 from importlib.util import cache_from_source
 from pathlib import Path
+from typing import NamedTuple
 
-from rustray._base.runtime_env.listing import is_never_synced
 from rustray._base.system.shared_lock import SharedLock
 from rustray._base.system.watch import FolderWatch
-from rustray._runtime.project import files
+from rustray._runtime.project import downloads, files
+from rustray._runtime.project.copy_scan import CopyScanner, PathTree, stays_on_node
 from rustray._runtime.project.file_server import Contents, FileServerClient, ProjectFileServer, Version
 from rustray._runtime.project.files import BATCH_BYTES, File, Stamp, Written, is_inside, same
 from rustray._runtime.project.folders import AT_HOME, IGNORED, SECRET
+from rustray._runtime.project.journal import Journal
 
 MAX_WRITTEN_BYTES = 100 << 20
 """A larger file that a task has written stays on its node."""
@@ -32,138 +36,436 @@ UNUSED_S = 7 * 24 * 3600
 """Seconds after which an unused copy is removed, except the files that exist only there."""
 _UNCHECKED: Stamp = (-1, 0, 0, 0)
 """A stamp that no file has. The next scan then compares the content."""
+_DELETED: Stamp = (-2, 0, 0, 0)
+"""The stamp of a file whose deletion may have reached the file server. If it exists again, it must be sent."""
+
+_Entry = tuple[File | None, Stamp | None]
+"""A version and the stamp of its file. A broken link has no stamp."""
+_NO_ENTRY: _Entry = (None, None)
+_Versions = dict[str, File | None]
 
 
 @dataclass
 class _CopyState:
-    """What the file server knows about the copy. A stamp is None if the path has no file. `id` is for `File.copy`."""
+    """The record of a copy. In a change of the record, `files` contains only the changed paths.
+
+    `id` is for `File.copy`. `arriving` contains the versions that the holder of the lock is writing into the copy.
+    """
 
     version: Version = field(default_factory=Version)
-    files: dict[str, tuple[File, Stamp | None]] = field(default_factory=dict)
+    files: dict[str, _Entry] = field(default_factory=dict)
     written: int = 0
     id: str = ""
+    arriving: _Versions | None = None
+
+
+class _Scan(NamedTuple):
+    """The paths that differ from the record, and the new stamps of files whose content is unchanged."""
+
+    changed: set[str]
+    unchanged: dict[str, _Entry]
+
+
+class _Record:
+    """The record as this process last read or changed it."""
+
+    def __init__(self, path: str, lock: SharedLock) -> None:
+        self._journal = Journal[_CopyState](path)
+        self._lock = lock
+        self._unsaved: dict[str, _Entry] = {}
+        self.state = _CopyState()
+        self.tree = PathTree()
+
+    def __getitem__(self, path: str) -> _Entry:
+        return self.state.files.get(path, _NO_ENTRY)
+
+    def __setitem__(self, path: str, entry: _Entry) -> None:
+        self._unsaved[path] = entry
+        if entry == _NO_ENTRY:
+            self.state.files.pop(path, None)
+            self.tree.discard(path)
+        else:
+            self.state.files[path] = entry
+            self.tree.add(path)
+
+    def load(self) -> set[str]:
+        """Read the changes of other processes, and return their paths."""
+        paths = set()
+        with self._rewinding_on_error():
+            try:
+                state, changes = self._journal.read()
+            except FileNotFoundError:
+                self._journal.rewind()
+                state, changes = _CopyState(), []
+            if state is not None:
+                paths = {path for path, _entry in state.files.items() ^ self.state.files.items()}
+                self.state = state
+                self.tree = PathTree()
+                for path in state.files:
+                    self.tree.add(path)
+            for change in changes:
+                self._merge(change)
+                paths.update(change.files)
+            self._unsaved = {}
+        return paths
+
+    def _merge(self, change: _CopyState) -> None:
+        for path, entry in change.files.items():
+            self[path] = entry
+        version = change.version
+        if version.id == self.state.version.id and not change.arriving:
+            # This process may have checked a later version without the lock.
+            version = max(version, self.state.version)
+        self.state = replace(change, version=version, files=self.state.files)
+
+    def save(self) -> None:
+        with self._rewinding_on_error():
+            self._lock.confirm()
+            self._journal.write(replace(self.state, files=self._unsaved), self.state)
+            self._unsaved = {}
+
+    @contextlib.contextmanager
+    def _rewinding_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except BaseException:
+            self._journal.rewind()  # because `state` may now differ from the file
+            raise
 
 
 class ProjectCopy:
-    """`record` is as new as the last call of this process."""
+    """One worker's access to a copy. `show` prints a line of progress for the user."""
 
-    def __init__(self, name: str, server: FileServerClient) -> None:
+    def __init__(
+        self, name: str, server: FileServerClient, watch: FolderWatch, show: Callable[[str], None]
+    ) -> None:
         self._folder = Path(files.projects_folder(), name)
         self.top = str(self._folder / "files")
+        self._unsent = str(self._folder / "unsent")
         self._server = server
+        self._watch = watch
+        self._show = show
         self._lock = SharedLock(self._folder / "lock")
-        self.record = _CopyState()
-        self._changed: set[str] | None = None
-        """The paths on this machine that may differ from the record. None means all."""
+        self._record = _Record(str(self._folder / "record"), self._lock)
+        self._scanner = CopyScanner(self.top, self._unsent, watch)
+        self._is_new_worker = True
 
-    @contextlib.contextmanager
-    def _locked(self) -> Iterator[None]:
-        for folder in (self._folder.parent, self._folder, self.top, self._folder / "unsent"):
-            os.makedirs(folder, 0o700, exist_ok=True)
-        with self._lock:
-            with contextlib.suppress(FileNotFoundError):
-                self.record = pickle.loads((self._folder / "record").read_bytes())
-            if not self.record.id:
-                self.record.id = os.urandom(8).hex()
-                self._save_record()  # before the file server sees the id
-            try:
-                yield
-            finally:
-                self._save_record()
-
-    def _save_record(self) -> None:
-        self._lock.confirm()
-        files.write(str(self._folder / "record"), File(""), pickle.dumps(self.record))
-
-    def send(self, watch: FolderWatch) -> None:
-        """Send the changes of tasks to the file server."""
-        self._note_changes(watch)
-        if self._changed != set():
-            with self._locked():
-                self._send(watch)
-
-    def _note_changes(self, watch: FolderWatch) -> None:
-        paths = watch.changed_paths()
-        self._changed = None if paths is None or self._changed is None else self._changed | paths
-
-    def update(self, watch: FolderWatch) -> list[str]:
-        """Get the file server's newest files. Return a sentence for each large file that is missing from now on."""
-        with self._locked():
-            record = self.record
-            self._send(watch)  # first, so that no written file is replaced
-            version, changed = self._server.call(ProjectFileServer.changes, record.version)
-            if version.id != record.version.id:
-                # The program may lack what tasks have sent to the earlier file server.
-                record.files = {
-                    path: known for path, known in record.files.items() if not known[0].is_written
-                }
-                self._changed = None
-                self._send(watch)
-                version, changed = self._server.call(ProjectFileServer.changes, Version())
-                changed = dict.fromkeys(record.files) | changed
-            notes = []
-            while True:
-                changed = {path: file for path, file in changed.items() if not same(file, self.file(path))}
-                notes += self._apply(self._without_own(changed))
-                record.version = version
-                if not changed:
-                    return notes
-                # A content may have been replaced.
-                version, changed = self._server.call(ProjectFileServer.changes, version)
+    @property
+    def written(self) -> int:
+        """The file server's time of the last write that any worker has sent from this copy."""
+        return self._record.state.written
 
     def file(self, path: str) -> File | None:
-        return self.record.files.get(path, (None, None))[0]
+        return self._record[path][0]
 
-    def _without_own(self, changed: dict[str, File | None]) -> dict[str, File | None]:
-        """Return the versions from elsewhere. The others are only recorded: see rule 5 of this package."""
-        others = {}
-        for path, file in changed.items():
-            if file is not None and file.copy == self.record.id:
-                self.record.files[path] = file, _UNCHECKED
-                self._changed = None
+    def unsent_files(self) -> dict[str, str]:
+        """Return the note of each file whose content is not synced."""
+        entries = self._record.state.files.copy()
+        return {path: file.note for path, (file, _stamp) in entries.items() if file and not file.digest}
+
+    # -- the lock and the record -----------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[set[str]]:
+        """Hold the lock. Yield the paths that other workers have recorded since this worker read the record."""
+        record = self._record
+        if not record.state.id:
+            self._create_folders()
+        os.utime(self._folder)  # for `remove_unused_copies`
+        with self._lock:
+            recorded = record.load()
+            try:
+                if not record.state.id:
+                    record.state.id = os.urandom(8).hex()
+                    record.save()  # before the file server sees the id
+                self._recover()
+                yield recorded
+            finally:
+                record.save()
+
+    def _create_folders(self) -> None:
+        for folder in (self._folder.parent, self._folder, self._unsent):
+            os.makedirs(folder, 0o700, exist_ok=True)
+
+    def _read_record(self) -> None:
+        """Read the record without the lock, unless files are arriving. They would look like changes of tasks."""
+        with contextlib.suppress(OSError):  # NFS fails if another machine replaces the record meanwhile
+            self._record.load()
+            if not self._record.state.arriving:
+                return
+        with self._locked():
+            pass
+
+    def _recover(self) -> None:
+        """Record how far an interrupted update has come. Otherwise its files would go back as changes of tasks."""
+        for path, file in (self._record.state.arriving or {}).items():
+            if not os.path.exists(self.top + path):
+                self._remove(path)
+            elif file is not None and (path.endswith("/") or self._has_content(path, file)):
+                self._record[path] = file, _UNCHECKED
+        self._record.state.arriving = None
+
+    def _has_content(self, path: str, file: File) -> bool:
+        try:
+            return os.path.getsize(self.top + path) == file.size and same(
+                files.read(self.top + path)[0], file
+            )
+        except OSError:
+            return False
+
+    # -- from tasks to the file server -----------------------------------------------------------------
+
+    def send(self) -> None:
+        """Send the changes of tasks to the file server."""
+        scan = self._scan()
+        # Even without a difference, because another worker may be sending a state that a task has just undone.
+        if self._scanner.pending:
+            with self._locked() as recorded:
+                self._send_scanned(scan, recorded)
+        # Now only new folders are pending: see `_send`.
+        if self._scanner.pending and (scan := self._scan()).changed:
+            with self._locked() as recorded:
+                self._send_scanned(scan, recorded)
+
+    def _scan(self) -> _Scan:
+        self._read_record()
+        scan = _Scan(changed=set(), unchanged={})
+        for path, stamp in self._scanner.scan(self._record.tree).items():
+            if self._is_recorded(path, stamp):
+                continue
+            file, recorded_stamp = self._record[path]
+            if file and stamp and recorded_stamp != _DELETED and self._has_content(path, file):
+                scan.unchanged[path] = file, stamp
             else:
-                others[path] = file
-        return others
+                scan.changed.add(path)
+        return scan
 
-    def _apply(self, changed: dict[str, File | None]) -> list[str]:
-        if changed:
-            self._lock.confirm()
+    def _send_scanned(self, scan: _Scan, recorded: set[str]) -> None:
+        """Send the result of a scan. `recorded` contains the paths that other workers have recorded since it began."""
+        for path in scan.unchanged.keys() - recorded:
+            self._record[path] = scan.unchanged[path]
+        paths = set(scan.changed)
+        for path in filter(self._scanner.covers, recorded):
+            file, stamp = self._record[path]
+            if file is None or file.is_written or stamp == _DELETED:
+                paths.add(path)  # the other worker may have seen an earlier state than this scan
+        self._scanner.pending = set(paths)
+        self._send(paths)
+
+    def _is_recorded(self, path: str, stamp: Stamp | None) -> bool:
+        _file, recorded_stamp = self._record[path]
+        if stamp is not None and path.endswith("/"):
+            return path in self._record.tree and recorded_stamp != _DELETED
+        return stamp == recorded_stamp
+
+    def _send(self, paths: set[str]) -> None:
+        """Send the paths that still differ from the record. The caller holds the lock."""
+        host = socket.gethostname()
+        writes: list[tuple[Written, Stamp | None]] = []
+        contents: Contents = {}
+        size = 0
+        new_folders = set()
+        for path, stamp in self._changed_stamps(paths):
+            old, old_stamp = self._record[path]
+            if stamp is None:
+                writes.append((Written(path, None, (old,), host), None))
+                continue
+            try:
+                file, content = self._read_written(path, stamp, host)
+            except OSError:  # a running task has just removed it
+                continue
+            if same(file, old) and old_stamp != _DELETED:
+                self._record[path] = old, stamp
+                continue
+            writes.append((Written(path, file, (old,), host), stamp))
+            if path.endswith("/"):
+                new_folders.add(path)
+            if file.digest:
+                contents[file.digest] = content
+            if (size := size + len(content)) > BATCH_BYTES:
+                self._report(writes, contents)
+                writes = []
+                contents = {}
+                size = 0
+        if writes:
+            self._report(writes, contents)
+        # Other machines watch a folder only once it is recorded. This worker must find what they wrote there earlier.
+        self._scanner.pending = (self._scanner.pending - paths) | new_folders
+
+    def _changed_stamps(self, paths: Iterable[str]) -> list[tuple[str, Stamp | None]]:
+        """Return the stamps that differ from the record. Missing paths come last, and files before their folder."""
+        real_path = functools.cache(os.path.realpath)
+        present: list[tuple[str, Stamp | None]] = []
+        missing: list[tuple[str, Stamp | None]] = []
+        for path in sorted(paths):
+            with contextlib.suppress(OSError):  # an unreadable file is not a deleted file
+                stamp = files.present_stamp(self.top + path)
+                if stamp and self.file(path) and not self._is_in_copy(path, real_path):
+                    stamp = None
+                if not self._is_recorded(path, stamp):
+                    (present if stamp else missing).append((path, stamp))
+        return present + missing[::-1]
+
+    def _is_in_copy(self, path: str, real_path: Callable[[str], str]) -> bool:
+        """Return False if a task has replaced a folder above this path with a link that leaves the copy."""
+        return is_inside(real_path(self.top + files.parent_of(path)), self.top)
+
+    def _read_written(self, path: str, stamp: Stamp, host: str) -> tuple[File, bytes]:
+        size, modified, _changed, _inode = stamp
+        if size <= MAX_WRITTEN_BYTES:
+            file, content = files.read(self.top + path)
+        else:
+            note = f"is too large to be synced, and stays on {host} in {self.top + path}"
+            file, content = File("", modified, note=note), b""  # the time distinguishes its versions
+        return file._replace(is_written=True, copy=self._record.state.id), content
+
+    def _report(self, writes: list[tuple[Written, Stamp | None]], contents: Contents) -> None:
+        record = self._record
+        if deleted := [written.path for written, _stamp in writes if written.file is None]:
+            for path in deleted:
+                record[path] = self.file(path), _DELETED
+            record.save()
+        self._lock.confirm()  # otherwise another machine may have sent later states
+        record.state.written = self._server.call(
+            ProjectFileServer.add_written, [written for written, _stamp in writes], contents
+        )
+        for written, stamp in writes:
+            record[written.path] = written.file, stamp
+
+    # -- from the file server to tasks -----------------------------------------------------------------
+
+    def update(self) -> list[str]:
+        """Get the file server's newest files. Return a sentence for each large file that is missing from now on."""
+        if self._is_new_worker:
+            self._create_folders()
+            self.send()  # what a killed worker has left
+            self._is_new_worker = False
+        if self._is_current():
+            os.utime(self._folder)  # for `remove_unused_copies`
+            return []
+        scan = self._scan()
+        notes: list[str] = []
+        with self._locked() as recorded:
+            self._send_scanned(scan, recorded)
+            is_complete = False
+            while not is_complete:  # the file server may replace a version before it arrives
+                version, changed = self._server_changes()
+                if not self._record.state.files and not os.path.lexists(self.top):
+                    self._write_first_copy(changed)
+                elif changed:
+                    changed = self._applicable(changed)
+                    notes += self._apply(self._begin_update(changed, version))
+                self._record.state.version = version
+                self._record.state.arriving = None
+                notes += _notes_of_unsent(changed)
+                is_complete = not self._unrecorded(changed)
+        return notes
+
+    def _is_current(self) -> bool:
+        """Return whether the copy already contains all changes of the file server."""
+        since = self._record.state.version
+        if not since.id:
+            return False
+        version, changed = self._server.call(ProjectFileServer.changes, since)
+        self._read_record()  # after the call: see `_begin_update`
+        state = self._record.state
+        if (
+            not since.id == version.id == state.version.id
+            or state.version < since
+            or self._unrecorded(changed)
+        ):
+            return False
+        state.version = max(state.version, version)
+        return True
+
+    def _unrecorded(self, versions: _Versions) -> _Versions:
+        return {path: file for path, file in versions.items() if not same(file, self.file(path))}
+
+    def _server_changes(self) -> tuple[Version, _Versions]:
+        """Return the file server's version, and the paths in which it differs from the record."""
+        state = self._record.state
+        version, changed = self._server.call(ProjectFileServer.changes, state.version)
+        if version.id != state.version.id and state.files:
+            # The driver may lack what tasks sent to the earlier file server.
+            written = {path for path, (file, _stamp) in state.files.items() if file and file.is_written}
+            for path in written:
+                self._record[path] = _NO_ENTRY
+            self._scanner.pending |= written
+            self._send(written)
+            version, changed = self._server.call(ProjectFileServer.changes, Version())
+            changed = dict.fromkeys(state.files) | changed
+        return version, self._unrecorded(changed)
+
+    def _write_first_copy(self, versions: _Versions) -> None:
+        """Build the copy under another name, so that it appears complete or not at all."""
+        self._remove_incomplete()
+        new = f"{self._folder}/incomplete-{os.urandom(8).hex()}"
+        os.mkdir(new, 0o700)
+        stamps = downloads.fill(new, downloads.download(self._server, versions, self._show))
+        links = self._create_links(new, versions)
+        self._record.state.arriving = versions
+        self._record.save()
+        os.rename(new, self.top)
+        for path in [*stamps, *links]:
+            self._record[path] = versions[path], stamps.get(path)
+
+    def _remove_incomplete(self) -> None:
+        for folder in self._folder.glob("incomplete-*"):
+            shutil.rmtree(folder, ignore_errors=True)
+
+    def _applicable(self, changed: _Versions) -> _Versions:
+        """Return the versions that may be written. Only record this copy's own versions, which never come back."""
+        real_path = functools.cache(os.path.realpath)
+        applicable = {}
+        for path, file in changed.items():
+            if file is not None and file.copy == self._record.state.id:
+                self._record[path] = file, _UNCHECKED
+                self._scanner.pending.add(path)
+            elif self._is_in_copy(path, real_path):
+                applicable[path] = file
+        return applicable
+
+    def _begin_update(self, changed: _Versions, version: Version) -> _Versions:
+        """Send what the versions would replace, and record that they are arriving. Return those that still apply."""
+        self._send({path for path in changed if not path.endswith("/")})
+        changed = self._record.state.arriving = self._unrecorded(changed)
+        self._record.save()
+        # Until now, other workers could start tasks that need a later version. These must not get an older file.
+        _version, later = self._server.call(ProjectFileServer.changes, version)
+        return {path: file for path, file in changed.items() if same(file, later.get(path, file))}
+
+    def _apply(self, changed: _Versions) -> list[str]:
+        self._lock.confirm()
         notes = []
-        wanted = dict[str, list[tuple[str, File]]]()
-        changed = {  # a task may have created a link to another folder
-            path: file
-            for path, file in changed.items()
-            if is_inside(os.path.realpath(os.path.dirname(self.top + path.rstrip("/"))), self.top)
-        }
-        for path, file in sorted(changed.items(), key=lambda item: item[0], reverse=True):
+        for path, file in sorted(changed.items(), reverse=True):
             notes += self._remove(path, is_replaced=bool(file and file.digest))
             if file is None and path.endswith("/"):
                 notes += self._remove_rest(path)
-            if file is not None and file.digest:
-                wanted.setdefault(file.digest, []).append((path, file))
-        for path, file in changed.items():
-            if file is not None and not file.digest and not os.path.lexists(self.top + path):
-                os.makedirs(os.path.dirname(self.top + path), exist_ok=True)
-                os.symlink(self._folder / "unsent" / os.urandom(8).hex(), self.top + path)
-                self.record.files[path] = file, None
-            if (
-                file is not None
-                and file.note
-                and file.note not in (IGNORED, SECRET, AT_HOME)
-                and not file.is_written
-            ):
-                notes.append(f"{path} {file.note}.")
-        while wanted and (contents := self._server.call(ProjectFileServer.contents, list(wanted))):
-            for digest, content in contents.items():
-                for path, file in wanted.pop(digest):
-                    files.write(self.top + path, file, content)
-                    self.record.files[path] = file, files.stamp_of(os.stat(self.top + path))
+        for path in self._create_links(self.top, changed):
+            self._record[path] = changed[path], None
+        for path, file, content in downloads.download(self._server, changed, self._show):
+            files.write(self.top + path, file, content)
+            self._record[path] = file, files.stamp_of(os.stat(self.top + path))
         return notes
+
+    def _create_links(self, top: str, versions: _Versions) -> list[str]:
+        """Create a broken link for each version without content. Return their paths."""
+        paths = [
+            path
+            for path, file in versions.items()
+            if file and not file.digest and not os.path.lexists(top + path)
+        ]
+        for folder in set(map(os.path.dirname, paths)):
+            os.makedirs(top + folder, exist_ok=True)
+        for path in paths:
+            os.symlink(f"{self._unsent}/{os.urandom(8).hex()}", top + path)
+        return paths
 
     def _remove(self, path: str, is_replaced: bool = False) -> list[str]:
         """Remove what the record has for a path. A file that exists only here is moved instead."""
         target = self.top + path
-        old, stamp = self.record.files.pop(path, (None, None))
+        old, stamp = self._record[path]
+        self._record[path] = _NO_ENTRY
         if old is not None and not old.digest and stamp is not None and os.path.exists(target):
             kept = self._set_aside(path)
             return [
@@ -173,11 +475,11 @@ class ProjectCopy:
         with contextlib.suppress(OSError):  # it is missing, or the folder has files of tasks
             if path.endswith(".py"):
                 Path(cache_from_source(target)).unlink(missing_ok=True)  # Python compares only seconds
-            if os.path.islink(target) and is_inside(real := os.readlink(target), f"{self._folder}/unsent"):
+            if os.path.islink(target) and is_inside(real := os.readlink(target), self._unsent):
                 os.unlink(target)
                 os.unlink(real)
             elif old is not None and is_replaced:
-                self.record.files[path] = old, stamp  # until the new content has arrived
+                self._record[path] = old, stamp  # until the new content has arrived
             elif old is not None:
                 os.rmdir(target) if path.endswith("/") else os.unlink(target)
         return []
@@ -186,7 +488,9 @@ class ProjectCopy:
         """Remove a deleted folder that has only files that are never synced. Tasks would still see it."""
         target = self.top + path.rstrip("/")
         with contextlib.suppress(OSError):  # it had no such files, or a task is writing there
-            if os.path.islink(target) or not all(_stays(f"{target}/{name}") for name in os.listdir(target)):
+            if os.path.islink(target) or not all(
+                stays_on_node(f"{target}/{name}") for name in os.listdir(target)
+            ):
                 return []
             shutil.rmtree(f"{target}/__pycache__", ignore_errors=True)
             if os.listdir(target):
@@ -201,113 +505,25 @@ class ProjectCopy:
         os.rename(os.path.realpath(self.top + path), kept)
         return kept
 
-    def _send(self, watch: FolderWatch) -> None:
-        known = self.record.files
-        host = socket.gethostname()
-        tops = self._changed_tops(watch)
-        missing = {path for path, (_file, stamp) in known.items() if stamp} if self.top in tops else set()
-        writes: list[tuple[Written, Stamp | None]] = []
-        contents: Contents = {}
-        size = 0
-        for path, status in self._walk(tops, watch):
-            missing.discard(path)
-            old, old_stamp = known.get(path, (None, None))
-            stamp = files.stamp_of(status)
-            if stamp == old_stamp or (old is not None and path.endswith("/")):
-                continue
-            note = f"is too large to be synced, and stays on {host} in {self.top + path}"
-            # Its time tells versions apart.
-            file = File("", status.st_mtime_ns, note=note)
-            content = b""
-            if status.st_size <= MAX_WRITTEN_BYTES:
-                try:
-                    file, content = files.read(self.top + path)
-                except OSError:  # a running task has just removed it
-                    continue
-            if old is not None and same(file, old):
-                known[path] = old, stamp
-                continue
-            file = file._replace(is_written=True, copy=self.record.id)
-            writes.append((Written(path, file, (old,), host), stamp))
-            contents |= {file.digest: content} if file.digest else {}
-            if (size := size + len(content)) > BATCH_BYTES:
-                self._report(writes, contents)
-                writes = []
-                contents = {}
-                size = 0
-        writes += [
-            (Written(path, None, (known[path][0],), host), None) for path in sorted(missing, reverse=True)
-        ]
-        if writes:
-            self._report(writes, contents)
-        self._changed = set()
-
-    def _changed_tops(self, watch: FolderWatch) -> set[str]:
-        """Return the files and folders in which to look for changes. Only after a deletion, it is the whole copy."""
-        self._note_changes(watch)
-        if self._changed is None:
-            return {self.top}
-        for path in self._changed:
-            _file, stamp = self.record.files.get(path.removeprefix(self.top), (None, None))
-            is_deleted = stamp is not None and not os.path.isfile(path)
-            # A task that writes to a broken link creates a file in "unsent".
-            if is_deleted or not is_inside(path, self.top):
-                return {self.top}
-        # Machines can share the copy, and the watch misses the folders that another one has created.
-        return self._changed | ({self.top + folder for folder in self._known_folders()} - watch.folders)
-
-    def _known_folders(self) -> set[str]:
-        folders = {path.rpartition("/")[0] for path in self.record.files}
-        return {str(parent).rstrip("/") for path in folders for parent in Path("/", path, "-").parents}
-
-    def _report(self, writes: list[tuple[Written, Stamp | None]], contents: Contents) -> None:
-        self._lock.confirm()  # otherwise another machine may have sent later states
-        self.record.written = self._server.call(
-            ProjectFileServer.add_written, [write for write, _ in writes], contents
-        )
-        for written, stamp in writes:
-            self.record.files.pop(written.path, None)
-            if written.file is not None:
-                self.record.files[written.path] = written.file, stamp
-
-    def _walk(self, tops: set[str], watch: FolderWatch) -> Iterator[tuple[str, os.stat_result]]:
-        """Yield the known paths in `tops`, and the new files and empty folders that are not hidden."""
-        watch.add(f"{self._folder}/unsent")
-        known = self.record.files
-        folders = self._known_folders() | {""}
-        targets = sorted(tops)
-        for target in targets:
-            path = target.removeprefix(self.top)
-            if path not in known and path not in folders and _stays(target):
-                continue
-            with contextlib.suppress(OSError):  # a broken link, or a running task has just removed it
-                status = os.stat(target)
-                if stat.S_ISREG(status.st_mode):
-                    yield path, status
-                elif stat.S_ISDIR(status.st_mode) and not os.path.islink(target):
-                    watch.add(target)
-                    inner = [f"{target}/{name}" for name in os.listdir(target)]
-                    targets += [child for child in inner if child not in tops]
-                    if f"{path}/" in known or (path and not inner):
-                        yield f"{path}/", status
+    # -- unused copies ---------------------------------------------------------------------------------
 
     def remove_unused_copies(self) -> None:
         for folder in self._folder.parent.glob("*"):
             with contextlib.suppress(OSError):  # its file server is running, or another worker is faster
                 if time.time() - folder.stat().st_mtime > UNUSED_S:
                     with SharedLock(folder / "keeper.lock", timeout=0):
-                        ProjectCopy(folder.name, self._server)._clear()
+                        ProjectCopy(folder.name, self._server, self._watch, self._show)._clear()
 
     def _clear(self) -> None:
         """Remove the files that the program has sent, and the file server's files. Files of tasks stay."""
         with self._locked():
-            for path, (file, stamp) in sorted(
-                self.record.files.items(), key=lambda item: item[0], reverse=True
-            ):
+            for path, (file, stamp) in sorted(self._record.state.files.items(), reverse=True):
+                assert file is not None
                 with contextlib.suppress(OSError):
                     if stamp is None or (not file.is_written and same(files.read(self.top + path)[0], file)):
                         self._remove(path)
-            self.record.version = Version()
+            self._record.state.version = Version()
+            self._remove_incomplete()
         (self._folder / "index").unlink(missing_ok=True)
         shutil.rmtree(self._folder / "contents", ignore_errors=True)
         kept = (path for name in ("files", "kept", "unsent") for path in (self._folder / name).rglob("*"))
@@ -315,6 +531,10 @@ class ProjectCopy:
             shutil.rmtree(self._folder)
 
 
-def _stays(path: str) -> bool:
-    """Return whether a file or folder that a task has created stays on its node."""
-    return os.path.basename(path).startswith(".") or is_never_synced(path, os.path.isdir(path))
+def _notes_of_unsent(versions: _Versions) -> list[str]:
+    """Return a sentence for each of the driver's files that is missing, unless it was left out on purpose."""
+    return [
+        f"{path} {file.note}."
+        for path, file in versions.items()
+        if file is not None and file.note not in ("", IGNORED, SECRET, AT_HOME) and not file.is_written
+    ]

@@ -10,6 +10,7 @@ import pickle
 import socket
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -72,8 +73,8 @@ class _Index:
     id: str = field(default_factory=lambda: os.urandom(8).hex())
     number: int = 0
     files: dict[str, File] = field(default_factory=dict)
-    changed: dict[str, int] = field(default_factory=dict)  # the `number` of each path's last change
-    undelivered: list[Written] = field(default_factory=list)
+    changed: dict[str, int] = field(default_factory=dict)  # the `number` of each path's last change, in order
+    undelivered: list[Written] = field(default_factory=list)  # only for the next file server
     sessions: dict[str, int] = field(default_factory=dict)  # the last `ProjectState.number` that has arrived
 
 
@@ -90,6 +91,7 @@ def _take_index(folder: Path) -> _Index | None:
         )
         return None
     (folder / "index").unlink()
+    index.changed = dict(sorted(index.changed.items(), key=lambda item: item[1]))  # version 0.4 kept no order
     return index
 
 
@@ -110,6 +112,12 @@ class ProjectFileServer:
                 self._index = index
                 break
             self._claim.release()
+        self._uses = Counter(file.digest for file in index.files.values())
+        """For each content, the number of files and undelivered writes that need it."""
+        self._undelivered: dict[Written, None] = {}  # an ordered set
+        self._undelivered_by_path: dict[str, list[Written]] = {}
+        for written in index.undelivered:
+            self._add_undelivered(written)
         self._contents = self._folder / "contents"
         self._contents.mkdir(exist_ok=True)
         self._remove_unused(os.listdir(self._contents))
@@ -129,7 +137,9 @@ class ProjectFileServer:
         with self._lock:
             index = self._index
             self._called = time.monotonic()
-            paths = (path for path, number in index.changed.items() if number > since.number)
+            paths = itertools.takewhile(
+                lambda path: index.changed[path] > since.number, reversed(index.changed)
+            )
             changed = {
                 path: index.files.get(path) for path in (paths if since.id == index.id else index.files)
             }
@@ -159,7 +169,7 @@ class ProjectFileServer:
         with self._lock:
             self._forget(delivered)
             index = self._index
-            waiting = files.keys() & {written.path for written in index.undelivered}
+            waiting = files.keys() & self._undelivered_by_path.keys()
             if id != index.id:
                 return False
             self._store(contents)
@@ -175,21 +185,22 @@ class ProjectFileServer:
             index = self._index
             replaced = list[File | None]()
             self._store(contents)
-            last = {written.path: written for written in index.undelivered}
             for written in writes:
                 present = index.files.get(written.path)
-                earlier = last.get(written.path)
+                waiting = self._undelivered_by_path.get(written.path)
+                earlier = waiting[-1] if waiting else None
                 if same(present, written.file):
                     continue
-                if is_from_same_copy(present, written.file) and not same(present, written.before[0]):
+                may_replace = present is None or is_from_same_copy(present, written.file)
+                if may_replace and not same(present, written.before[0]):
                     # The copy has no record of this earlier state, for example because a worker was killed.
                     written = written._replace(before=(present, *written.before))
                 # After a conflict, the copy of the writer gets the present file back. The program keeps both.
                 self._set(written.path, written.file if same(present, written.before[0]) else present)
                 if earlier is not None and same(earlier.file, written.before[0]):
-                    index.undelivered.remove(earlier)
+                    self._drop_undelivered(earlier)
                     written = written._replace(before=written.before + earlier.before)
-                index.undelivered.append(written)
+                self._add_undelivered(written)
                 replaced += [present, earlier and earlier.file]
             self._remove_unused([*contents, *(file.digest for file in replaced if file)])
             self._called = time.monotonic()
@@ -200,7 +211,7 @@ class ProjectFileServer:
         with self._lock:
             self._jobs.add(job)
             self._forget(delivered)
-            waiting = self._index.undelivered
+            waiting = list(self._undelivered)
             contents = self.contents(written.file.digest for written in waiting if written.file)
             has_content = (
                 not (written.file and written.file.digest) or written.file.digest in contents
@@ -210,17 +221,38 @@ class ProjectFileServer:
             return Collected(writes, contents, len(writes) < len(waiting), *self.changes(since))
 
     def _forget(self, delivered: list[Written]) -> None:
-        known = set(delivered)
-        self._index.undelivered = [written for written in self._index.undelivered if written not in known]
+        for written in delivered:
+            self._drop_undelivered(written)
         self._remove_unused(written.file.digest for written in delivered if written.file)
+
+    def _add_undelivered(self, written: Written) -> None:
+        self._drop_undelivered(written)  # a killed worker may have sent it before
+        self._undelivered[written] = None
+        self._undelivered_by_path.setdefault(written.path, []).append(written)
+        self._count_use(written.file, 1)
+
+    def _drop_undelivered(self, written: Written) -> None:
+        if written in self._undelivered:
+            del self._undelivered[written]
+            self._undelivered_by_path[written.path].remove(written)
+            if not self._undelivered_by_path[written.path]:
+                del self._undelivered_by_path[written.path]
+            self._count_use(written.file, -1)
 
     def _set(self, path: str, file: File | None) -> File | None:
         index = self._index
+        index.changed.pop(path, None)  # the newest change comes last
         index.changed[path] = index.number = index.number + 1
         old = index.files.pop(path, None)
         if file is not None:
             index.files[path] = file
+        self._count_use(file, 1)
+        self._count_use(old, -1)
         return old
+
+    def _count_use(self, file: File | None, change: int) -> None:
+        if file is not None:
+            self._uses[file.digest] += change
 
     def _store(self, contents: Contents) -> None:
         for digest, content in contents.items():
@@ -228,15 +260,16 @@ class ProjectFileServer:
             (self._contents / "new").replace(self._contents / digest)
 
     def _remove_unused(self, digests: Iterable[str]) -> None:
-        files = (*self._index.files.values(), *(written.file for written in self._index.undelivered))
-        for digest in set(digests) - {"", *(file.digest for file in files if file)}:
-            (self._contents / digest).unlink(missing_ok=True)
+        for digest in set(digests):
+            if digest and not self._uses[digest]:
+                del self._uses[digest]
+                (self._contents / digest).unlink(missing_ok=True)
 
     def _end_when_idle(self) -> None:
         session = current()
         while True:
             time.sleep(IDLE_S / 2)
-            if time.monotonic() - self._called > (UNDELIVERED_S if self._index.undelivered else IDLE_S):
+            if time.monotonic() - self._called > (UNDELIVERED_S if self._undelivered else IDLE_S):
                 with contextlib.suppress(SessionError):  # no head answers now
                     jobs = [row for row in session.requests.query(ListJobs()) if row["id"] in self._jobs]
                     # The file server itself is a detached actor of its job.
@@ -246,6 +279,7 @@ class ProjectFileServer:
 
     def __ray_shutdown__(self) -> None:
         self._lock.acquire()  # no later call changes the index
+        self._index.undelivered = list(self._undelivered)
         write_private(str(self._folder / "index"), pickle.dumps(self._index))
         self._claim.release()
 

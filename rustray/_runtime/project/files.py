@@ -10,6 +10,7 @@ import os
 import stat
 import tempfile
 import time
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from rustray._base.system.files import is_open_for_writing
@@ -19,6 +20,7 @@ BATCH_BYTES = 32 << 20
 """A call of the file server carries about this much content, or one larger file."""
 FOLDER = "folder"
 """The digest of a folder. Its path ends with "/"."""
+TEMPORARY_PREFIX = ".rustray-"
 
 Stamp = tuple[int, int, int, int]
 
@@ -66,6 +68,26 @@ def stamp_of(status: os.stat_result) -> Stamp:
     return status.st_size, status.st_mtime_ns, changed, status.st_ino
 
 
+def present_stamp(path: str) -> Stamp | None:
+    """Return the stamp of a regular file, or of a folder if the path ends with "/". Return None if there is none."""
+    try:
+        status = os.lstat(path[:-1] or "/") if path.endswith("/") else os.stat(path)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    is_right_kind = stat.S_ISDIR if path.endswith("/") else stat.S_ISREG
+    return stamp_of(status) if is_right_kind(status.st_mode) else None
+
+
+@contextlib.contextmanager
+def open_folder(path: str, parent: int | None = None) -> Iterator[int]:
+    """Open a folder for `dir_fd`. With whole paths, a network file system may look up each part for each file."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY, dir_fd=parent)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
 def read(path: str) -> tuple[File, bytes]:
     if path.endswith("/"):
         return File(FOLDER), b""
@@ -81,7 +103,7 @@ def write(path: str, file: File, content: bytes) -> None:
     os.makedirs(folder, exist_ok=True)
     if file.digest == FOLDER:
         return
-    new = os.path.join(folder, f".rustray-{os.urandom(8).hex()}")
+    new = os.path.join(folder, TEMPORARY_PREFIX + os.urandom(8).hex())
     try:
         with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666), "wb") as target:
             target.write(content)
@@ -118,6 +140,11 @@ def write_other_version(folders: list[str], written: Written, content: bytes) ->
                     return path
     write(path := os.path.join(tempfile.mkdtemp(), name), written.file, content)
     return path
+
+
+def parent_of(path: str) -> str:
+    """Return the folder that contains a file or folder, with a final "/"."""
+    return path.rstrip("/").rpartition("/")[0] + "/"
 
 
 def is_inside(path: str, folder: str) -> bool:

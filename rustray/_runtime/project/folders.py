@@ -9,7 +9,7 @@ import os
 import re
 import stat
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from fnmatch import fnmatch
 from itertools import takewhile
 from pathlib import Path
@@ -21,6 +21,7 @@ from rustray._base.runtime_env import PreparedEnv, versions
 from rustray._base.runtime_env.files import MAX_BYTES
 from rustray._base.runtime_env.listing import CODE, IGNORE_FILE, included_names, walk
 from rustray._base.system.files import module_path
+from rustray._base.system.watch import FolderWatch
 from rustray._base.wire.builds import FOLDER as RUSTRAY
 from rustray._pickling.serialization.modules import is_installed, root_of
 from rustray._runtime.client.process_context import working_directory
@@ -94,6 +95,8 @@ def module_roots() -> list[Root]:
     """Return the roots for the program's local modules, in the order in which `import` finds their folders."""
     entries = [os.path.join(working_directory(), entry, "") for entry in module_path()]
     roots = [Root(os.path.normpath(entry), "*") for entry in entries if not is_installed("", entry)]
+    unused = _unused_checkout_folders()
+    roots = [root for root in roots if os.path.realpath(root.folder) not in unused]
     by_value = cloudpickle.list_registry_pickle_by_value()
     for name, module in sys.modules.copy().items():
         spec = getattr(module, "__dict__", {}).get("__spec__")
@@ -118,8 +121,19 @@ def module_roots() -> list[Root]:
     return roots
 
 
-def scan(roots: Iterable[Root], watch: Callable[[str], object]) -> Listing:
-    """List the files of the roots. `watch` is called with each folder before it is listed."""
+def _unused_checkout_folders() -> set[str]:
+    """Return the folders that an editable install of RustRay adds to `sys.path`, unless the driver runs in them."""
+    checkout = os.path.realpath(os.path.dirname(RUSTRAY))
+    if not os.path.isdir(f"{checkout}/jupyter_ext/rustray_jupyter"):
+        return set()
+    used = {os.path.realpath(working_directory())}
+    if script := getattr(sys.modules.get("__main__"), "__file__", None):
+        used.add(os.path.dirname(os.path.realpath(script)))
+    return {checkout, f"{checkout}/jupyter_ext"} - used
+
+
+def scan(roots: Iterable[Root], watch: FolderWatch) -> Listing:
+    """List the files of the roots, and add their folders and links to `watch`."""
     listing: Listing = {}
     for root in roots:
         for path, entry in _entries(root, watch):
@@ -128,10 +142,10 @@ def scan(roots: Iterable[Root], watch: Callable[[str], object]) -> Listing:
     return listing
 
 
-def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, tuple[Stamp | None, str]]]:
+def _entries(root: Root, watch: FolderWatch) -> Iterator[tuple[str, tuple[Stamp | None, str]]]:
     top = os.path.normpath(os.path.join(root.folder, root.name))
     if root.name:
-        watch(os.path.dirname(top))
+        watch.add(os.path.dirname(top))
     if root.name == "*":
         for path, _ in takewhile(
             lambda found: os.path.dirname(found[0].rstrip("/")) == root.folder,
@@ -154,7 +168,7 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
             if folder.rstrip("/") != top and os.path.islink(folder.rstrip("/")) and _is_home(folder):
                 incomplete[folder] = AT_HOME
                 return False
-            watch(folder)
+            watch.add(folder)
             return True
 
         found = walk(
@@ -185,7 +199,8 @@ def _entries(root: Root, watch: Callable[[str], object]) -> Iterator[tuple[str, 
             if stat.S_ISLNK(status.st_mode):
                 status = os.stat(path)
                 folder, name = os.path.split(os.path.realpath(path))
-                watch(folder)
+                watch.add(folder)
+                watch.add_link(path, os.path.join(folder, name))
                 names.insert(0, name)  # a link does not hide a credential
             files.append((stamp_of(status), path, is_ignored, names))
     largest, space = (MAX_BYTES, MAX_BYTES) if root.is_named else (MAX_FILE_BYTES, MAX_FOLDER_BYTES)

@@ -22,7 +22,13 @@ from rustray._runtime.client.project import ProjectState
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
 from rustray._runtime.project import files, folders
-from rustray._runtime.project.file_server import Contents, FileServerClient, ProjectFileServer, Version
+from rustray._runtime.project.file_server import (
+    Collected,
+    Contents,
+    FileServerClient,
+    ProjectFileServer,
+    Version,
+)
 from rustray._runtime.project.files import BATCH_BYTES, FOLDER, File, Stamp, Written, is_inside, same
 from rustray._runtime.project.folders import Listing, Root
 from rustray._runtime.project.machines import OtherMachines
@@ -57,12 +63,15 @@ class ProgramFiles:
         self._seen: object = None
         self._watch: FolderWatch | None = None  # None until files are sent
         self._listing: Listing = {}
+        self._has_edits = False  # whether the watch has reported changes that `_refresh` has not handled
         self._next_scan = 0.0
         # The numbers of the last state, and of the state that the last exchange has begun with.
         self._number = self._scanned = 0
         self._progress = threading.Condition()
         self._wanted = self._receives = self._done = 0  # numbers of exchanges
+        self._wanted_scan = 0  # the last exchange that must compare all files
         # Only the thread changes the rest.
+        self._may_differ = True  # whether the file server may have other files than the driver
         self._version = Version()
         self._kept = dict[str, File]()
         self._read: dict[str, tuple[Stamp | None, File]] = {}
@@ -128,7 +137,8 @@ class ProgramFiles:
                 self._roots = roots
             # Otherwise a scan follows anyway.
             if not has_changed and self._watch and self._scanned == self._number:
-                if self._watch.has_changed() or must_scan:
+                if self._watch.changed_paths() != set() or self._has_edits or must_scan:
+                    self._has_edits = False
                     # Calls in quick succession share one scan in the thread.
                     has_changed = (
                         time.monotonic() < self._next_scan and not must_scan
@@ -158,7 +168,7 @@ class ProgramFiles:
     def _scan(self) -> Listing:
         assert self._watch is not None
         start = time.monotonic()
-        listing = folders.scan(self._roots, self._watch.add)
+        listing = folders.scan(self._roots, self._watch)
         for path, file in list(self._kept.items()):
             if path not in listing and (file.is_written or not self._is_in_root(path)):
                 with contextlib.suppress(OSError):
@@ -180,7 +190,7 @@ class ProgramFiles:
             self.wait(None, self._request())
         return [
             (path, None if file.note else file.size, file.note)
-            for path, file in sorted(self._kept.items())
+            for path, file in sorted(self._kept.copy().items())
             if file.note or file.digest != FOLDER
         ]
 
@@ -190,16 +200,18 @@ class ProgramFiles:
         """A task has written files."""
         with self._progress:
             self._link.is_receiving = self._watch is not None
-            self._receives = self._request()
+            self._receives = self._request(needs_scan=False)
 
     def wait(self, timeout: float | None, exchange: int = 0) -> None:
         with self._progress:
             exchange = exchange or self._receives
             self._progress.wait_for(lambda: self._done >= exchange or self._session.ended, timeout)
 
-    def _request(self) -> int:
+    def _request(self, needs_scan: bool = True) -> int:
         with self._progress:
             self._wanted += 1
+            if needs_scan:
+                self._wanted_scan = self._wanted
             self._progress.notify_all()
             return self._wanted
 
@@ -208,11 +220,14 @@ class ProgramFiles:
             with self._progress:
                 self._progress.wait_for(lambda: self._wanted > self._done)
                 exchange = self._wanted
+                self._may_differ |= self._wanted_scan > self._done
             try:
                 while not self._send(self._collect()):
                     pass
                 self._of_lost_server = {}
+                self._may_differ = False
             except Exception as error:  # waiting workers ask again
+                self._may_differ = True
                 if self._session.ended is None:
                     self._say(
                         f"Tasks wait, because files cannot be exchanged with them: {type(error).__name__}: {error}"
@@ -232,19 +247,64 @@ class ProgramFiles:
             reply = self._server.call(
                 ProjectFileServer.collect, self._session.info["job"], writes, self._version
             )
-            if reply.version.id != self._version.id:
-                self._of_lost_server |= self._kept
-                self._kept = {}
-            kept = self._kept | reply.changed
-            self._version = reply.version
-            self._kept = {path: file for path, file in kept.items() if file}
-            for written in (writes := reply.writes):
-                self._deliver(written, reply.contents)
+            writes = reply.writes
+            with self._lock:  # so that `_refresh` does not take the delivered files for edits
+                self._note_server_changes(reply)
+                for written in writes:
+                    self._deliver(written, reply.contents)
+                self._note_delivered({written.path for written in writes})
             if not reply.has_more:
                 return writes
 
+    def _note_server_changes(self, reply: Collected) -> None:
+        if reply.version.id != self._version.id:
+            self._of_lost_server |= self._kept
+            self._kept = {}
+            self._may_differ = True
+        self._version = reply.version
+        for path, file in reply.changed.items():
+            if file is None:
+                self._kept.pop(path, None)
+            else:
+                self._kept[path] = file
+        # Another driver in the same folder may have changed the other paths.
+        if reply.changed.keys() - {written.path for written in reply.writes}:
+            self._may_differ = True
+
+    def _note_delivered(self, paths: set[str]) -> None:
+        """Check only the delivered paths. If they match the file server, neither they nor their events cause a scan."""
+        assert self._watch is not None
+        events = self._watch.changed_paths()
+        if events is None:
+            self._has_edits = True
+        changed = set(events or ())
+        for path in paths:
+            try:
+                stamp = files.present_stamp(path)
+                if stamp and self._watch.add(folder := os.path.join(os.path.dirname(path), "")):
+                    changed.update(folder + name for name in os.listdir(folder))
+            except OSError:
+                self._may_differ = self._has_edits = True
+                continue
+            kept = self._kept.get(path)
+            if stamp is None:
+                self._listing.pop(path, None)
+                matches = kept is None or (kept.is_written and not kept.digest)
+            else:
+                stamp = None if path.endswith("/") else stamp
+                self._listing[path] = stamp, ""
+                matches = self._is_unchanged(path, stamp, kept)
+            if not matches:
+                self._may_differ = self._has_edits = True
+                self._listing = {}  # the next task gets a new state
+        for path in changed - paths:
+            if f"{path}/" not in paths and not os.path.basename(path).startswith(files.TEMPORARY_PREFIX):
+                self._has_edits = True
+
     def _send(self, delivered: list[Written]) -> bool:
         """Send all differences. Return False if the file server has written files that must be received first."""
+        if not self._may_differ:
+            return self._server.call(ProjectFileServer.update, self._version.id, delivered, {}, {}, {})
         with self._lock:
             number = self._number
             listing = self._scan()
@@ -260,8 +320,8 @@ class ProgramFiles:
         for path in listing.keys() | self._kept.keys():
             kept = self._kept.get(path)
             stamp, note = listing.get(path, (None, None))
-            if note is None:  # a large written file exists only on its node
-                file = kept if kept and kept.is_written and kept.note else None
+            if note is None:
+                file = kept if kept and self._exists_only_on_nodes(path, kept) else None
             elif (
                 kept
                 and kept.digest
@@ -301,6 +361,19 @@ class ProgramFiles:
             )
         return self._server.call(update, id, delivered, changed, contents, {self._id: number})
 
+    def _exists_only_on_nodes(self, path: str, file: File) -> bool:
+        """Return whether a task has written a large file, or has created a folder that the driver does not accept."""
+        if file.is_written and file.digest == FOLDER:
+            return not self._may_write(os.path.realpath(path))
+        return file.is_written and bool(file.note)
+
+    def _may_write(self, real: str) -> bool:
+        """Return whether a path without links is in a working directory, and not hidden."""
+        own = [os.path.realpath(root.folder) for root in self._roots if not root.name]
+        return any(
+            is_inside(real, folder) and "/." not in real.removeprefix(folder.rstrip("/")) for folder in own
+        )
+
     def _with_origin(self, path: str, file: File | None) -> File | None:
         """Add the copy from which a version has come. A new file server must not send it back there as an edit."""
         earlier = self._of_lost_server.get(path)
@@ -325,11 +398,7 @@ class ProgramFiles:
         if file is not None and not file.digest:
             return self._say(f"A task has written {path}. It {file.note}.")
         real = os.path.realpath(path)
-        own = [os.path.realpath(root.folder) for root in self._roots if not root.name]
-        parts = [os.path.relpath(real, folder).split("/") for folder in own if is_inside(real, folder)]
-        is_allowed = any(
-            not any(part.startswith(".") and part != "." for part in path_parts) for path_parts in parts
-        )
+        is_allowed = self._may_write(real)
         if path.endswith("/"):
             with contextlib.suppress(OSError):  # a file has this name, or the folder is not empty
                 if is_allowed and file is not None:
@@ -358,7 +427,7 @@ class ProgramFiles:
                     return files.write_for_task(real, file, contents[file.digest])
                 except OSError as error:
                     reason = f"It cannot be written here ({error.strerror})"
-            places = [os.path.dirname(real)] * is_allowed + [self._folder]
+            places = [os.path.dirname(real), self._folder] if is_allowed else [self._folder]
             other = files.write_other_version(places, written, contents[file.digest])
             self._say(f"A task on {host} has written {path}. {reason}, so the task's version is in {other}.")
         return None

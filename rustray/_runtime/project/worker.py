@@ -80,7 +80,7 @@ class WorkerFiles:
         with self._lock:
             if self._copy is not None:
                 try:
-                    self._copy.send(self._watch)
+                    self._copy.send()
                 except (RustRayError, OSError) as error:
                     text = (
                         f"rustray: Written files stay on {self._host} in {self._copy.top} for now: {error}\n"
@@ -88,13 +88,16 @@ class WorkerFiles:
                     notify(Printed("stderr", text, os.getpid()))
                 self._announce(self._copy, notify)
 
-    def _say(self, text: str) -> None:
+    def _print(self, text: str) -> None:
         self._notify(Printed("stderr", text, os.getpid()))
+
+    def _show(self, line: str) -> None:
+        self._print(f"rustray: {line}\n")
 
     def _announce(self, copy: ProjectCopy, notify: Notify) -> None:
         # Another worker may have sent the files of this worker's task.
-        if self._announced != copy.record.written:
-            self._announced = copy.record.written
+        if self._announced != copy.written:
+            self._announced = copy.written
             self._link.on_written(self._announced)
             notify(FilesWritten(self._announced))
 
@@ -127,20 +130,19 @@ class WorkerFiles:
             while (name := server.call(ProjectFileServer.wait_for, state.session, state.number)) is None:
                 self._ask(needs_files=True)
             if self._copy is None:
-                self._start_copy(ProjectCopy(name, server))
+                self._start_copy(ProjectCopy(name, server, FolderWatch(), self._show))
             assert self._copy is not None
-            notes = self._copy.update(self._watch)
+            notes = self._copy.update()
             if len(notes) > MAX_NOTES:
                 notes[MAX_NOTES:] = [f"{len(notes) - MAX_NOTES} more files are missing on {self._host}."]
             for note in notes:
-                self._say(f"rustray: {note}\n")
+                self._show(note)
             self._announce(self._copy, self._notify)
         sys.path[:0] = [path for path in map(self._place, state.path) if path not in sys.path]
         importlib.invalidate_caches()
         return state
 
     def _start_copy(self, copy: ProjectCopy) -> None:
-        self._watch = FolderWatch()
         self._copy = copy
         self._link.before_submit = self.after_task
         self._link.explain = self._explain
@@ -151,7 +153,7 @@ class WorkerFiles:
             copy,
             self._is_shared,
             own=self._session.info["folder"],
-            say=lambda text: self._say(f"rustray: {text}\n"),
+            say=self._show,
         )
         self._guard.install()
 
@@ -180,7 +182,7 @@ class WorkerFiles:
                 runtime_env.apply(
                     runtime_env.moved(env, origins),
                     os.path.join(info["folder"], "packages"),
-                    self._say,
+                    self._print,
                 )
             except RuntimeEnvSetupError as error:
                 self._session.send(SetupFailed(str(error)))  # so that not every task tries again
@@ -192,9 +194,7 @@ class WorkerFiles:
     def _explain(self, error: BaseException) -> None:
         if not isinstance(error, FileNotFoundError) or self._copy is None:
             return
-        unsent = {
-            path: file.note for path, (file, _stamp) in self._copy.record.files.items() if not file.digest
-        }
+        unsent = self._copy.unsent_files()
         top = self._copy.top
         absolute = os.path.abspath(error.filename) if type(error.filename) is str else ""
         named = absolute.removeprefix(top)

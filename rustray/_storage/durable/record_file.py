@@ -58,14 +58,15 @@ def read(path: str, marker: bytes, *, with_blobs: bool = True) -> Iterator[FileR
     with open(path, "rb") as file:
         size = os.fstat(file.fileno()).st_size
         while (start := file.tell()) < size:
-            record = _read_record(file, marker, size, with_blobs)
+            record = read_record(file, marker, size, with_blobs)
             if record is None:
                 file.seek(_next_marker(file, marker, start + 1, size))
             else:
                 yield record
 
 
-def _read_record(file: BinaryIO, marker: bytes, file_size: int, with_blobs: bool) -> FileRecord | None:
+def read_record(file: BinaryIO, marker: bytes, file_size: int, with_blobs: bool) -> FileRecord | None:
+    """Return the record at the position of the file, or None if it is torn or damaged."""
     prefix = file.read(_PREFIX.size)
     if len(prefix) < _PREFIX.size or not prefix.startswith(marker):
         return None

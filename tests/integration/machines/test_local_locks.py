@@ -40,10 +40,6 @@ import os, sys, time
 import rustray
 from rustray.testing import Cluster, Host
 
-# With the repository in `sys.path`, the 700 files of the tests would be sent too. Each new worker scans the copy while
-# it holds the lock. Through a mount without a cache, these scans take minutes.
-sys.path[:] = [folder for folder in sys.path if folder != os.environ["PYTHONPATH"]]
-
 def simulate(number):
     with open(f"{number}.txt", "w") as file:
         for step in range(5):
@@ -65,7 +61,10 @@ def test_the_files_of_a_map_are_complete(
     mounts: list[Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     work = tmp_path / "work"
-    work.mkdir()
+    for number in range(1500):
+        folder = work / f"inputs/site{number // 20}"
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / f"{number}.csv").write_text(str(number))
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "data"))
     run_program(PROGRAM, *map(str, mounts), folder=work)
     contents = {path.name: path.read_text() for path in work.glob("*.txt")}

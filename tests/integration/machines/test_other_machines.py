@@ -6,6 +6,7 @@ import importlib
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -93,6 +94,32 @@ def test_files_follow_and_come_back(
     Path("data/x.csv").rename("data/z.csv")
     assert run("[str(path) for path in Path('data').glob('*')]") == ["data/z.csv"]
     assert run("oct(os.stat(os.getcwd().partition('/files/')[0]).st_mode)") == "0o40700"
+
+
+def test_the_driver_does_not_scan_for_each_written_file(
+    cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Path("link.csv").symlink_to("data/x.csv")
+    rustray.init(cluster.address)
+    task = rustray.remote(lambda code: eval(code, {"Path": Path, "os": os}))
+    scans = []
+    scan = folders.scan
+    monkeypatch.setattr(folders, "scan", lambda *arguments: scans.append(None) or scan(*arguments))
+
+    def evaluate(code: str) -> object:
+        """Unlike `run`, this reuses one function, because each new function causes a scan."""
+        return rustray.get(task.remote(code), timeout=WAIT_S)
+
+    for number in range(40):
+        evaluate(f"os.makedirs('out/{number}'), Path('out/{number}/y').write_text('task')")
+    assert len(list(project.glob("out/*/y"))) == 40 and len(scans) < 20
+    Path("out/39/y").write_text("mine")
+    assert evaluate("Path('out/39/y').read_text()") == "mine"
+    evaluate("Path('data/x.csv').write_text('2')")
+    assert evaluate("Path('link.csv').read_text()") == "2"
+    evaluate("os.mkdir('new'), Path('new/y').touch()")
+    shutil.rmtree("new")
+    assert not evaluate("os.path.exists('new')")
 
 
 def test_a_newer_local_file_is_not_replaced(cluster: Cluster, project: Path, tmp_path: Path) -> None:

@@ -1,85 +1,172 @@
-"""A file that a task is still writing is never replaced by an earlier state of itself."""
+"""No file of a copy is cut, lost, or replaced by an earlier state, in whichever order the workers act."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from pathlib import Path
+import pickle
+import shutil
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from rustray._base.system.watch import FolderWatch
-from rustray._runtime.project import file_server, files
+from rustray._runtime.project import downloads, journal
 from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.file_server import ProjectFileServer, Version
-
-PATH = "/project/log.txt"
-
-
-class Node:
-    """A copy, with a file server in the same process. `log` is the file that a task writes."""
-
-    def __init__(self) -> None:
-        self.server = ProjectFileServer("project")
-        self.watch = FolderWatch()
-        self.copy = ProjectCopy("copy", self)
-        self.copy.update(self.watch)
-        self.record = Path(self.copy.top).with_name("record")
-        self.log = Path(self.copy.top + PATH)
-        self.log.parent.mkdir()
-
-    def call(self, method: Callable[..., Any], *arguments: object) -> Any:
-        return method(self.server, *arguments)
-
-    def sent(self) -> list[bytes]:
-        """Return the contents that wait for the program. More than one is a conflict."""
-        collected = self.server.collect(1, [], Version())
-        return [collected.contents[written.file.digest] for written in collected.writes]
+from rustray._runtime.project.folders import IGNORED
+from tests.unit.runtime.project.node import Node
 
 
-@pytest.fixture
-def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
-    for module in (files, file_server):
-        monkeypatch.setattr(module, "projects_folder", lambda: str(tmp_path.resolve()))
-    monkeypatch.setattr(ProjectFileServer, "_end_when_idle", lambda _self: None)
-    node = Node()
-    yield node
-    node.watch.close()
-    node.server.__ray_shutdown__()
+def once_after(owner: object, name: str, action: Callable[[], object]) -> None:
+    """Run `action` when the next call of a method has finished."""
+
+    def method(*arguments: object) -> Any:
+        delattr(owner, name)
+        result = getattr(owner, name)(*arguments)
+        action()
+        return result
+
+    setattr(owner, name, method)
 
 
-@pytest.mark.parametrize("changes_again", [False, True])
-def test_after_a_worker_was_killed_before_it_recorded_what_it_sent(node: Node, changes_again: bool) -> None:
-    before = node.record.read_bytes()
-    with node.log.open("wb", buffering=0) as log:
+def miss_events(worker: ProjectCopy) -> None:
+    """Make the last changes look like changes of another machine."""
+    worker._watch.changed_paths()
+
+
+def test_after_the_driver_gave_an_earlier_state_to_a_new_file_server(node: Node) -> None:
+    worker = node.worker()
+    with (node.top / "log").open("wb", buffering=0) as log:
         log.write(b"1")
-        node.copy.send(node.watch)
-        node.record.write_bytes(before)
-        if changes_again:
-            log.write(b"2")
-        ProjectCopy("copy", node).update(node.watch)
-        log.write(b"3")
-    node.copy.update(node.watch)
-    content = b"123" if changes_again else b"13"
-    assert node.log.read_bytes() == content
-    assert node.sent() == [content]
-
-
-def test_after_the_program_gave_an_earlier_state_to_a_new_file_server(node: Node) -> None:
-    with node.log.open("wb", buffering=0) as log:
-        log.write(b"1")
-        node.copy.send(node.watch)
+        worker.send()
         received = node.server.collect(1, [], Version())
         log.write(b"2")
-        node.copy.send(node.watch)
+        worker.send()
 
         node.server._claim.release()
         node.server = ProjectFileServer("project")
         version, _files = node.server.changes(Version())
-        earlier = received.changed[PATH]._replace(is_written=False)
-        node.server.update(version.id, [], {PATH: earlier}, received.contents, {})
-        node.copy.update(node.watch)
+        earlier = received.changed["/log"]._replace(is_written=False)
+        node.server.update(version.id, [], {"/log": earlier}, received.contents, {})
+        worker.update()
         log.write(b"3")
-    node.copy.update(node.watch)
-    assert node.log.read_bytes() == b"123"
-    assert node.sent() == [b"123"]
+    worker.send()
+    assert node.texts() == node.receive() == {"/log": "123"}
+
+
+@pytest.mark.parametrize("has_inotify", [True, False])
+def test_each_kind_of_change_is_sent(node: Node, has_inotify: bool) -> None:
+    node.edit({"/ignored": IGNORED})
+    worker = node.worker(has_inotify)
+
+    def changes() -> object:
+        worker.send()
+        return node.receive()
+
+    for name in ("a/b/1", ".hidden/1", "ignored"):
+        (node.top / name).parent.mkdir(parents=True, exist_ok=True)
+        (node.top / name).write_text("1")
+    assert changes() == {"/a/": "", "/a/b/": "", "/a/b/1": "1", "/ignored": "1"}
+    (node.top / "a/b").rename(node.top / "c")
+    assert changes() == {"/a/b/": None, "/a/b/1": None, "/c/": "", "/c/1": "1"}
+    (node.top / "c/1").write_text("2")
+    assert changes() == {"/c/1": "2"}
+    shutil.rmtree(node.top / "c")
+    (node.top / "c").write_text("3")
+    assert changes() == {"/c/": None, "/c/1": None, "/c": "3"}
+    assert changes() == {}
+
+
+def test_a_file_is_deleted_while_another_worker_sends_it(node: Node) -> None:
+    first, second = node.worker(), node.worker()
+    temporary = node.top / "temporary"
+
+    def send_earlier_state() -> None:
+        temporary.touch()
+        second.send()
+        temporary.unlink()
+
+    temporary.touch()
+    temporary.unlink()
+    once_after(first, "_scan", send_earlier_state)
+    first.send()
+    assert node.receive() == {"/temporary": None}
+
+
+def test_a_task_writes_into_a_folder_that_another_machine_has_created(node: Node) -> None:
+    here, there = node.worker(), node.worker()
+    for name in "ab":  # the second folder replaces the first one
+        shutil.rmtree(node.top / "out", ignore_errors=True)
+        (node.top / "out").mkdir()
+        (node.top / f"out/{name}").touch()
+        there.send()
+        miss_events(here)
+        node.receive()
+        (node.top / "out/here").write_text(name)
+        here.send()
+        assert node.receive() == {"/out/here": name}
+
+
+def test_another_machine_writes_into_a_folder_before_it_is_recorded(node: Node) -> None:
+    worker = node.worker()
+    (node.top / "out").mkdir()
+    once_after(worker, "_scan", lambda: ((node.top / "out/there").touch(), miss_events(worker)))
+    worker.send()
+    assert node.receive() == {"/out/": "", "/out/there": ""}
+
+
+def test_an_update_first_sends_what_another_machine_has_written(node: Node) -> None:
+    worker = node.worker()
+    (node.top / "input").write_text("task")
+    miss_events(worker)
+    node.edit({"/input": "driver"})
+    worker.update()
+    assert (node.texts(), node.receive()) == ({"/input": "driver"}, {"/input": "task"})
+
+
+def test_a_slow_update_does_not_undo_a_later_one(node: Node) -> None:
+    slow, quick = node.worker(), node.worker()
+    node.edit({"/input": None})
+    once_after(slow, "_server_changes", lambda: (node.edit({"/input": "1"}), quick.update()))
+    slow.update()
+    assert node.texts() == {"/input": "1"}
+
+
+def test_files_behind_a_link_to_another_folder_are_not_sent(node: Node) -> None:
+    node.edit({"/data/a": "1"})
+    worker = node.worker()
+    scratch = (node.top / "data").rename(node.top.with_name("scratch"))
+    (scratch / "a").write_text("2")
+    (node.top / "data").symlink_to(scratch)
+    worker.send()
+    assert node.receive() == {"/data/a": None}
+
+
+def test_the_record_does_not_grow_with_each_write(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(journal, "SPARE_BYTES", 1000)
+    workers = [node.worker(), node.worker()]
+    for number in range(2, 40):
+        (node.top / "input").write_text(str(number))
+        workers[number % 2].send()
+        assert node.receive() == {"/input": str(number)}
+        assert node.record.stat().st_size < 3000
+
+
+def test_a_copy_of_version_0_4_stays_in_use(node: Node) -> None:
+    state = node.worker()._record.state
+    del state.arriving
+    node.record.write_bytes(pickle.dumps(state))
+    node.edit({"/input": "2"})
+    node.worker()
+    assert (node.texts(), node.receive()) == ({"/input": "2"}, {})
+
+
+def test_only_a_slow_copy_shows_its_progress(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(downloads, "PROGRESS_S", 0)
+    node.edit({"/second": "2"})
+    worker = node.worker()
+    assert node.shown[-1].endswith(": 1 of 2 files and folders.")
+    monkeypatch.setattr(downloads, "PROGRESS_S", 1000)
+    node.shown.clear()
+    node.edit({"/second": "3"})
+    worker.update()
+    assert node.shown == []

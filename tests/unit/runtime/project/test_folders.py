@@ -7,14 +7,13 @@ import os
 import shutil
 import sqlite3
 import sys
+from importlib.util import find_spec, module_from_spec
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import files, folders
-from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.folders import (
     AT_HOME,
     IGNORED,
@@ -24,8 +23,8 @@ from rustray._runtime.project.folders import (
     data_roots,
     is_shared,
     prove,
-    scan,
 )
+from tests.unit.runtime.project.node import Node
 
 
 def create(top: Path, *names: str) -> None:
@@ -34,8 +33,13 @@ def create(top: Path, *names: str) -> None:
         (top / name).write_text(name)
 
 
+def scan(roots: list[folders.Root]) -> folders.Listing:
+    with contextlib.closing(FolderWatch()) as watch:
+        return folders.scan(roots, watch)
+
+
 def notes(top: Path) -> dict[str, str]:
-    listing = scan(data_roots(str(top)), lambda _folder: None)
+    listing = scan(data_roots(str(top)))
     return {os.path.relpath(path, top): note for path, (stamp, note) in listing.items() if stamp or note}
 
 
@@ -54,7 +58,7 @@ def test_a_home_is_not_a_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     (tmp_path / ".rustrayignore").write_text("!.ssh/\n!data/")
     assert notes(tmp_path) == {".": AT_HOME, "data/b.csv": ""}
     create(tmp_path, "Documents/plots.py")
-    listing = scan([folders.Root(str(tmp_path), "Documents")], lambda _folder: None)
+    listing = scan([folders.Root(str(tmp_path), "Documents")])
     assert [path for path, (stamp, _note) in listing.items() if stamp] == [f"{tmp_path}/Documents/plots.py"]
 
 
@@ -93,7 +97,7 @@ def test_a_link_does_not_hide_a_private_file(tmp_path: Path, monkeypatch: pytest
 def test_the_rules_of_a_project_apply_to_its_packages(tmp_path: Path) -> None:
     create(tmp_path, "lib/__init__.py", "lib/patients/a.csv", "lib/table.csv")
     (tmp_path / ".rustrayignore").write_text("lib/patients/")
-    listing = scan([folders.Root(str(tmp_path), "*")], lambda _folder: None)
+    listing = scan([folders.Root(str(tmp_path), "*")])
     kept = {os.path.relpath(path, tmp_path): note for path, (_stamp, note) in listing.items() if note}
     assert kept == {"lib/patients/a.csv": IGNORED}
 
@@ -104,33 +108,23 @@ def test_a_folder_is_listed_completely_or_not_at_all(tmp_path: Path, monkeypatch
     assert notes(tmp_path) == {"a/1": "", "b": TOO_MANY, "c/1": ""}
 
 
-@pytest.mark.linux
-def test_a_write_does_not_cause_a_walk_of_the_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
-    sent, listed = [], []
-    copy = ProjectCopy("copy", SimpleNamespace(call=lambda _method, writes, _contents: sent.extend(writes)))
-    top = Path(copy.top)
-    listdir = os.listdir
-    monkeypatch.setattr(os, "listdir", lambda path: listed.append(path) or listdir(path))
+def test_our_checkout_is_sent_only_as_far_as_it_is_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create(tmp_path, "jupyter_ext/rustray_jupyter/__init__.py", "checks/__init__.py", "notebooks/a.csv")
+    monkeypatch.setattr(folders, "RUSTRAY", str(tmp_path / "rustray"))
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path / "jupyter_ext")
 
-    def changes() -> dict[str, bool]:
-        sent.clear()
-        listed.clear()
-        copy.send(watch)
-        return {one.path: one.file is not None for one in sent}
+    def packages(working_directory: Path) -> set[str]:
+        monkeypatch.setattr(folders, "working_directory", lambda: str(working_directory))
+        roots = [root for root in folders.module_roots() if files.is_inside(root.folder, str(tmp_path))]
+        return {Path(path).parent.name for path in scan(roots) if path.endswith(".py")}
 
-    with contextlib.closing(FolderWatch()) as watch:
-        create(top, "a/1", "b/1")
-        assert changes() == {"/a/1": True, "/b/1": True}
-        create(top, "a/2", "c/d/1", ".hidden/1")
-        assert changes() == {"/a/2": True, "/c/d/1": True}
-        assert listed == [f"{top}/c", f"{top}/c/d"]
-        (top / "c").rename(top / "e")
-        assert changes() == {"/c/d/1": False, "/e/d/1": True}
-        create(top, "e/d/2")
-        assert changes() == {"/e/d/2": True}
-        (top / "a/1").unlink()
-        assert changes() == {"/a/1": False}
+    assert packages(tmp_path / "notebooks") == set()
+    assert packages(tmp_path) == {"checks"}
+    monkeypatch.setitem(sys.modules, "checks", module_from_spec(find_spec("checks")))
+    assert packages(tmp_path / "notebooks") == {"checks"}
 
 
 def test_a_copy_of_a_folder_is_not_shared(tmp_path: Path) -> None:
@@ -144,19 +138,19 @@ def test_a_copy_of_a_folder_is_not_shared(tmp_path: Path) -> None:
     ]
 
 
-def test_unused_copies_keep_only_the_files_of_tasks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
-    copies = {name: ProjectCopy(name, SimpleNamespace()) for name in ("old", "written", "recent")}
-    for name, copy in copies.items():
-        with copy._locked():
-            create(Path(copy.top), "p/sent", *["p/result"] * (name == "written"))
-            copy.record.files["/p/sent"] = files.read(f"{copy.top}/p/sent")[0], (0, 0, 0, 0)
-        if name != "recent":
-            os.utime(Path(copy.top).parent, (0, 0))
-    copies["recent"].remove_unused_copies()
-    left = {str(path.relative_to(files.projects_folder())) for path in tmp_path.resolve().rglob("p/*")}
-    assert left == {"recent/files/p/sent", "written/files/p/result"}
-    assert not Path(copies["old"].top).parent.exists()
+def test_unused_copies_keep_only_the_files_of_tasks(node: Node) -> None:
+    with Node() as old, Node() as written:
+        for unused in (old, written):
+            unused.edit({"/input": "1"})
+            unused.worker()
+            os.utime(unused.top.parent, (0, 0))
+    create(written.top, "result")
+    worker = node.worker()
+    os.utime(node.top.parent, (0, 0))
+    worker.update()
+    worker.remove_unused_copies()
+    assert (node.texts(), written.texts()) == ({"/input": "1"}, {"/result": "result"})
+    assert not old.top.parent.exists()
 
 
 def test_another_name_of_an_installed_module_adds_no_folder(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -171,13 +165,13 @@ def test_a_folder_with_two_names_is_listed_under_both(tmp_path: Path) -> None:
     assert {"runs/1/x", "latest/x"} == notes(tmp_path).keys()
 
 
-def test_a_deleted_folder_leaves_the_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
-    copy = ProjectCopy("copy", SimpleNamespace())
-    with copy._locked():
-        create(Path(copy.top), "pkg/__pycache__/a.pyc", "out/.done", "busy/new")
-        (note,) = copy._apply(dict.fromkeys(["/pkg/", "/out/", "/busy/"]))
-    assert os.listdir(copy.top) == ["busy"]
+def test_a_deleted_folder_leaves_the_copy(node: Node) -> None:
+    node.edit(dict.fromkeys(["/pkg/", "/out/", "/busy/"], ""))
+    worker = node.worker()
+    create(node.top, "pkg/__pycache__/a.pyc", "out/.done", "busy/new")
+    node.edit(dict.fromkeys(["/pkg/", "/out/", "/busy/", "/input"]))
+    (note,) = worker.update()
+    assert os.listdir(node.top) == ["busy"]
     assert os.listdir(note.rpartition(" in ")[2].removesuffix(".")) == [".done"]
 
 
