@@ -199,10 +199,11 @@ class ProjectCopy:
     def _recover(self) -> None:
         """Record how far an interrupted update has come. Otherwise its files would go back as changes of tasks."""
         for path, file in (self._record.state.arriving or {}).items():
-            if not os.path.exists(self.top + path):
-                self._remove(path)
-            elif file is not None and (path.endswith("/") or self._has_content(path, file)):
-                self._record[path] = file, _UNCHECKED
+            with contextlib.suppress(OSError):  # a task has made its folder unreadable
+                if files.present_stamp(self.top + path) is None:
+                    self._remove(path)
+                elif file is not None and (path.endswith("/") or self._has_content(path, file)):
+                    self._record[path] = file, _UNCHECKED
         self._record.state.arriving = None
 
     def _has_content(self, path: str, file: File) -> bool:
@@ -338,7 +339,7 @@ class ProjectCopy:
         """Get the file server's newest files. Return a sentence for each large file that is missing from now on."""
         if self._is_new_worker:
             self._create_folders()
-            self.send()  # what a killed worker has left
+            self.send()  # a killed worker may have left changes
             self._is_new_worker = False
         if self._is_current():
             os.utime(self._folder)  # for `remove_unused_copies`
@@ -462,7 +463,7 @@ class ProjectCopy:
         return paths
 
     def _remove(self, path: str, is_replaced: bool = False) -> list[str]:
-        """Remove what the record has for a path. A file that exists only here is moved instead."""
+        """Remove a recorded file or folder. A file that exists only here is moved instead."""
         target = self.top + path
         old, stamp = self._record[path]
         self._record[path] = _NO_ENTRY
@@ -472,7 +473,7 @@ class ProjectCopy:
                 *self._remove(path),
                 f"{path} has changed elsewhere. The file of a task is now in {kept}.",
             ]
-        with contextlib.suppress(OSError):  # it is missing, or the folder has files of tasks
+        with contextlib.suppress(OSError):  # it is missing, or the folder contains files of tasks
             if path.endswith(".py"):
                 Path(cache_from_source(target)).unlink(missing_ok=True)  # Python compares only seconds
             if os.path.islink(target) and is_inside(real := os.readlink(target), self._unsent):
@@ -485,7 +486,7 @@ class ProjectCopy:
         return []
 
     def _remove_rest(self, path: str) -> list[str]:
-        """Remove a deleted folder that has only files that are never synced. Tasks would still see it."""
+        """Remove a deleted folder that contains only files that are never synced, so that tasks no longer see it."""
         target = self.top + path.rstrip("/")
         with contextlib.suppress(OSError):  # it had no such files, or a task is writing there
             if os.path.islink(target) or not all(
@@ -515,7 +516,7 @@ class ProjectCopy:
                         ProjectCopy(folder.name, self._server, self._watch, self._show)._clear()
 
     def _clear(self) -> None:
-        """Remove the files that the program has sent, and the file server's files. Files of tasks stay."""
+        """Remove the files that the driver has sent, and the file server's files. Files of tasks stay."""
         with self._locked():
             for path, (file, stamp) in sorted(self._record.state.files.items(), reverse=True):
                 assert file is not None

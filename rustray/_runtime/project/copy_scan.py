@@ -99,11 +99,19 @@ class CopyScanner:
     def _watch_recorded_folders(self, tree: PathTree) -> None:
         """Add the folders that another machine has created or replaced. They cause no events on this machine."""
         if "/" not in self.pending:
-            for folder in tree.changed_folders:
-                while folder in tree and self._watch.add(self._top + folder.rstrip("/")):
+            for folder in sorted(tree.changed_folders):
+                while folder in tree and self._begin_watch(folder):
                     self.pending.add(folder)
                     folder = parent_of(folder)
         tree.changed_folders.clear()
+
+    def _begin_watch(self, folder: str) -> bool:
+        """Return whether a folder exists and was not watched until now."""
+        try:
+            exists = files.present_stamp(self._top + folder) is not None
+        except PermissionError:
+            return False
+        return exists and self._watch.add(self._top + folder.rstrip("/"))
 
     def _walk(
         self, tree: PathTree, path: str, name: str, parent: int | None = None

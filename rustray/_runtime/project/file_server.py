@@ -1,4 +1,4 @@
-"""The file server: a detached actor with a project's newest files, and the written files that its program lacks."""
+"""The file server: a detached actor with a project's newest files, and the written files that its driver lacks."""
 
 from __future__ import annotations
 
@@ -43,9 +43,9 @@ T = TypeVar("T")
 
 WAIT_S = 5.0
 IDLE_S = 60.0
-"""Seconds without a call after which the file server ends, if its programs and their detached actors have ended."""
+"""Seconds without a call after which the file server ends, if its drivers and their detached actors have ended."""
 UNDELIVERED_S = 3600.0
-"""The same time while written files wait. Afterwards they wait on the disk, for the next server on this machine."""
+"""Replaces `IDLE_S` while written files wait. Afterwards they stay on the disk for this machine's next server."""
 
 Contents = dict[str, bytes]
 """The contents of files, by their digests."""
@@ -96,7 +96,7 @@ def _take_index(folder: Path) -> _Index | None:
 
 
 class ProjectFileServer:
-    """The contents are on the disk. The index is there only after a normal end, so a crash cannot leave an old one."""
+    """Stores contents on the disk. It saves its index only at a normal exit, so a crash leaves no outdated index."""
 
     def __init__(self, project: str) -> None:
         os.makedirs(projects_folder(), 0o700, exist_ok=True)
@@ -112,11 +112,11 @@ class ProjectFileServer:
                 self._index = index
                 break
             self._claim.release()
-        self._uses = Counter(file.digest for file in index.files.values())
+        self._uses = Counter(file.digest for file in self._index.files.values())
         """For each content, the number of files and undelivered writes that need it."""
         self._undelivered: dict[Written, None] = {}  # an ordered set
         self._undelivered_by_path: dict[str, list[Written]] = {}
-        for written in index.undelivered:
+        for written in self._index.undelivered:
             self._add_undelivered(written)
         self._contents = self._folder / "contents"
         self._contents.mkdir(exist_ok=True)
@@ -146,7 +146,7 @@ class ProjectFileServer:
             return Version(index.id, index.number), changed
 
     def contents(self, digests: Iterable[str]) -> Contents:
-        """Return the first of these contents. Those of replaced files are missing."""
+        """Return as many of these contents as fit into a batch. The contents of replaced files are missing."""
         contents = {}
         size = 0
         with self._lock:
@@ -165,7 +165,7 @@ class ProjectFileServer:
         contents: Contents,
         done: dict[str, int],
     ) -> bool:
-        """Take files of the program. Return False if it must first `collect` again. `done` is for `wait_for`."""
+        """Store the driver's files. Return False if it must first `collect` again. `done` is for `wait_for`."""
         with self._lock:
             self._forget(delivered)
             index = self._index
@@ -180,7 +180,7 @@ class ProjectFileServer:
             return not waiting
 
     def add_written(self, writes: list[Written], contents: Contents) -> int:
-        """Take the changes of tasks. Return the time for `ProjectState.written`."""
+        """Store the changes of tasks. Return the time for `ProjectState.written`."""
         with self._lock:
             index = self._index
             replaced = list[File | None]()
@@ -195,7 +195,7 @@ class ProjectFileServer:
                 if may_replace and not same(present, written.before[0]):
                     # The copy has no record of this earlier state, for example because a worker was killed.
                     written = written._replace(before=(present, *written.before))
-                # After a conflict, the copy of the writer gets the present file back. The program keeps both.
+                # After a conflict, the copy of the writer gets the present file back. The driver keeps both.
                 self._set(written.path, written.file if same(present, written.before[0]) else present)
                 if earlier is not None and same(earlier.file, written.before[0]):
                     self._drop_undelivered(earlier)
@@ -207,7 +207,7 @@ class ProjectFileServer:
             return time.time_ns()
 
     def collect(self, job: int, delivered: list[Written], since: Version) -> Collected:
-        """Forget the writes that the program has, and return the next ones."""
+        """Forget the writes that the driver has received, and return the next writes."""
         with self._lock:
             self._jobs.add(job)
             self._forget(delivered)

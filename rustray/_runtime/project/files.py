@@ -26,9 +26,9 @@ Stamp = tuple[int, int, int, int]
 
 
 class File(NamedTuple):
-    """A version of a file. Without a `digest`, its content is not synced, and `note` has the reason.
+    """A version of a file. Without a `digest`, its content is not synced, and `note` gives the reason.
 
-    `is_written`: the file server has got it from a task. `copy`: the id of the copy in which a task has written it.
+    `is_written`: the file server received it from a task. `copy`: the id of the copy in which a task wrote it.
     """
 
     digest: str
@@ -40,7 +40,7 @@ class File(NamedTuple):
 
 
 class Written(NamedTuple):
-    """A task on `host` has changed a path. None means no file. `before` has the versions that it may replace."""
+    """A change by a task on `host`. None means no file. `before` contains the versions that it may replace."""
 
     path: str
     file: File | None
@@ -61,7 +61,7 @@ def is_from_same_copy(file: File | None, other: File | None) -> bool:
 
 
 def stamp_of(status: os.stat_result) -> Stamp:
-    """Return a value that changes with a file. A new file gets a unique one, because clocks of files are coarse."""
+    """Return a value that changes with a file. It is unique for a very new file, because file times are coarse."""
     now = time.time_ns()
     tick = 20_000_000 if status.st_ctime_ns % 10**9 else 2 * 10**9
     changed = -now if abs(now - status.st_ctime_ns) < tick else status.st_ctime_ns
@@ -70,8 +70,10 @@ def stamp_of(status: os.stat_result) -> Stamp:
 
 def present_stamp(path: str) -> Stamp | None:
     """Return the stamp of a regular file, or of a folder if the path ends with "/". Return None if there is none."""
+    name = os.path.basename(path.rstrip("/")) or "."
     try:
-        status = os.lstat(path[:-1] or "/") if path.endswith("/") else os.stat(path)
+        with open_folder(parent_of(path)) as folder:
+            status = os.stat(name, dir_fd=folder, follow_symlinks=not path.endswith("/"))
     except (FileNotFoundError, NotADirectoryError):
         return None
     is_right_kind = stat.S_ISDIR if path.endswith("/") else stat.S_ISREG
@@ -80,7 +82,10 @@ def present_stamp(path: str) -> Stamp | None:
 
 @contextlib.contextmanager
 def open_folder(path: str, parent: int | None = None) -> Iterator[int]:
-    """Open a folder for `dir_fd`. With whole paths, a network file system may look up each part for each file."""
+    """Open a folder for `dir_fd`, which saves a network file system from looking up whole paths.
+
+    Opening also makes NFS check its cache of the folder. Otherwise a new file of another machine can seem missing.
+    """
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY, dir_fd=parent)
     try:
         yield descriptor
@@ -116,12 +121,12 @@ def write(path: str, file: File, content: bytes) -> None:
 
 
 def write_for_task(path: str, file: File, content: bytes) -> None:
-    """Write a file of the program as if the task had run here. Raises PermissionError if the file is read-only."""
+    """Write a file of the driver as if the task had run here. Raises PermissionError if the file is read-only."""
     if os.path.exists(path) and not (os.stat(path).st_mode & 0o222 and os.access(path, os.W_OK)):
         raise PermissionError(errno.EACCES, "your file is read-only")
     if not is_open_for_writing(path):
         return write(path, file, content)
-    # A log or a database. After a replacement, the program would read and write a file that no longer has a name.
+    # A log or a database. After a replacement, the driver would read and write a file that no longer has a name.
     with open(path, "r+b") as target:
         target.write(content)
         target.truncate()

@@ -1,4 +1,4 @@
-"""Decides which files of a program follow it, and whether another machine shares a folder."""
+"""Decides which of the driver's files are synced, and whether another machine shares a folder."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ MAX_FOLDER_BYTES = 100 << 20
 MAX_ENTRIES = 10_000
 """The limits for a folder that no `runtime_env` names."""
 PRIVATE = (".*", "*.ipynb")
-"""These files stay at home unless a `runtime_env` names their folder."""
+"""These files are not sent unless a `runtime_env` names their folder."""
 _CREDENTIALS = re.compile(
     r"""\.env(\..*)? | .*\.(env|pem|key|p12|pfx|ppk|jks|keystore|keytab|kdbx?|ovpn|tfstate|tfvars)
     | id_(rsa|dsa|ecdsa|ed25519).* | (kaggle|auth)\.json | kubeconfig | rclone\.conf | cookies\.txt
@@ -40,9 +40,9 @@ _CREDENTIALS = re.compile(
     | (.*[^a-z])?(token|key)(\.(txt|json|pickle|ya?ml))?""",
     re.VERBOSE | re.IGNORECASE,
 )
-"""The same for files and folders with these names. `.rustrayignore` must name them, and not just their folder."""
+"""Files and folders with these names are private too. `.rustrayignore` must name them, not just their folder."""
 _COPY = re.compile(r" ?\(\d+\)|[ _-]+copy ?\d*|(\.bak|\.backup|\.old|\.orig|~)$", re.IGNORECASE)
-"""What browsers, file managers and editors add to the name of a copy, as in "kaggle (1).json"."""
+"""The text that browsers, file managers and editors add to the name of a copy, as in "kaggle (1).json"."""
 _MODULES = (".py", ".so")
 
 _INCLUDE = f"add a line with '!' and its name to {IGNORE_FILE}"
@@ -69,7 +69,7 @@ Listing = dict[str, tuple[Stamp | None, str]]
 
 
 class Root(NamedTuple):
-    """The entry `name` of `folder` follows the program. "" means all entries, and "*" all modules."""
+    """The entry `name` of `folder` is synced. "" means all entries, and "*" all modules."""
 
     folder: str
     name: str
@@ -92,7 +92,7 @@ def named_roots(env: PreparedEnv | None) -> list[Root]:
 
 
 def module_roots() -> list[Root]:
-    """Return the roots for the program's local modules, in the order in which `import` finds their folders."""
+    """Return the roots for the driver's local modules, in the order in which `import` finds their folders."""
     entries = [os.path.join(working_directory(), entry, "") for entry in module_path()]
     roots = [Root(os.path.normpath(entry), "*") for entry in entries if not is_installed("", entry)]
     unused = _unused_checkout_folders()
@@ -155,7 +155,7 @@ def _entries(root: Root, watch: FolderWatch) -> Iterator[tuple[str, tuple[Stamp 
             if is_module and (path := path.rstrip("/")) != RUSTRAY:
                 yield from _entries(Root(root.folder, os.path.basename(path), (*CODE, *PRIVATE)), watch)
         return
-    # A folder in the home folder can have a module without being a package, such as ~/Documents/plots.py.
+    # A folder in the home folder can contain a module without being a package, such as ~/Documents/plots.py.
     is_package = root.name and os.path.isfile(f"{top}/__init__.py")
     is_home = not (root.is_named or is_package) and _is_home(root.folder)
     # The rules of a project also apply to the packages in it.
@@ -225,7 +225,7 @@ def _is_credential(name: str) -> bool:
 
 
 def _is_secret(names: list[str], included: list[str]) -> bool:
-    """Return whether one of the names in a file's path is that of a credential, and the user has not included it."""
+    """Return whether one of the names in a file's path looks like a credential, and the user has not included it."""
     if names[-1] in included or not any(map(_is_credential, names)):
         return False
     # "!*.pem" is about credentials, but "!*.json" is not.
@@ -235,14 +235,14 @@ def _is_secret(names: list[str], included: list[str]) -> bool:
     )
 
 
-# A folder is shared if another machine sees what the program has just written there. Equal paths, times and contents
+# A folder is shared if another machine sees what the driver has just written there. Equal paths, times and contents
 # prove nothing: a copy has them too. A copy of the file with the proofs has another inode.
 
 _PROOFS = "__pycache__/rustray-sessions"
 
 
 def prove(folder: str, session: str) -> str:
-    """Return the text for `is_shared`. In a folder that must not or cannot be written, its own identity must do."""
+    """Return the text for `is_shared`. For an installed or read-only folder, this is its inode and change time."""
     if not is_installed("", f"{folder}/"):
         with contextlib.suppress(OSError):
             Path(folder, _PROOFS).parent.mkdir(exist_ok=True)

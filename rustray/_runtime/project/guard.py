@@ -1,8 +1,8 @@
-"""Raises where a task would silently get another result in the copy than in the program's folder.
+"""Raises where a task would silently get another result in the copy than in the driver's folder.
 
 1. A folder that was not sent completely cannot be listed. If only contents are missing, a listing prints a line.
-2. An absolute path into the program's folder names another folder on this machine, or none. A task cannot write there,
-   list a folder that is missing there, or read a file that differs. What exists only on this machine can be used.
+2. An absolute path into the driver's folder names another folder on this machine, or none. A task cannot write there,
+   list a missing folder, or read a file that differs. Files that exist only on this machine are allowed.
 
 The errors are not OSErrors, because `glob` and `os.walk` would hide them. Compiled libraries cause no audit events.
 """
@@ -40,18 +40,21 @@ def is_users_frame(caller: FrameType | None) -> bool:
 
 
 class Guard:
-    """`is_shared` has the program's folders. `own` is the folder of the session. `say` shows a line to the user."""
+    """Checks each file access of a task that works in a copy of the driver's folder.
+
+    The keys of `is_shared` are the driver's folders. `own` is the session's folder. `show` prints a line for the user.
+    """
 
     def __init__(
-        self, copy: ProjectCopy, is_shared: Mapping[str, bool], own: str, say: Callable[[str], None]
+        self, copy: ProjectCopy, is_shared: Mapping[str, bool], own: str, show: Callable[[str], None]
     ) -> None:
         self._copy = copy
         self._is_shared = is_shared
-        self._say = say
+        self._show = show
         self._host = socket.gethostname()
         self._of_machine = (os.path.expanduser("~"), tempfile.gettempdir(), copy.top, own)
         self._not_noted = (sys.prefix, sys.base_prefix, files.projects_folder(), own)
-        self._has_said = False
+        self._has_noted_write = False
         self._listed: set[str] = set()
 
     def install(self) -> None:
@@ -86,11 +89,11 @@ class Guard:
                 raise RuntimeEnvSetupError(
                     f"A task on {self._host} cannot list {path.removeprefix(top)}. It {note}."
                 )
-            self._say_unsent(path)
+            self._show_unsent(path)
         elif self._folder_of(path) and not os.path.isdir(path) and os.path.isdir(top + path):
             raise self._refusal(path, "does not exist")
 
-    def _say_unsent(self, folder: str) -> None:
+    def _show_unsent(self, folder: str) -> None:
         """Name a listed file that was not sent. It is a broken link, so a filter with `is_file()` drops it silently."""
         if folder in self._listed or not os.path.isdir(folder):
             return
@@ -99,7 +102,7 @@ class Guard:
             path = os.path.join(folder, name).removeprefix(self._copy.top)
             file = self._copy.file(path)
             if file and not file.digest and not any(fnmatch(name, pattern) for pattern in PRIVATE):
-                return self._say(
+                return self._show(
                     f"A task lists a folder that is incomplete on {self._host}: {path} {file.note}."
                 )
 
@@ -129,19 +132,19 @@ class Guard:
         while not os.path.isdir(place):
             place = os.path.dirname(place)
         is_only_here = is_inside(place, folder) and not os.path.isdir(self._copy.top + place)
-        # A program in /home/ann or /tmp does not take these folders away from the other machine.
+        # A driver in /home/ann or /tmp does not take these folders away from the other machine.
         if not is_only_here and not any(is_inside(other, folder) for other in self._of_machine):
             raise self._refusal(
                 path, "is not in the program's folder, so nothing that is written there comes back"
             )
-        if not self._has_said:
-            self._has_said = True
-            self._say(
+        if not self._has_noted_write:
+            self._has_noted_write = True
+            self._show(
                 f"A task writes {path} on {self._host}, and it stays there. Files with relative paths come back."
             )
 
     def _folder_of(self, path: str) -> str:
-        """Return the program's folder that has this path, if this machine uses a copy of it. Otherwise return ""."""
+        """Return the driver's folder that contains this path, if this machine uses a copy of it, or else ""."""
         folder = max(
             (candidate for candidate in list(self._is_shared) if is_inside(path, candidate)),
             key=len,

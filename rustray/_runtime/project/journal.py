@@ -4,7 +4,7 @@
 
 Writers hold a lock, and readers need none. A reader stops at an incomplete change, so it sees an earlier state.
 If a killed writer left such a change, or if the changes outgrow the state, the next writer replaces the file. Readers
-notice this by the new random marker. Each call opens the file again, because NFS shows changes only then.
+notice this by the new random marker. Each read opens the folder and the file, because NFS shows changes only then.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Journal(Generic[T]):
         """Return the state, or None if this process already knows it, and the new changes. Raises OSError."""
         state = None
         changes = []
-        with open(self._path, "rb") as file:
+        with files.open_folder(os.path.dirname(self._path)), open(self._path, "rb") as file:
             size = os.fstat(file.fileno()).st_size
             if not self._marker or os.pread(file.fileno(), MARKER_BYTES, self._state_bytes) != self._marker:
                 state = pickle.load(file)

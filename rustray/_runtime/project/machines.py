@@ -1,4 +1,4 @@
-"""Finds the nodes on other machines, and shows how their packages differ from the program's packages."""
+"""Finds the nodes on other machines, and shows how their packages differ from the driver's packages."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ANSWER_S = 30.0
 
 
 class OtherMachines:
-    """`is_gateway`: no node of the program's machine runs tasks."""
+    """`is_gateway`: no node of the driver's machine runs tasks."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -62,7 +62,7 @@ class OtherMachines:
                     if all(other.versions != machine.versions for other in self._others):
                         self._others.append(machine)
             # Also without a new node, because a notebook imports most packages after `init`. If packages follow the
-            # program, the installation names what is missing.
+            # driver, the installation names what is missing.
             if self._others and self._session.code.modules.update_packages is None:
                 self._show_differences()
 

@@ -1,4 +1,4 @@
-"""The program's side: sends changed files to the file server, and receives the files that tasks have written."""
+"""The driver's side: sends changed files to the file server, and receives the files that tasks have written."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ NOTED_FILES = 100
 NOTED_BYTES = 10 << 20
 """A line announces the first files of a session, and later changes of this size."""
 _KEPT = "stays as long as it is unchanged"
-"""The note for a file that the file server has, but that is in no root: from an earlier session, or from a task."""
+"""The note for a file of the file server that is in no root. It comes from an earlier session, or from a task."""
 
 
 class ProgramFiles:
-    """Does nothing until the cluster has another machine. One thread calls the file server, so no call waits for it."""
+    """Syncs the driver's files once the cluster has another machine. A separate thread calls the file server."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -75,8 +75,8 @@ class ProgramFiles:
         self._version = Version()
         self._kept = dict[str, File]()
         self._read: dict[str, tuple[Stamp | None, File]] = {}
-        self._of_lost_server = dict[str, File]()  # what `_kept` was, until a new file server has all files
-        self._said: set[str] = set()
+        self._of_lost_server = dict[str, File]()  # the earlier `_kept`, until a new file server has all files
+        self._shown: set[str] = set()
         self._has_sent = False
         self._link.program = self
         session.questions.on(SendProject, lambda query, answer: answer(self._on_asked(query.needs_files)))
@@ -94,7 +94,7 @@ class ProgramFiles:
     # -- the state for tasks ---------------------------------------------------------------------------
 
     def prepare(self, env: PreparedEnv | None, is_detached: bool = False) -> None:
-        """Work with this environment is about to be submitted. With `is_detached`, the program may leave then."""
+        """Prepare for submitting work with this environment. With `is_detached`, the driver may exit afterwards."""
         with self._lock:
             self._used |= dict.fromkeys(folders.named_roots(env))
             if not (env or self._session.info["runtime_env"] or {}).get("cwd"):
@@ -182,10 +182,10 @@ class ProgramFiles:
         return any(is_inside(path, os.path.join(root.folder, root.name)) for root in self._roots)
 
     def list_files(self) -> list[tuple[str, int | None, str]]:
-        """Return the path and the size of each file that the cluster has, and the reason for each one that it lacks."""
+        """Return the path and size of each synced file, and the reason for each file that was left out."""
         if self._watch is None:
             return []
-        # An exchange begins with the question which files the file server has, so only the second one sees all.
+        # An exchange reads the file server's list before it sends files, so only the second exchange sees all files.
         for _exchange in range(2):
             self.wait(None, self._request())
         return [
@@ -197,7 +197,7 @@ class ProgramFiles:
     # -- the thread ------------------------------------------------------------------------------------
 
     def receive(self) -> None:
-        """A task has written files."""
+        """Begin to receive the files that a task has written."""
         with self._progress:
             self._link.is_receiving = self._watch is not None
             self._receives = self._request(needs_scan=False)
@@ -229,7 +229,7 @@ class ProgramFiles:
             except Exception as error:  # waiting workers ask again
                 self._may_differ = True
                 if self._session.ended is None:
-                    self._say(
+                    self._show_once(
                         f"Tasks wait, because files cannot be exchanged with them: {type(error).__name__}: {error}"
                     )
             with self._progress:
@@ -352,10 +352,10 @@ class ProgramFiles:
                 changed = {}
                 contents = {}
                 size = 0
-        # Before the last call, which lets tasks start. So the line appears in the cell that has caused it.
+        # The last call lets tasks start. The line comes before it, so that it appears in the cell that caused it.
         if sizes and (not self._has_sent or len(sizes) >= NOTED_FILES or sum(sizes) >= NOTED_BYTES):
             self._has_sent = True
-            self._say(
+            self._show_once(
                 f"Sending {counted(len(sizes), 'file')} ({byte_size(sum(sizes))}) to the cluster. To list them: "
                 "%rustray files, or rustray.util.state.list_files()"
             )
@@ -396,7 +396,7 @@ class ProgramFiles:
         file = written.file
         host = written.host
         if file is not None and not file.digest:
-            return self._say(f"A task has written {path}. It {file.note}.")
+            return self._show_once(f"A task has written {path}. It {file.note}.")
         real = os.path.realpath(path)
         is_allowed = self._may_write(real)
         if path.endswith("/"):
@@ -417,7 +417,7 @@ class ProgramFiles:
                 if is_allowed and any(earlier.is_written for earlier in known):
                     return os.unlink(real)
             if stamp:
-                self._say(f"A task on {host} has deleted its copy of {path}. Your file stays.")
+                self._show_once(f"A task on {host} has deleted its copy of {path}. Your file stays.")
         elif not (stamp and self._is_unchanged(real, stamp, file)):
             reason = "Your file has other content than the task has seen"
             if not is_allowed:
@@ -429,11 +429,13 @@ class ProgramFiles:
                     reason = f"It cannot be written here ({error.strerror})"
             places = [os.path.dirname(real), self._folder] if is_allowed else [self._folder]
             other = files.write_other_version(places, written, contents[file.digest])
-            self._say(f"A task on {host} has written {path}. {reason}, so the task's version is in {other}.")
+            self._show_once(
+                f"A task on {host} has written {path}. {reason}, so the task's version is in {other}."
+            )
         return None
 
     def _keep_ignored(self, path: str, stamp: Stamp | None, written: Written) -> bool:
-        """Return whether a task may replace an ignored file. It has not seen the content, so that gets another name."""
+        """Return whether a task may replace an ignored file. The old content is first saved under another name."""
         is_ignored = any(earlier and earlier.note == folders.IGNORED for earlier in written.before)
         if not is_ignored or stamp is None or stamp[0] > folders.MAX_FILE_BYTES:
             return False
@@ -443,12 +445,12 @@ class ProgramFiles:
             return False
         mine = written._replace(file=old, host=socket.gethostname())
         other = files.write_other_version([os.path.dirname(path)], mine, content)
-        self._say(
+        self._show_once(
             f"A task on {written.host} has written the ignored file {path}. Your earlier version is in {other}."
         )
         return True
 
-    def _say(self, text: str) -> None:
-        if text not in self._said:
-            self._said.add(text)
+    def _show_once(self, text: str) -> None:
+        if text not in self._shown:
+            self._shown.add(text)
             cells.writer()("stderr", f"rustray: {text}\n")

@@ -1,4 +1,4 @@
-"""The side of a worker on another machine: finds the program's folders there, and keeps their copy up to date."""
+"""Finds the driver's folders for a worker on another machine, and keeps their copy up to date."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class WorkerFiles:
         self._host = socket.gethostname()
 
     def enter(self, changes: Changes) -> Changes:
-        """Return the process context of a call as they are on this machine."""
+        """Return the process context of a call as it is on this machine."""
         self.before_task()
         assert self._session.process_context is not None
         return changes._replace(
@@ -102,7 +102,7 @@ class WorkerFiles:
             notify(FilesWritten(self._announced))
 
     def _ask(self, needs_files: bool) -> bool:
-        """Ask the program for its state. Return False if it does not answer now."""
+        """Ask the driver for its state. Return False if it does not answer now."""
         requests = self._session.requests
         state = self._link.state
         # A later kernel may have sent the state.
@@ -153,12 +153,12 @@ class WorkerFiles:
             copy,
             self._is_shared,
             own=self._session.info["folder"],
-            say=self._show,
+            show=self._show,
         )
         self._guard.install()
 
     def _place(self, path: str) -> str:
-        """Return the path on this machine for a path of the program."""
+        """Return the path on this machine for a path of the driver."""
         folder = max(
             (folder for folder in self._is_shared if files.is_inside(path, folder)), key=len, default=None
         )
