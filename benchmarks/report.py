@@ -55,6 +55,24 @@ is a DataFrame with repeated values, which shrinks to a seventh. This table come
 On one machine, both versions run the same code, so these two rows show the noise of the measurement.
 A fast link between overloaded machines can look slow, and then compression costs time.
 """
+PROJECT_COPY = """\
+## A project on a shared file system
+
+[project_copy.py](project_copy.py) runs tasks on two nodes that share a copy of the project through FUSE mounts. Each
+of a map's 24 elements works for 0.1 s, writes a file and renames it. This table comes from a separate run of three
+pairs on a busy machine, where single times varied by a factor of up to five.
+
+| files | work | version 0.4 | now | ratio |
+| ---: | --- | ---: | ---: | ---: |
+| 20 | the first task | 1.9 s | 1.1 s | 1.6x |
+| 20 | the first map | 7.0 s | 2.6 s | 2.7x |
+| 20 | the second map | 3.2 s | 1.8 s | 1.7x |
+| 1,500 | the first task | 26 s | 3.1 s | 8.5x |
+| 1,500 | the first map | 21 s | 3.8 s | 4.6x |
+| 1,500 | the second map | 8.0 s | 2.8 s | 2.8x |
+
+A large project is still slower: each new worker checks each file once, and so does the driver when a map starts.
+"""
 METHOD = """\
 ## Method
 
@@ -180,7 +198,7 @@ def losses(results: Results) -> str:
 
 
 def results_page(results: Results) -> str:
-    return "\n".join([INTRODUCTION, tables(results, ROWS), losses(results), SLOW_LINKS, METHOD])
+    return "\n".join([INTRODUCTION, tables(results, ROWS), losses(results), SLOW_LINKS, PROJECT_COPY, METHOD])
 
 
 def pages(results: Results) -> dict[Path, str]:
