@@ -36,6 +36,17 @@ def scanned_paths(frame: polars.LazyFrame) -> list[str]:
     return paths
 
 
+def without_strings(table: polars.DataFrame | polars.Series) -> tuple[object, polars.DataFrame]:
+    """Return the layout of a table as built-in values, and its columns of other types than `String`.
+
+    The cache hashes strings by their content. Their buffers depend on how the column was built.
+    """
+    frame = table if isinstance(table, polars.DataFrame) else table.to_frame()
+    others = [column for column in frame.get_columns() if column.dtype != polars.String]
+    is_string = [dtype == polars.String for dtype in frame.dtypes]
+    return (frame.height, frame.columns, is_string, frame.flags), polars.DataFrame(others)
+
+
 def find_reducer(kind: type) -> Reducer | None:
     return _reduce_polars if kind in (polars.DataFrame, polars.Series) else None
 

@@ -16,7 +16,7 @@ A *fingerprint* identifies what a map computes. Its *parts* are functions, class
 tests/unit/runtime/cache/test_rules.py has the tests of these rules.
 
 - Code and values: `fingerprints` identifies a run and its inputs, with `parts`, `values`, `bytecode` and `modules`.
-  `pickled_inputs` is a shortcut for iterators.
+  `texts` reads columns of strings, and `pickled_inputs` is a shortcut for iterators.
   `comparison` finds the differences, and `ignoring` checks and suggests the names for `ignore`.
 - Files, in a worker: `events` go to the `element_files` of the running element. The `observer` reports their `stamps`.
   `holders` finds the files that stay in memory, and `loading` has the files of `per_worker`.

@@ -32,6 +32,7 @@ from rustray._runtime.cache.dependencies import Dependencies
 from rustray._runtime.cache.parts import PartHasher
 from rustray._runtime.cache.setup_keys import add_setup
 from rustray._runtime.cache.stamps import Paths, Use
+from rustray._runtime.cache.texts import Strings
 from rustray._runtime.cache.values import ValueHasher
 from rustray._runtime.cache.verdicts import Verdict
 from rustray._runtime.client.session import current_or_none
@@ -106,7 +107,7 @@ class Key(Struct, frozen=True, gc=False):
 
     name: Any
     code: bytes = b""
-    strings: Collection[str] = ()
+    strings: Strings = ()
     identities: Mapping[bytes, bytes] | None = None
     doubt: str = ""
     cache_name: Any = None
@@ -164,7 +165,7 @@ class Fingerprint:
         self.ignorable = whole.ignorable
         self.cached_properties = whole.cached_properties
         self.identities = whole.identities
-        self.strings: Collection[str] = whole.strings
+        self.strings: Strings = whole.strings
         if self._declared is not None:
             self.strings = self._declared.paths
         self._inputs = _InputHasher(options.cache, skipped)
@@ -303,6 +304,9 @@ class _InputHasher(ValueHasher):
         return Key(
             name, self._code_digests + self.sharing.digest()[:8], self.strings, self.identities, self.doubt
         )
+
+    def _note_environment(self, strings: Collection[str]) -> None:
+        """Only code and variables name environment variables."""
 
     def _add_code(self, value: FunctionType | type | ModuleType) -> None:
         if id(value) not in self._code:

@@ -6,7 +6,7 @@ writes again, such as a lock, does not count. Otherwise two workers would make e
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from rustray._runtime.cache.events import observations
@@ -14,6 +14,7 @@ from rustray._runtime.cache.holders import Holder
 from rustray._runtime.cache.observer import BatchFiles, Observer
 from rustray._runtime.cache.run_files import Element, RunFiles, look_now, present_state
 from rustray._runtime.cache.stamps import FOLDER, IGNORED, Paths, Stamps, Use
+from rustray._runtime.cache.texts import Strings
 from rustray._runtime.cache.verdicts import SAME, Judge, Listing
 
 T = TypeVar("T")
@@ -26,7 +27,7 @@ class LoadedValue(Generic[T]):
     has used, or that these strings name.
     """
 
-    def __init__(self, load: Callable[[], T], strings: Collection[str]) -> None:
+    def __init__(self, load: Callable[[], T], strings: Strings) -> None:
         batch = BatchFiles(Observer(is_copy=False, waits=True))
         with batch.element(lambda: 0):
             self.value = load()

@@ -21,7 +21,8 @@ from rustray._pickling.serialization.pickler import ByValuePickler, dispatch_tab
 from rustray._pickling.serialization.random_generators import GENERATORS
 from rustray._runtime.cache import modules
 from rustray._runtime.cache.fingerprints import Key
-from rustray._runtime.cache.values import DATA_CLASSES, FEW_STRINGS, MAX_PATH
+from rustray._runtime.cache.texts import MAX_PATH, without_tokens
+from rustray._runtime.cache.values import DATA_CLASSES, FEW_STRINGS
 
 _UNSTABLE = frozenset({set, frozenset, object, pickle.PickleBuffer})
 """The order of a set and the identity of a marker differ between processes. A buffer is not in the pickle."""
@@ -140,6 +141,6 @@ def _possible_paths(objects: list[Any], names: list[str]) -> list[str]:
     for name in names:
         counts[name] -= 1
     paths = [string for string, count in counts.items() if count > 0 and len(string) <= MAX_PATH]
-    if len(paths) > FEW_STRINGS:  # among many strings, "." is a token
-        paths = [path for path in paths if path.strip("./~")]
+    if len(paths) > FEW_STRINGS:
+        return without_tokens(paths)
     return paths

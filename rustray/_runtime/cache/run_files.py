@@ -40,6 +40,7 @@ from rustray._runtime.cache.stamps import (
     Use,
     is_data,
 )
+from rustray._runtime.cache.texts import Strings
 from rustray._runtime.cache.verdicts import Evidence, Manifest, Present
 
 MAX_CONTENTS = 20
@@ -58,7 +59,7 @@ class Element(NamedTuple):
 
     owner: Hashable
     stamps: Stamps
-    strings: Collection[str]
+    strings: Strings
 
 
 def look_now(steps: Steps[T], paths: Paths) -> T:
@@ -83,7 +84,7 @@ class RunFiles:
     instead, and no files are inferred. `folder` is the working directory.
     """
 
-    def __init__(self, strings: Collection[str], *, is_declared: bool, folder: str = "") -> None:
+    def __init__(self, strings: Strings, *, is_declared: bool, folder: str = "") -> None:
         self.key = os.urandom(20)
         self.manifest = Manifest()
         self.ownership = Ownership()
@@ -143,12 +144,16 @@ class RunFiles:
             evidence.append(Evidence(stamps, tuple(folders)))
         return evidence
 
-    def _unobserved(self, element: Element) -> Collection[str]:
+    def _unobserved(self, element: Element) -> Strings:
         """Return the strings of an element's input that need a file scan, because its worker has not stamped them."""
         if self._is_declared or not element.stamps:
             return element.strings
         files = _files_in(element.stamps)
-        return [name for name in element.strings if name not in files and self._short(name) not in files]
+        return [
+            name
+            for name in element.strings
+            if not isinstance(name, str) or (name not in files and self._short(name) not in files)
+        ]
 
     def _named_by_input(self, names: Names, observed: Stamps) -> Stamps:
         files = _files_in(observed)

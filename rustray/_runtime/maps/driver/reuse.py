@@ -33,6 +33,7 @@ from rustray._runtime.cache.ignoring import changes_to_itself, check_names, opti
 from rustray._runtime.cache.manifests import Continued, Manifests
 from rustray._runtime.cache.run_files import Look
 from rustray._runtime.cache.stamps import Paths, Stamps, Use
+from rustray._runtime.cache.texts import each_string
 from rustray._runtime.cache.verdicts import SAME, Evidence, State, Verdict
 from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.program_identity import PROCESS_ID, this_program
@@ -466,7 +467,7 @@ class Reuse:
 
     def _paths_in(self, keys: Iterable[Key]) -> set[str]:
         short = Paths(self._folder).short
-        return {short(string) for key in keys for string in key.strings}
+        return {short(string) for key in keys for string in each_string(key.strings)}
 
     def _note(self, source: str, verdict: Verdict) -> None:
         """Tell the user why a value does not come from this source. Only the first reason is shown."""

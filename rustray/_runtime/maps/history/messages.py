@@ -10,6 +10,7 @@ from rustray._runtime.cache.entries import MapCache
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.manifests import Continued
 from rustray._runtime.cache.stamps import Stamps
+from rustray._runtime.cache.texts import Strings
 from rustray._runtime.cache.verdicts import Evidence
 from rustray._storage.durable.runs import RunStore, Signature
 
@@ -56,7 +57,7 @@ class Identity(NamedTuple):
     signature: Signature
     cache: MapCache | None
     folder: str
-    strings: Collection[str]
+    strings: Strings
     is_declared: bool
     identities: Mapping[bytes, bytes]
     resumed: Collection[str]

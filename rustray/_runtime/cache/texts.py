@@ -1,0 +1,95 @@
+"""Finds the columns of strings in arrays and tables, and carries their strings to the file scan.
+
+Any string may be the name of a file, and only a machine that runs tasks can test that. So the scan needs all distinct
+strings. The strings of a long column are joined for this, because millions of objects are slow to pickle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from rustray._base.system.modules import imported
+from rustray._integrations.registry import integration
+
+LONG_COLUMN = 10_000
+"""In a column with more distinct strings, only whole strings count as paths, and not the words inside them."""
+MAX_PATH = 4096
+SEPARATOR = "\0"
+"""No path can contain this character."""
+_ARROW_STRINGS = frozenset({"large_string", "string", "string_view"})
+_POLARS_STRINGS = frozenset({"Categorical", "Enum", "String"})
+
+
+@dataclass(frozen=True, eq=False)
+class JoinedStrings:
+    """Some distinct strings of a long column, in no particular order."""
+
+    encoded: bytes
+
+    @classmethod
+    def of(cls, strings: Collection[str]) -> JoinedStrings:
+        if max(map(len, strings), default=0) > MAX_PATH:
+            strings = [string for string in strings if len(string) <= MAX_PATH]
+        return cls(SEPARATOR.join(strings).encode(errors="surrogatepass"))
+
+    def text(self) -> str:
+        """Return the strings with a `SEPARATOR` between them."""
+        return self.encoded.decode(errors="surrogatepass")
+
+
+Strings = Collection[str | JoinedStrings]
+"""The strings of some code or values that may be paths."""
+
+
+def each_string(strings: Strings) -> Iterator[str]:
+    for part in strings:
+        if isinstance(part, JoinedStrings):
+            yield from without_tokens(part.text().split(SEPARATOR))
+        else:
+            yield part
+
+
+def without_tokens(strings: Iterable[str]) -> list[str]:
+    """Among many strings, "." or "/" is a token of a text, and not a folder."""
+    return [string for string in strings if string.strip("./~")]
+
+
+def as_list(column: Any) -> list[Any]:
+    """Return the items of a sequence, or of a column of Arrow, Polars or NumPy, as values of Python."""
+    for method in "to_pylist", "to_list", "tolist":
+        if hasattr(column, method):
+            items: list[Any] = getattr(column, method)()
+            return items
+    return list(column)
+
+
+def is_arrow_text(value: Any, name: str) -> bool:
+    """Return whether a value is an Arrow array of strings, with or without chunks. `name` is the name of its class."""
+    return name.startswith("pyarrow.lib.") and name.endswith("Array") and str(value.type) in _ARROW_STRINGS
+
+
+def is_polars_table(name: str) -> bool:
+    return name.startswith("polars.") and name.endswith((".DataFrame", ".Series"))
+
+
+def hidden_columns(value: Any, name: str) -> list[Any]:
+    """Return the columns of strings that the pickle of a value contains only as bytes."""
+    if isinstance(value, str):
+        return [["".join(value)]]
+    if name == "pyarrow.lib.DictionaryArray" and str(value.type.value_type) in _ARROW_STRINGS:
+        return [value.dictionary]
+    if is_polars_table(name):
+        columns = [value] if name.endswith(".Series") else value.get_columns()
+        return [column for column in columns if type(column.dtype).__name__ in _POLARS_STRINGS]
+    if name.startswith("polars.") and name.endswith(".LazyFrame"):
+        return [integration("polars").scanned_paths(value)]
+    if (numpy := imported("numpy")) and isinstance(value, numpy.ndarray | numpy.void):
+        columns = [value[field] for field in value.dtype.names] if value.dtype.names else [value]
+        return [
+            numpy.asarray(column).ravel()
+            for column in columns
+            if hasattr(column, "dtype") and column.dtype.kind in "UT"
+        ]
+    return []
