@@ -29,6 +29,7 @@ WITH_REDUCERS = frozenset(
             "ipywidgets",
             "jaxlib",
             "keras",
+            "lmfit",
             "loguru",
             "numpy",
         ),
