@@ -10,6 +10,7 @@ import os
 import sys
 import time
 
+from rustray._base.system.files import uncounted_read
 from rustray._base.system.memory import memory_file
 
 HUGE_PAGE = 2 << 20
@@ -67,7 +68,7 @@ def _has_private_page(address: int, size: int) -> bool:
     first = address // mmap.PAGESIZE
     count = (address + size - 1) // mmap.PAGESIZE + 1 - first
     with open("/proc/self/pagemap", "rb", buffering=0) as file:
-        entries = os.pread(file.fileno(), 8 * count, 8 * first)
+        entries = uncounted_read(file.fileno(), 8 * count, 8 * first)
     if len(entries) != 8 * count:
         raise OSError("the page map is incomplete")
     highest_bytes = entries[7::8] if sys.byteorder == "little" else entries[::8]
