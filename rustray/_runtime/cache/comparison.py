@@ -161,7 +161,7 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
             doubts.append(f"the earlier run has ignored {title_of(part)}")
         elif NOT_HASHED in (old[OUTSIDE], new[OUTSIDE]):
             doubts.append(f"{title_of(part)} cannot be compared")
-        elif old != new and old[OUTSIDE] == new[OUTSIDE]:
+        elif differs_only_inside(old, new):
             doubts.append(f"{title_of(part)} differs inside an object of a library")
         else:
             changes.append(f"{title_of(part)} has changed")
@@ -169,6 +169,11 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
     if changes:
         state = State.CHANGED
     return Verdict(state, listed(changes + doubts), names=names_for(parts))
+
+
+def differs_only_inside(old: bytes, new: bytes) -> bool:
+    """Return whether two hashes of a value differ only inside the objects of libraries."""
+    return old != new and old[OUTSIDE] == new[OUTSIDE]
 
 
 def names_for(parts: Iterable[str]) -> tuple[str, ...]:

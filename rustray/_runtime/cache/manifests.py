@@ -84,10 +84,13 @@ class Manifests:
         entries = {entry for files in evidence for entry in files.stamps}
         entries.update(*(manifest.entries() for manifest in new.values()))
         folders = {folder for manifest in new.values() for folder in manifest.growing_folders()}
+        hashed = {
+            (path, stamp) for manifest in new.values() for path, (stamp, _hash) in manifest.contents.items()
+        }
         present = Present({}, {})
-        if entries or folders:
+        if entries or folders or hashed:
             try:
-                present = look(partial(present_state, entries=entries, folders=folders))
+                present = look(partial(present_state, entries=entries, folders=folders, hashed=hashed))
             except RustRayError as error:
                 return [Verdict(State.IN_DOUBT, f"the files cannot be checked ({error})")] * len(evidence)
         for key, manifest in new.items():

@@ -23,6 +23,7 @@ from collections.abc import Callable, Collection, Generator, Hashable, Iterable,
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
+from rustray._runtime.cache.comparison import MAX_TITLES
 from rustray._runtime.cache.listings import Survey, listings_of
 from rustray._runtime.cache.names import Names, code_names, declared_names, fixed_folder, input_names
 from rustray._runtime.cache.observer import FileReport, ImportedFiles, KeptFiles
@@ -44,7 +45,7 @@ from rustray._runtime.cache.texts import Strings
 from rustray._runtime.cache.verdicts import Evidence, Manifest, Present
 
 MAX_CONTENTS = 20
-"""This many shared inputs are also compared by content. A script may write the same `config.json` at each start."""
+"""This many files are also compared by content. A script may write the same `config.json` at each start."""
 T = TypeVar("T")
 Look = Callable[[Paths], Any]
 """A file scan. It must run on a machine that runs tasks, because only there are the files as the tasks see them."""
@@ -72,24 +73,41 @@ def look_now(steps: Steps[T], paths: Paths) -> T:
         return end.value  # type: ignore[no-any-return]
 
 
-def present_state(paths: Paths, entries: Iterable[Entry], folders: Iterable[Folder]) -> Present:
-    """Scan the files and folders that a `Judge` needs."""
-    return Present(paths.stamps(entries), {folder: paths.data_files(folder) for folder in folders})
+def present_state(
+    paths: Paths,
+    entries: Iterable[Entry],
+    folders: Iterable[Folder],
+    hashed: Collection[tuple[str, bytes]] = (),
+) -> Present:
+    """Scan the files and folders that a `Judge` needs.
+
+    `hashed` contains the path and the stamp of each file in `Manifest.contents`. Only a changed one is read.
+    """
+    rewritten = {
+        (Use.CONTENT, path) for path, stamp in hashed if paths.stamp((Use.READ, path)).value != stamp
+    }
+    return Present(
+        paths.stamps([*entries, *rewritten]), {folder: paths.data_files(folder) for folder in folders}
+    )
 
 
 class RunFiles:
     """The files of one run, and the `manifest` that is built from them.
 
     `strings` are the possible paths in its code and variables. With `is_declared`, they are the paths of `depends_on`
-    instead, and no files are inferred. `folder` is the working directory.
+    instead, and no files are inferred. `folder` is the working directory. `is_cached` means that the values go to
+    the cache.
     """
 
-    def __init__(self, strings: Strings, *, is_declared: bool, folder: str = "") -> None:
+    def __init__(
+        self, strings: Strings, *, is_declared: bool, folder: str = "", is_cached: bool = False
+    ) -> None:
         self.key = os.urandom(20)
         self.manifest = Manifest()
         self.ownership = Ownership()
         self._strings = strings
         self._is_declared = is_declared
+        self._is_cached = is_cached
         self._short = Paths(folder).short
         self._since = math.inf
         self._has_unseen_reads = False
@@ -226,7 +244,7 @@ class RunFiles:
             is_last=is_last,
         )
         manifest.common = [folder for folder in common if folder in manifest.listings]
-        manifest.contents = yield from self._contents(manifest)
+        manifest.contents = yield from self._contents(manifest, is_last=is_last)
         manifest.final = self._outdated(manifest)
         if is_last and (unknown := [entry for entry, stamp in manifest.final.items() if stamp == UNKNOWN]):
             manifest.final |= yield partial(Paths.stamps, entries=unknown)
@@ -234,19 +252,49 @@ class RunFiles:
         if manifest != self.manifest:
             self.manifest = dataclasses.replace(manifest, version=manifest.version + 1)
 
-    def _contents(self, manifest: Manifest) -> Steps[dict[str, tuple[bytes, bytes]]]:
+    def _contents(self, manifest: Manifest, *, is_last: bool) -> Steps[dict[str, tuple[bytes, bytes]]]:
         """Return the stamp and the hash of up to `MAX_CONTENTS` inputs that elements share and that none writes."""
         ownership = self.ownership
         contents = self.manifest.contents.copy()
         shared = manifest.named | manifest.certain | self._imported.data
         named = {path for _use, path in shared if ownership.is_input(path)}
         paths = ((named | ownership.shared_inputs()) & ownership.watched) - ownership.writers.keys()
-        if new := sorted(paths - contents.keys())[: MAX_CONTENTS - len(contents)]:
+        wanted = sorted(paths)
+        if is_last and self._is_cached and (self._has_unseen_writes or ownership.writers):
+            wanted += self._neighbours(manifest)
+        if new := [path for path in wanted if path not in contents][: MAX_CONTENTS - len(contents)]:
             # The hash comes first. So after a change in between, the stamp matches no element.
             entries = [(use, path) for path in new for use in (Use.CONTENT, Use.READ)]
             stamps = yield partial(Paths.stamps, entries=entries)
             contents |= {path: (stamps[Use.READ, path], stamps[Use.CONTENT, path]) for path in new}
         return contents
+
+    def _neighbours(self, manifest: Manifest) -> list[str]:
+        """Return the files that count only because of their folder, beginning with the newest.
+
+        Such a file may be the output of a later step, which reads the output of this run. If only times counted, the
+        two steps would make each other run again for ever.
+        """
+        changed = {}
+        for folder, listing in manifest.listings.items():
+            for path, stamp in (self._surveys[folder] or {}).items():
+                counts = listing is not None and listing.files.get(path, IGNORED) != IGNORED
+                if counts and stamp.changed <= self._since and (Use.PASSED, path) not in manifest.named:
+                    changed[path] = stamp.changed
+        return sorted(changed, key=changed.__getitem__, reverse=True)
+
+    def _named_inputs(self, names: Names) -> tuple[str, ...]:
+        """Return the files and patterns that the code names and has not written, or () if there is no short list."""
+        if names.folders:  # the code builds further names
+            return ()
+        unwritten = [
+            path
+            for (use, path), stamp in names.files.items()
+            if (stamp.value != MISSING or use is Use.TREE) and stamp.changed <= self._since
+        ]
+        if len(unwritten) > MAX_TITLES:
+            return ()
+        return tuple(sorted(unwritten))
 
     def _renewed(self, before: Survey | None, now: Survey | None) -> Survey | None:
         """Return the survey of a folder that replaces an earlier one."""
@@ -283,6 +331,7 @@ class RunFiles:
             }
         else:
             manifest.named = self._named_by_code(names)
+            manifest.inputs = self._named_inputs(names)
         return manifest
 
     def _named_by_code(self, names: Names) -> Stamps:

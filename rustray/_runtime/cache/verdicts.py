@@ -48,12 +48,15 @@ class Verdict(NamedTuple):
         Whether only a name suggests that the file is an input. The message then suggests `depends_on`.
     names
         The names with which the option `ignore` would make the verdict `SAME`.
+    inputs
+        If the file counts only because of its folder, the `Manifest.inputs`.
     """
 
     state: State
     cause: str = ""
     is_inferred: bool = False
     names: tuple[str, ...] = ()
+    inputs: tuple[str, ...] = ()
 
 
 SAME = Verdict(State.SAME)
@@ -108,6 +111,8 @@ class Manifest:
         The local modules that workers have imported, and that the fingerprint does not cover. They are code.
     may_miss_files
         Whether compiled code or a program has read something, and no watched file can explain it.
+    inputs
+        The paths that a message suggests for `depends_on`. They do not affect a verdict.
     """
 
     version: int = 0
@@ -120,6 +125,7 @@ class Manifest:
     final: Stamps = field(default_factory=dict)
     sources: Stamps = field(default_factory=dict)
     may_miss_files: bool = False
+    inputs: tuple[str, ...] = ()
 
     def _stamps(self) -> Stamps:
         stamps = self.certain | self.kept | self.named | self.final
@@ -129,7 +135,7 @@ class Manifest:
 
     def entries(self) -> set[Entry]:
         """Return the entries whose present stamps a `Judge` needs."""
-        return {*self._stamps(), *self.sources, *((Use.CONTENT, path) for path in self.contents)}
+        return {*self._stamps(), *self.sources}
 
     def watched(self) -> set[str]:
         """Return the existing files that count."""
@@ -205,7 +211,7 @@ class Judge:
     def _has_same_content(self, path: str, stamp: bytes) -> bool:
         if path not in self.manifest.contents:
             return False
-        now = self._present.stamps[Use.CONTENT, path]
+        now = self._present.stamps.get((Use.CONTENT, path), UNKNOWN)
         return now != UNKNOWN and self.manifest.contents[path] == (stamp, now)
 
     def _of_folder(self, folder: Folder, listing: Listing | None, inputs: Collection[str]) -> Verdict:
@@ -217,7 +223,7 @@ class Judge:
             if stamp != IGNORED and path not in inputs:
                 verdict = _of_file(path, stamp, self._present.stamps[Use.STAT, path])
                 if verdict is not SAME:
-                    return _possibly(verdict, is_inferred=True)
+                    return _possibly(verdict, is_inferred=True)._replace(inputs=self.manifest.inputs)
         for path in files:
             if path not in listing.files and path.endswith(listing.suffixes):
                 return _possibly(Verdict(State.CHANGED, f"{path} is new"), is_inferred=True)

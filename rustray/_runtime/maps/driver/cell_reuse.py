@@ -10,6 +10,7 @@ Its fingerprint and its files are compared in the same way as for a map. Two thi
 
 from __future__ import annotations
 
+import shlex
 from array import array
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
@@ -18,7 +19,7 @@ from typing import Any, NamedTuple
 from rustray._base.text import clock, short_duration
 from rustray._runtime.cache.entries import MapCache, SavedElement
 from rustray._runtime.cache.fingerprints import KEY_BYTES, Key
-from rustray._runtime.cache.verdicts import SAME
+from rustray._runtime.cache.verdicts import SAME, Verdict
 from rustray._runtime.maps.driver.describer import ChunkInputs
 from rustray._runtime.maps.driver.inputs import InputChunk
 from rustray._runtime.maps.driver.options import Resume
@@ -27,6 +28,7 @@ from rustray._runtime.maps.history.cache import noting
 from rustray._runtime.maps.history.cell_results import CellHit, CellSummary
 from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece
 
+HIT = "From the cache"
 MISS = "Not from the cache"
 
 
@@ -101,6 +103,12 @@ class CellReuse(Reuse):
             self._note("the cache", verdict)
         return verdict is SAME
 
+    def _files_advice(self, verdict: Verdict) -> str:
+        if not verdict.inputs:
+            return super()._files_advice(verdict)
+        options = " ".join(f"--depends-on {shlex.quote(path)}" for path in verdict.inputs)
+        return f"Use {options} if the cell reads no other files."
+
     def _hit(self, cache: MapCache, key: bytes, record: SavedElement) -> CellHit:
         summary = record.value
         assert isinstance(summary, CellSummary)
@@ -108,7 +116,7 @@ class CellReuse(Reuse):
         # saved results for the present code.
         for note in [note for note in self._state.notes if note.startswith(MISS)]:
             del self._state.notes[note]
-        line = f"From the cache: computed on {clock(summary.ended)}, in {short_duration(record.seconds)}."
+        line = f"{HIT}: computed on {clock(summary.ended)}, in {short_duration(record.seconds)}."
         if ignored := self.subject.ignore.names:
             line += f" Not compared: {', '.join(f'`{name}`' for name in ignored)}."
         self._notes_of_hit = [line]

@@ -25,7 +25,15 @@ from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
 from rustray._base.text import clock
 from rustray._integrations.ipykernel import is_interactive
-from rustray._runtime.cache.comparison import GENERATOR, differences, fewest_names, group_of, listed
+from rustray._runtime.cache.comparison import (
+    GENERATOR,
+    differences,
+    differing,
+    differs_only_inside,
+    fewest_names,
+    group_of,
+    listed,
+)
 from rustray._runtime.cache.entries import MapCache, SavedElement
 from rustray._runtime.cache.events import observations
 from rustray._runtime.cache.fingerprints import IGNORE_PART, KEY_BYTES, Fingerprint, Key, Subject
@@ -64,6 +72,10 @@ UNKNOWN_NOTEBOOK = (
 UNKEPT_INPUTS = (
     "Not from the earlier results: they do not keep the large inputs of an iterator, so their values cannot be "
     "matched. Use resume=True, or give both maps a list."
+)
+LIBRARY_OBJECT = (
+    " A library's object may contain a random name, a time or a counter. If you have not changed it, create it in the "
+    "cached {}."
 )
 UNSEEN = (
     "Compiled code or a program has read files that RustRay cannot see. If they may change, name them in {}."
@@ -264,7 +276,15 @@ class Reuse:
             return f"{IGNORE_PART} has changed."
         names = changes_to_itself(before, fingerprint)
         advice = self._ignore_advice("If your module only keeps caches or counters there", names)
-        return f"{listed(differences(before, fingerprint.parts))}.{advice}"
+        return f"{listed(differences(before, fingerprint.parts))}.{advice or self._library_advice(before)}"
+
+    def _library_advice(self, before: dict[str, bytes]) -> str:
+        """Return the advice for a miss whose only reasons are inside the objects of libraries, or ""."""
+        now = self._fingerprint().parts
+        parts = differing(before, now)
+        if parts and all(differs_only_inside(before.get(part, b""), now.get(part, b"")) for part in parts):
+            return LIBRARY_OBJECT.format("cell" if self._is_cell else "function")
+        return ""
 
     def _ignore_advice(self, condition: str, names: Sequence[str]) -> str:
         if not names:
@@ -476,8 +496,11 @@ class Reuse:
             self._explained.add(source)
             note = f"Not from {source}: {verdict.cause}."
             if verdict.is_inferred:
-                note += f" To say which files count, use {self._depends_on_option}."
+                note += f" {self._files_advice(verdict)}"
             notes[note] = None
+
+    def _files_advice(self, _verdict: Verdict) -> str:
+        return f"To say which files count, use {self._depends_on_option}."
 
     @property
     def _depends_on_option(self) -> str:

@@ -116,7 +116,12 @@ class ElementSaver:
 
     def identify(self, identity: Identity, access: FileAccess, recorder: CellRecorder | None = None) -> None:
         self._identities = identity.identities
-        files = RunFiles(identity.strings, is_declared=identity.is_declared, folder=identity.folder)
+        files = RunFiles(
+            identity.strings,
+            is_declared=identity.is_declared,
+            folder=identity.folder,
+            is_cached=identity.cache is not None,
+        )
         self.stamper = Stamper(files, access, may_pause=not identity.is_urgent)
         if identity.cache is not None:
             self.cache = CacheSink(identity.cache, identity.identities, recorder)
