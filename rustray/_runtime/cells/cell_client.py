@@ -194,6 +194,8 @@ def output_here(name: str, state: MapState | None) -> Show:
                     return
         if cell is None:
             output.terminal.take(printed, source, None)
+        elif printed.is_recorded:
+            cell.replay(printed.kind, printed.text)
         else:
             cell.take(printed.kind, printed.text, source_of(printed, source))
 

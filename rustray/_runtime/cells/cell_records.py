@@ -152,6 +152,8 @@ class RunRecord:
         self._loop = loop
         self._lock = threading.Lock()
         self._output = RecentOutput()
+        self.cached_output: list[Notice] = []
+        """The whole output of a hit, until a kernel follows the cell."""
         self._subscribers: list[tuple[OutputChannel, int]] = []
         """The channel and the number of each call that receives the output."""
         self._missed = 0
@@ -249,6 +251,10 @@ class RunRecord:
             entries = self._output.entries
             for notice in islice(entries, max(0, len(entries) - self._missed), None):
                 call.notify(notice)
+            for notice in self.cached_output:
+                call.notify(notice)
+                self._output.add(notice)
+            self.cached_output = []
             self._missed = 0
             self._subscribers.append((call.channel, call.number))
         call.channel.flush()
@@ -285,8 +291,7 @@ def cached_record(
     record = RunRecord(id, loop)
     report = Report(Status.DONE, [hit.piece])
     record.job = EndedMap(layout, [[None]], report, _to_refs(session, content.results), result_bytes=0)
-    for notice in content.output:
-        record.show(notice, "", None)
+    record.cached_output = content.output
     return record
 
 

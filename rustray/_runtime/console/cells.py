@@ -126,6 +126,11 @@ class CellOutput:
             if self._transcript.waits:
                 self._waiting.add(self)
 
+    def replay(self, kind: str, text: str) -> None:
+        """Show the output of a `Recording` as it is."""
+        with self._lock:
+            self._show([(kind, text)])
+
     @classmethod
     def show_due(cls, now: float) -> None:
         """Show the text that is due at `now` in all cells. With infinity, show all text that was held back."""

@@ -40,6 +40,20 @@ def deleted_names(nodes: Iterable[ast.AST]) -> frozenset[str]:
     )
 
 
+def closed_names(nodes: Iterable[ast.AST]) -> frozenset[str]:
+    """Return the names after `with ... as`, and the names in calls such as `file.close()`."""
+    names = set()
+    for node in nodes:
+        match node:
+            case ast.Call(func=ast.Attribute(value=ast.Name(id=name), attr="close")):
+                names.add(name)
+            case ast.withitem(optional_vars=ast.expr() as target):
+                for part in ast.walk(target):
+                    if isinstance(part, ast.Name) and isinstance(part.ctx, ast.Store):
+                        names.add(part.id)
+    return frozenset(names)
+
+
 def imports(nodes: Iterable[ast.AST]) -> Iterator[Import]:
     """Yield an import for each name of each import statement."""
     for node in nodes:

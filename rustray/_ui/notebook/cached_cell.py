@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from rustray._base.errors import OptionError
 from rustray._runtime.cells.variables.random_states import STATES_NAME, States, state_hashes
-from rustray._runtime.maps.driver.cell_reuse import CachedCell
+from rustray._runtime.maps.driver.cell_reuse import HIT, CachedCell
 from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.run import Work
 from rustray._runtime.maps.state import MapState
@@ -66,4 +66,6 @@ class CacheNotes:
         for sentence in self._state.sentences():
             if sentence not in self._printed:
                 self._printed.add(sentence)
-                print(f"rustray: {sentence}", file=sys.stderr, flush=True)
+                # Jupyter shows standard error on red, and a hit is not a warning.
+                stream = sys.stdout if sentence.startswith(HIT) else sys.stderr
+                print(f"rustray: {sentence}", file=stream, flush=True)

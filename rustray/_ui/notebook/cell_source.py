@@ -22,7 +22,7 @@ from IPython.core.inputtransformer2 import TransformerManager
 
 from rustray._pickling.serialization.global_names import names_in_expression, names_in_text
 from rustray._runtime.cells.variables.records import Import, Targets
-from rustray._ui.notebook.assigned_names import deleted_names, edited_paths, imports, top_level
+from rustray._ui.notebook.assigned_names import closed_names, deleted_names, edited_paths, imports, top_level
 
 _LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
 """A call that finds variables by their names as texts."""
@@ -104,7 +104,9 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
         binds=binds,
         always_binds=frozenset(always_binds),
         deletes=deleted_names(nodes),
-        targets=Targets(binds, frozenset(path[0] for path in paths), paths, tuple(imports(nodes))),
+        targets=Targets(
+            binds, frozenset(path[0] for path in paths), paths, tuple(imports(nodes)), closed_names(nodes)
+        ),
         leading_imports=tuple(imports(takewhile(_is_import, statements))),
         made=tuple(dict.fromkeys(node.name for node in made)),
         classes=tuple(dict.fromkeys(node.name for node in made if isinstance(node, ast.ClassDef))),

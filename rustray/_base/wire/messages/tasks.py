@@ -163,6 +163,8 @@ class Printed(_Part):
     """The index of the element of a map that has printed it."""
     has_prefix: bool = True
     """Whether each line is shown with the name of its task. The calls of a pool print their lines as they are."""
+    is_recorded: bool = False
+    """Whether it comes from the cache. Such output has passed the rate limit already."""
 
 
 class Logged(_Part):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 from collections.abc import Sequence
 from typing import Any
 
@@ -17,7 +16,11 @@ HIDE_VALUE = 'To cache the cell, end its last line with ";"'
 
 
 def refusal_of_variables(
-    returned: Returned, bundles: Sequence[Bundle], space: dict[str, Any], rules: CacheRules
+    returned: Returned,
+    bundles: Sequence[Bundle],
+    space: dict[str, Any],
+    rules: CacheRules,
+    closed: frozenset[str],
 ) -> str:
     """Return why the variables cannot be cached, or "". `bundles` are all bundles, with their large buffers."""
     for summary in returned.waiting:
@@ -26,7 +29,7 @@ def refusal_of_variables(
         if summary.reason is Reason.ON_GPU:
             return f"{_listed(summary.names)} is on a GPU. {USE_FILTER}"
         # Each `with open(path) as file` leaves such a variable, and nobody needs it.
-        lost = [name for name in summary.names if not _is_closed_file(space.get(name))]
+        lost = [name for name in summary.names if name not in closed]
         if summary.position is None and lost:
             return f"{_listed(lost)} cannot be pickled. {USE_FILTER}"
     # A hit would replace the present value with a changed copy of the old one.
@@ -70,10 +73,6 @@ def _live_part(bundle: Bundle) -> str:
     if not live and bundle.copies is not None:
         return live_part(bundle.copies)
     return live
-
-
-def _is_closed_file(value: object) -> bool:
-    return isinstance(value, io.IOBase) and value.closed
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -127,7 +127,9 @@ class Packer:
         whole = [*returned.bundles, *(bundle for _summary, bundle in self._waiting)]
         results = self._separate_buffers(whole)
         if self._rules.cache is not None:
-            self.refusal = refusal_of_variables(returned, whole, self._space, self._rules.cache)
+            self.refusal = refusal_of_variables(
+                returned, whole, self._space, self._rules.cache, self._targets.closed
+            )
         return returned, results
 
     def _separate_buffers(self, whole: list[Bundle]) -> list[object]:

@@ -54,12 +54,15 @@ class Targets(NamedTuple):
         The names whose parts it may assign, as in `df["b"] = 1`.
     edited_paths
         The same names with the attributes that follow them, such as ("plt", "rcParams").
+    closed
+        The names that it binds with `with ... as`, or whose method `close` it calls.
     """
 
     bound: frozenset[str]
     edited: frozenset[str]
     edited_paths: frozenset[tuple[str, ...]]
     imports: Sequence[Import]
+    closed: frozenset[str]
 
 
 class CacheRules(NamedTuple):

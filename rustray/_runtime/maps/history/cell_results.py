@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import pickle
+import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from hashlib import sha256
@@ -17,7 +18,7 @@ from typing import NamedTuple
 from rustray._base.errors import RustRayError
 from rustray._base.system.buffers import pickle_buffer
 from rustray._base.text import byte_size
-from rustray._base.wire.messages.tasks import Logged, Notice, Printed
+from rustray._base.wire.messages.tasks import CodeEnded, Notice
 from rustray._pickling.serialization import serialize
 from rustray._runtime.cache import Uncacheable
 from rustray._runtime.cache.entries import MapCache
@@ -26,10 +27,10 @@ from rustray._runtime.client.objects import ObjectRef, error_of, is_ready
 from rustray._runtime.client.records import Sink, Task
 from rustray._runtime.client.repeated_parts import read_parts
 from rustray._runtime.client.session import Session
-from rustray._runtime.console.output import RecentOutput
+from rustray._runtime.console.recording import Recording
 from rustray._runtime.maps.kinds import REUSED_BUFFERS
 from rustray._runtime.maps.records import Item, Outcome, Piece, decode, needs_cluster
-from rustray._storage.durable.results import CacheEntry, ResultTable
+from rustray._storage.durable.results import CacheEntry, ResultTable, size_limit
 
 
 class CellSummary(NamedTuple):
@@ -149,22 +150,33 @@ class CellRecorder:
         self._session = session
         self._outputs = outputs
         self._refs = refs
-        self._output = RecentOutput()
+        self._output = Recording(size_limit().entry)
+        self._lock = threading.Lock()
 
     def recording(self, output: Sink) -> Sink:
-        """Return a sink that keeps the newest text, figures and log records, and passes everything to `output`."""
+        """Return a sink that records the text, figures and log records, and passes everything to `output`."""
 
         def show(notice: Notice, name: str, task: Task | None) -> None:
-            if isinstance(notice, Printed | Logged):
-                self._output.add(notice)
+            with self._lock:
+                self._output.add(time.monotonic(), notice)
+            if isinstance(notice, CodeEnded) and notice.traceback:
+                self._take_recording()
             output(notice, name, task)
 
         return show
+
+    def _take_recording(self) -> Recording:
+        """Return the output, and keep none of it. The cell server keeps this object long after the cell."""
+        with self._lock:
+            recording = self._output
+            self._output = Recording(size_limit().entry)
+        return recording
 
     def rows(
         self, key: bytes, outcome: Outcome, identities: Mapping[bytes, bytes], most_bytes: int
     ) -> tuple[CellSummary, CacheEntry]:
         """Return the summary of the finished cell, and the row with its content. Raises Uncacheable."""
+        recording = self._take_recording()
         report = outcome.cell
         assert report is not None
         if report.refusal:
@@ -176,11 +188,12 @@ class CellRecorder:
         items = [result for result in results if isinstance(result, Item)]
         if len(items) < len(self._outputs):
             raise Uncacheable("its results cannot be read from the cluster")
+        free_bytes = most_bytes - sum(item.size for item in items)
+        if free_bytes < 0:
+            raise Uncacheable(f"its results are larger than {byte_size(most_bytes)}")
+        output = recording.finish(free_bytes)
         token = os.urandom(16)
-        output = [*self._output.log().note(), *self._output.entries.copy()]
         data = pickle.dumps(CellContent(token, items, output, identities, report.own_classes), 5)
-        if len(data) > most_bytes:
-            raise Uncacheable(f"its results and its output are larger than {byte_size(most_bytes)}")
         summary = CellSummary(
             value=outcome.values[0],
             token=token,
