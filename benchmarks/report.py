@@ -99,7 +99,7 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   and groups are its inputs, too. It is faster if you pass it indices into an inherited array.
 - [loops.py](loops.py) has the optimisers and samplers. For the map of records, joblib is tuned by hand to one batch for
   each worker. The cell is compared with one call of loky's executor.
-- [cached_map.py](cached_map.py) compares `cache=True` with `joblib.Memory`.
+- [cached_map.py](cached_map.py) and [cached_table.py](cached_table.py) compare `cache=True` with `joblib.Memory`.
 - [record_map.py](record_map.py) maps a quick function over the reads of a FASTQ file.
 - [waiting_map.py](waiting_map.py) maps an async function. "100 worker processes" is RustRay with a blocking function.
 - [engines.py](engines.py) compares maps with the engine's own calls on the same cluster. Traffic counts once for each

@@ -19,10 +19,12 @@ SIDES = {
     "processes": "100 worker processes",
     "kernel": "a local cell",
     "numbers": "a map of numbers",
+    "memory": "`joblib.Memory`",
     "map": "`rustray.map`",
 }
 PROGRAMS = {
     "cached": "cached_map",
+    "text": "cached_table",
     "iterator": "record_map",
     "waiting": "waiting_map",
     "cell": "remote_cell",
@@ -71,6 +73,7 @@ class Row:
         return self.unit.endswith("/s")
 
 
+FILE_NAMES = "The table is sent to the cluster, and each string may name a file or an environment variable."
 FORKS = "`Pool` only forks the program."
 EACH_MAP = "Each map sends the current variables and settings."
 INHERITS = "RustRay sends the variable. `Pool` inherits it, and sees no later change."
@@ -172,6 +175,14 @@ SECTIONS = {
             reason="The program hashes each record for resume, and saves its value."),
         Row("cached_first", "a cached map of 5,000 small results: first run", "s", "cached", "loky"),
         Row("cached_second", "a cached map of 5,000 small results: second run", "s", "cached", "loky"),
+        Row("text_arrow_first", "CPU of a cached map on 200,000 rows with Arrow strings: first run", "s", "text",
+            "memory", reason=FILE_NAMES),
+        Row("text_arrow_hit", "CPU of a cached map on 200,000 rows with Arrow strings: hit", "s", "text",
+            "memory", reason=FILE_NAMES),
+        Row("text_object_first", "CPU of a cached map on 200,000 rows with object strings: first run", "s", "text",
+            "memory", reason=FILE_NAMES),
+        Row("text_object_hit", "CPU of a cached map on 200,000 rows with object strings: hit", "s", "text",
+            "memory", reason=FILE_NAMES),
     ],
     "A map that waits for a service": [
         Row("waiting_seconds", "2,000 HTTP calls of 0.2 s, 100 at a time", "s", "waiting", "gather processes",

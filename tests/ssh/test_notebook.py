@@ -146,7 +146,7 @@ def test_a_cached_table_stays_on_the_server(hosts: Hosts, notebook: LaptopNotebo
     for hits in False, True:
         shown = notebook.run(cell)
         assert not shown.error
-        assert ("From the cache" in shown.text["stderr"]) == hits
+        assert ("From the cache" in shown.text["stdout"]) == hits
         assert notebook.ok("%%remote\nlen(wide)") == "15000000"
     assert link_bytes(hosts) - before < 2_000_000
     notebook.ok("wide = None")

@@ -443,3 +443,16 @@ assert "3 from the cache" in hit.summary() and "depends_on" in str(hit.sentences
 def test_a_hit_repeats_the_note_for_an_open_icechunk_repository() -> None:
     pytest.importorskip("icechunk")
     run_program(ICECHUNK, folder=Path.cwd())
+
+
+@pytest.mark.parametrize("column", ["x", "NAMES"])
+def test_one_file_in_a_long_column(column: str) -> None:
+    # Like compiled code, `posix.stat` raises no event.
+    variables = run(f"import os, posix\ndef f(x): return posix.stat({column}[12_345]).st_size, os.urandom(8)")
+    names = variables["NAMES"] = [f"{number}.txt" for number in range(25_000)]
+    inputs = [names if column == "x" else 0]
+    for number in 1, 22:
+        write_number("12345.txt", number)
+        first = rustray.map(variables["f"], inputs, cache=True)
+        assert first[0][0] == len(str(number))
+        assert rustray.map(variables["f"], inputs, cache=True) == first

@@ -19,8 +19,12 @@ def succeed(notebook: Notebook, source: str) -> Shown:
     return shown
 
 
+def notes_in(shown: Shown) -> str:
+    return "".join(re.findall(r"rustray: .*\n", shown.text["stdout"])) + shown.text["stderr"]
+
+
 def note_of(notebook: Notebook, source: str) -> str:
-    return succeed(notebook, source).text["stderr"]
+    return notes_in(succeed(notebook, source))
 
 
 def is_hit(notebook: Notebook, source: str) -> bool:
@@ -46,9 +50,12 @@ def test_edits_of_a_helper_a_variable_and_a_file(notebook: Notebook, tmp_path: P
             notebook, f"%reset -f\ndef scale(x): return {factor} * x\noffset, rows, spare = {offset}, [], 0"
         )
         shown = [succeed(notebook, cell) for cell in cells]
-        assert (shown[-1].text["stdout"], shown[-1].value) == ("shifted\n", f"[{result}]")
+        assert (shown[-1].text["stdout"].partition("rustray: ")[0], shown[-1].value) == (
+            "shifted\n",
+            f"[{result}]",
+        )
         assert succeed(notebook, "rows, 'spare' in globals()").value == f"([{result}], False)"
-        notes = [one.text["stderr"].removeprefix("rustray: ").strip() for one in shown]
+        notes = [notes_in(one).removeprefix("rustray: ").strip() for one in shown]
         return ["hit" if HIT.match(note) else note.removeprefix("Not from the cache: ") for note in notes]
 
     assert run_all(2, 1, result=21) == ["", "", ""]
@@ -208,3 +215,88 @@ def test_an_edit_of_a_local_module(notebook: Notebook, tmp_path: Path) -> None:
     succeed(notebook, "importlib.reload(cached_helper)")
     assert "`rate` has changed" in note_of(notebook, cell)
     assert succeed(notebook, "rate").value == "200"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "with zipfile.ZipFile(io.BytesIO(), 'w') as handle:\n    pass",
+        "handle = sqlite3.connect('')\nhandle.close()",
+        "with contextlib.nullcontext([1, sqlite3.connect('')]) as (number, handle):\n    pass",
+    ],
+)
+def test_a_closed_handle_is_left_out(notebook: Notebook, body: str) -> None:
+    for hits in False, True:
+        succeed(notebook, "import contextlib, io, sqlite3, zipfile\ntext = None")
+        assert (
+            is_hit(notebook, f"%%remote --cache\n{body}\nwith contextlib.nullcontext('a') as text: pass")
+            == hits
+        )
+        assert succeed(notebook, "text").value == "'a'"
+
+
+def test_a_hit_shows_the_whole_output_and_no_warning(notebook: Notebook) -> None:
+    cell = (
+        "%%remote --cache\nprint('p = 0.003')\nfor digit in '123456':\n"
+        "    display({'text/html': digit * 400_000}, raw=True)"
+    )
+    first = succeed(notebook, cell)
+    hit = succeed(notebook, cell)
+    assert len(first.displays) == len(hit.displays) == 6 and first.displays == hit.displays
+    assert hit.text["stdout"].startswith("p = 0.003\n") and HIT.search(hit.text["stdout"])
+    assert not hit.text["stderr"]
+
+
+def test_a_hit_does_not_limit_the_rate_again(notebook: Notebook) -> None:
+    cell = "%%remote --cache\nprint('line\\n' * 10_000 + 'end')"
+    succeed(notebook, cell)
+    hit = succeed(notebook, cell)
+    assert re.fullmatch(r"\.\.\. .* not shown \.\.\.\n", hit.text["stderr"])
+    assert "line\nend\n" in hit.text["stdout"]
+
+
+def test_the_advice_for_an_object_of_a_library(notebook: Notebook) -> None:
+    cell = "%%remote --cache\ntext = f'{version} {rows} {other}'"
+    notes = []
+    for version, other in ("1", "[rows]"), ("2", "[rows]"), ("2", "[0, rows]"):
+        succeed(notebook, f"from packaging.version import Version\nversion = Version('{version}')")
+        succeed(notebook, f"rows = [1]\nother = {other}")
+        notes.append(note_of(notebook, cell))
+    assert "`version` has changed" in notes[1] and "create it in the cached cell" in notes[1]
+    assert notes[2] == "rustray: Not from the cache: `other` has changed.\n"
+
+
+@pytest.mark.linux
+def test_a_large_array_causes_no_note_about_files(notebook: Notebook) -> None:
+    succeed(notebook, "import numpy\nfield = numpy.ones(4_000_000)")
+    for number in range(3):  # the first cell in a worker also imports modules
+        assert "has read files" not in note_of(notebook, f"%%remote --cache\ntotal = field.sum() + {number}")
+
+
+def test_steps_in_one_folder_settle(notebook: Notebook, tmp_path: Path) -> None:
+    """Like DuckDB, this function reads and writes files without any event in Python."""
+    copy = """
+import ctypes, os
+def copy(source, target):
+    libc = ctypes.CDLL(None)
+    with open(libc.open(source.encode(), 0)) as old, open(libc.creat(target.encode(), 0o600), "w") as new:
+        return new.write(old.read())"""
+    succeed(notebook, copy)
+    raw, clean, features, report = (tmp_path / name for name in ("raw", "clean", "features", "report"))
+    steps = (raw, clean), (clean, features), (features, report)
+    cells = [f"%%remote --cache\ncopy('{source}', '{target}')" for source, target in steps]
+    for digit in "12":
+        raw.write_text(digit * 1000)
+        for cell in cells:
+            assert not is_hit(notebook, cell)
+    notes = [note_of(notebook, cell) for cell in cells]
+    assert f"Use --depends-on {raw} if the cell reads no other files." in notes[0]
+    assert [is_hit(notebook, cell) for cell in cells] == [True] * 3
+    assert report.read_text() == "2" * 1000
+
+    declared = cells[0].replace("--cache", f"--cache --depends-on {raw}")
+    features.write_text("3" * 1000)
+    assert f"{features} has changed" in note_of(notebook, cells[0])
+    assert not is_hit(notebook, declared)
+    features.write_text("4" * 1000)
+    assert is_hit(notebook, declared)

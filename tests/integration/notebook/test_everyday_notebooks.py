@@ -35,8 +35,10 @@ def run_notebook(
         shown = notebook.run(magic + cell)
         assert not shown.error, f"{magic}{cell}{shown.error}"
         message = re.sub(r"rustray: .*[Ww]aiting.*\n", "", shown.text["stderr"])
+        printed = re.sub(r"rustray: Started the workspace.*\n", "", shown.text["stdout"])
         if cache_lines is not None:
-            cache_lines.append(" ".join(CACHE_LINE.findall(message)))
+            cache_lines.append(" ".join(CACHE_LINE.findall(printed + message)))
+            printed = CACHE_LINE.sub("", printed)
             message = CACHE_LINE.sub("", message)
         if command := re.search(r"%rustray get (.*)", message):
             named += command[1].split()
@@ -45,7 +47,6 @@ def run_notebook(
             named.append(holder[1])
         else:
             assert not message, cell
-        printed = re.sub(r"rustray: Started the workspace.*\n", "", shown.text["stdout"])
         outputs.append((printed, shown.value, sum("image/png" in data for data in shown.displays)))
     return outputs, named
 

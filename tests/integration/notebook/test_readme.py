@@ -143,7 +143,7 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         succeed(today, first_cell)
         assert succeed(today, "round(_)").value == "500"
         succeed(today, untrained)
-        assert "From the cache" not in succeed(today, example("%%remote --cache")).text["stderr"]
+        assert "From the cache" not in succeed(today, example("%%remote --cache")).text["stdout"]
         succeed(today, untrained)
         succeed(today, example("%%remote -b"))
         assert succeed(today, "%rustray get\nmodel.slope").value == "3.0"
@@ -152,7 +152,7 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         today.restart()
         succeed(today, beginning)
         succeed(today, untrained)
-        assert "From the cache" in succeed(today, example("%%remote --cache")).text["stderr"]
+        assert "From the cache" in succeed(today, example("%%remote --cache")).text["stdout"]
         assert succeed(today, "model.slope, type(model) is Line").value == "(3.0, True)"
         assert succeed(today, fixed).text["stdout"].count("computing") == 1
         succeed(today, "%rustray shutdown")

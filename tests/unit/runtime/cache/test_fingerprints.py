@@ -560,3 +560,22 @@ def test_a_restart_after_autoreload_has_the_same_key() -> None:
     command = [sys.executable, "-c", AUTORELOAD]
     patched, restarted = (subprocess.check_output(command, env=variables, text=True) for _run in range(2))
     assert patched == restarted
+
+
+@pytest.mark.slow
+def test_parameters_of_lmfit(monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("lmfit")
+    interpreter = pytest.importorskip("asteval").Interpreter
+    program = F + "import lmfit\nx = lmfit.Parameters(usersyms=dict(unit={}))\nx.add_many({})"
+    versions = [
+        (1, "('a', 1), ('b', 2)"),
+        (1, "('b', 2), ('a', 1)"),
+        (1, "('a', 1), ('b', 3)"),
+        (2, "('a', 1), ('b', 2)"),
+    ]
+    digests = [digest_of(program.format(*values)) for values in versions]
+    assert len(set(digests)) == len(versions)
+    # In another process, the set of the symbols has another order.
+    symbols = interpreter.user_defined_symbols
+    monkeypatch.setattr(interpreter, "user_defined_symbols", lambda self: list(symbols(self))[::-1])
+    assert digest_of(program.format(*versions[0])) == digests[0]
