@@ -104,7 +104,7 @@ class Manifest:
     common
         The folders that count for all elements.
     contents
-        The stamp and the hash of some shared inputs. A script may write the same bytes again at each start.
+        The stamp and the hash of some shared inputs and files of `listings`. Writing the same bytes is not a change.
     final
         These stamps replace all others, because the run itself has written the files. They are `UNKNOWN` until its end.
     sources
@@ -222,7 +222,7 @@ class Judge:
         for path, stamp in listing.files.items():
             if stamp != IGNORED and path not in inputs:
                 verdict = _of_file(path, stamp, self._present.stamps[Use.STAT, path])
-                if verdict is not SAME:
+                if verdict is not SAME and not self._has_same_content(path, stamp):
                     return _possibly(verdict, is_inferred=True)._replace(inputs=self.manifest.inputs)
         for path in files:
             if path not in listing.files and path.endswith(listing.suffixes):
