@@ -1,7 +1,7 @@
 """Finds the columns of strings in arrays and tables, and carries their strings to the file scan.
 
 Any string may be the name of a file, and only a machine that runs tasks can test that. So the scan needs all distinct
-strings. The strings of a long column are joined for this, because millions of objects are slow to pickle.
+strings. Many strings are joined for this, because millions of objects are slow to pickle.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from rustray._integrations.registry import integration
 
 LONG_COLUMN = 10_000
 """In a column with more distinct strings, only whole strings count as paths, and not the words inside them."""
+MAX_SEPARATE = 500
+"""More distinct strings of one collection are joined."""
 MAX_PATH = 4096
 SEPARATOR = "\0"
 """No path can contain this character."""
@@ -24,15 +26,16 @@ _POLARS_STRINGS = frozenset({"Categorical", "Enum", "String"})
 
 @dataclass(frozen=True, eq=False)
 class JoinedStrings:
-    """Some distinct strings of a long column, in no particular order."""
+    """Distinct strings in no particular order. With `with_words`, the words inside them may be paths too."""
 
     encoded: bytes
+    with_words: bool
 
     @classmethod
-    def of(cls, strings: Collection[str]) -> JoinedStrings:
+    def of(cls, strings: Collection[str], *, with_words: bool) -> JoinedStrings:
         if max(map(len, strings), default=0) > MAX_PATH:
             strings = [string for string in strings if len(string) <= MAX_PATH]
-        return cls(SEPARATOR.join(strings).encode(errors="surrogatepass"))
+        return cls(SEPARATOR.join(strings).encode(errors="surrogatepass"), with_words)
 
     def text(self) -> str:
         """Return the strings with a `SEPARATOR` between them."""

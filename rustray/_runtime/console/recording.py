@@ -41,6 +41,9 @@ class Recording:
     def finish(self, most_bytes: int) -> list[Notice]:
         """Return the output within a lower limit. A line stands for the part that is left out."""
         self._add_shown(self._transcript.due(math.inf))
+        if self._end.entries and isinstance(last := self._end.entries[-1], Printed):
+            if last.kind == "stdout" and not last.text.endswith("\n"):
+                self._add_shown([("stdout", "\n")])  # the note about the hit needs its own line
         self._shorten(most_bytes)
         if not self._dropped_bytes:
             return list(self._end.entries)

@@ -112,7 +112,7 @@ def test_single_names_are_found_without_a_call_for_each_string(
     assert events.count("call") < len(USERS)
 
 
-@pytest.mark.parametrize("count", [1000, len(USERS)])
+@pytest.mark.parametrize("count", [200, 1000, len(USERS)])
 @pytest.mark.parametrize(
     "name",
     [

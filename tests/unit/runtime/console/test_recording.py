@@ -35,6 +35,10 @@ def test_the_beginning_and_the_end_stay(limit: int) -> None:
     assert texts == LINES[:2] + LINES[-2:]
 
 
+def test_the_last_line_gets_an_end() -> None:
+    assert kept([Printed("stdout", "done")]) == ["done", "\n"]
+
+
 def test_results_may_leave_no_space() -> None:
     (gap,) = kept(EPOCHS, free=0)
     assert "did not fit" in gap
