@@ -94,7 +94,7 @@ class Manifests:
             except RustRayError as error:
                 return [Verdict(State.IN_DOUBT, f"the files cannot be checked ({error})")] * len(evidence)
         for key, manifest in new.items():
-            self._judges[key] = Judge(manifest, present, inputs() if manifest.listings else ())
+            self._judges[key] = Judge(manifest, present, inputs)
         verdicts = []
         previous = None
         for files in evidence:

@@ -9,8 +9,9 @@ A change of a file that the element has certainly used is `CHANGED`. If it only 
 
 from __future__ import annotations
 
+import functools
 import os
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
@@ -160,14 +161,17 @@ class Present(NamedTuple):
 class Judge:
     """Compares the files of one run's saved values with their present state.
 
-    `inputs` are the paths in the inputs of the new map. Such a file counts only for its own element, also if it is in a
-    watched folder. The judge keeps the `present` state of the shared files, because the new map may write them before
-    its last look-up.
+    `inputs` returns the paths in the inputs of the new map. Such a file counts only for its own element, also if it is
+    in a watched folder. The judge keeps the `present` state of the shared files, because the new map may write them
+    before its last look-up.
     """
 
-    def __init__(self, manifest: Manifest, present: Present, inputs: Collection[str] = ()) -> None:
+    def __init__(
+        self, manifest: Manifest, present: Present, inputs: Callable[[], Collection[str]] = tuple
+    ) -> None:
         self.manifest = manifest
         self._present = present
+        inputs = functools.cache(inputs)  # it is slow for tables, and only a changed file needs it
         self._folders = {
             folder: self._of_folder(folder, listing, inputs) for folder, listing in manifest.listings.items()
         }
@@ -214,15 +218,17 @@ class Judge:
         now = self._present.stamps.get((Use.CONTENT, path), UNKNOWN)
         return now != UNKNOWN and self.manifest.contents[path] == (stamp, now)
 
-    def _of_folder(self, folder: Folder, listing: Listing | None, inputs: Collection[str]) -> Verdict:
+    def _of_folder(
+        self, folder: Folder, listing: Listing | None, inputs: Callable[[], Collection[str]]
+    ) -> Verdict:
         files = self._present.files.get(folder, ())
         if listing is None or files is None:
             cause = f"the folder {folder.path} has more than {MAX_FILES:,} files"
             return Verdict(State.IN_DOUBT, cause, is_inferred=True)
         for path, stamp in listing.files.items():
-            if stamp != IGNORED and path not in inputs:
+            if stamp != IGNORED:
                 verdict = _of_file(path, stamp, self._present.stamps[Use.STAT, path])
-                if verdict is not SAME and not self._has_same_content(path, stamp):
+                if verdict is not SAME and not self._has_same_content(path, stamp) and path not in inputs():
                     return _possibly(verdict, is_inferred=True)._replace(inputs=self.manifest.inputs)
         for path in files:
             if path not in listing.files and path.endswith(listing.suffixes):

@@ -19,7 +19,7 @@ def judge(manifest: Manifest, evidence: Evidence = NO_FILES, now: bytes = b"new"
     """Each file has the stamp `now`. The folder has two files, and the new map has one input."""
     stamps: Stamps = defaultdict(lambda: now)
     present = Present(stamps, {DATA: ["data/a.h5", "data/b.csv"]})
-    return Judge(manifest, present, inputs={"data/input.h5"}).verdict(evidence, stamps)
+    return Judge(manifest, present, inputs=lambda: {"data/input.h5"}).verdict(evidence, stamps)
 
 
 @pytest.mark.parametrize(
