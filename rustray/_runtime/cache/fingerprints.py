@@ -128,6 +128,8 @@ class Fingerprint:
         What the cache compares: the hash of each part, and the hash of all of them.
     strings
         The strings in the code and the variables that may be paths, or else the paths of `depends_on`.
+    possible_outputs
+        The strings that `depends_on` has replaced. They may still name files that the code writes.
     identities
         For the random identity of each class that is sent with its code, a substitute that survives a restart.
     ignorable, cached_properties
@@ -166,7 +168,9 @@ class Fingerprint:
         self.cached_properties = whole.cached_properties
         self.identities = whole.identities
         self.strings: Strings = whole.strings
+        self.possible_outputs: Strings = ()
         if self._declared is not None:
+            self.possible_outputs = whole.strings
             self.strings = self._declared.paths
         self._inputs = _InputHasher(options.cache, skipped)
 

@@ -95,12 +95,18 @@ class RunFiles:
     """The files of one run, and the `manifest` that is built from them.
 
     `strings` are the possible paths in its code and variables. With `is_declared`, they are the paths of `depends_on`
-    instead, and no files are inferred. `folder` is the working directory. `is_cached` means that the values go to
-    the cache.
+    instead, and no inputs are inferred. A file among the `possible_outputs` counts if the run has written it.
+    `folder` is the working directory. `is_cached` means that the values go to the cache.
     """
 
     def __init__(
-        self, strings: Strings, *, is_declared: bool, folder: str = "", is_cached: bool = False
+        self,
+        strings: Strings,
+        *,
+        is_declared: bool,
+        folder: str = "",
+        is_cached: bool = False,
+        possible_outputs: Strings = (),
     ) -> None:
         self.key = os.urandom(20)
         self.manifest = Manifest()
@@ -108,6 +114,7 @@ class RunFiles:
         self._strings = strings
         self._is_declared = is_declared
         self._is_cached = is_cached
+        self._possible_outputs = possible_outputs
         self._short = Paths(folder).short
         self._since = math.inf
         self._has_unseen_reads = False
@@ -228,6 +235,7 @@ class RunFiles:
             self._names = found
         names = self._names or Names()
         manifest = self._shared_files(names)
+        manifest.certain |= yield from self._unseen_outputs()
         common = self._common_folders(names, manifest)
         self._add_folders(common)
         if due := [folder for folder in self._folders if is_last or folder not in self._surveys]:
@@ -251,6 +259,18 @@ class RunFiles:
         manifest.may_miss_files = self._may_miss_files(manifest)
         if manifest != self.manifest:
             self.manifest = dataclasses.replace(manifest, version=manifest.version + 1)
+
+    def _unseen_outputs(self) -> Steps[Stamps]:
+        """Return the data files among the possible outputs that compiled code or a program has written."""
+        if not (self._possible_outputs and self._has_unseen_writes):
+            return {}
+        (names,) = yield partial(code_names, groups=[self._possible_outputs])
+        return {
+            (Use.WRITTEN, path): stamp.value
+            for (use, path), stamp in names.files.items()
+            if use is Use.PASSED and self._is_unseen_output(stamp)
+            if is_data(path) and not self.ownership.has_written(path)
+        }
 
     def _contents(self, manifest: Manifest, *, is_last: bool) -> Steps[dict[str, tuple[bytes, bytes]]]:
         """Return the stamp and the hash of up to `MAX_CONTENTS` inputs that elements share and that none writes."""

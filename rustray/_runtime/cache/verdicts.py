@@ -96,6 +96,7 @@ class Manifest:
     ----------
     certain
         The files of `depends_on`, and the files from which workers have loaded variables and `per_worker` values.
+        For a cell with `depends_on`, also the named files that compiled code has written.
     kept
         The files that a worker may have kept in memory for later elements.
     named

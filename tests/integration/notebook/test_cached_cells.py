@@ -300,3 +300,7 @@ def copy(source, target):
     assert not is_hit(notebook, declared)
     features.write_text("4" * 1000)
     assert is_hit(notebook, declared)
+    clean.write_text("the output of another version of the cell")
+    assert f"{clean} has changed" in note_of(notebook, declared)
+    assert clean.read_text() == raw.read_text()
+    assert is_hit(notebook, declared)

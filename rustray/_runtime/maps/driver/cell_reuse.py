@@ -26,6 +26,7 @@ from rustray._runtime.maps.driver.options import Resume
 from rustray._runtime.maps.driver.reuse import UNSEEN, Reuse, in_store
 from rustray._runtime.maps.history.cache import noting
 from rustray._runtime.maps.history.cell_results import CellHit, CellSummary
+from rustray._runtime.maps.history.messages import Identity
 from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece
 
 HIT = "From the cache"
@@ -71,6 +72,10 @@ class CellReuse(Reuse):
                 chunk.hit = self._hit(cache, key, record)
         self._describer.add(inputs, {})
         return chunk
+
+    def _identity(self) -> Identity:
+        """Add the possible outputs. A map has none, because one missing file would make all its elements run again."""
+        return super()._identity()._replace(possible_outputs=self._fingerprint().possible_outputs)
 
     def _seeds(self) -> dict[int, object]:
         """Return the state or the seed of each generator in the compared variables, by its number."""

@@ -121,6 +121,7 @@ class ElementSaver:
             is_declared=identity.is_declared,
             folder=identity.folder,
             is_cached=identity.cache is not None,
+            possible_outputs=identity.possible_outputs,
         )
         self.stamper = Stamper(files, access, may_pause=not identity.is_urgent)
         if identity.cache is not None:

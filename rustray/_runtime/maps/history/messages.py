@@ -52,6 +52,8 @@ class Identity(NamedTuple):
         not block, and so cannot save at SIGTERM.
     is_copy
         Whether the tasks may work in copies of the driver's folder.
+    possible_outputs
+        For a single cell with `depends_on`, the strings that may name the files that it writes.
     """
 
     signature: Signature
@@ -66,6 +68,7 @@ class Identity(NamedTuple):
     is_requested: bool
     is_urgent: bool
     is_copy: bool
+    possible_outputs: Strings = ()
 
     @property
     def watches_files(self) -> bool:
