@@ -55,7 +55,7 @@ SPACE_S = 3.0
 """Seconds that a request waits if memory and disk are full. Clients need a moment to report that references
 or arrays were deleted."""
 IO_THREADS = 4
-ASK_OWNERS_S = 5.0
+TICK_S = 5.0
 FORGET_AFTER_S = 10.0
 """Seconds for which the references of a lost node still count. It may have just sent them to another node."""
 
@@ -124,12 +124,11 @@ class StoreService:
         os.makedirs(spill_folder, mode=0o700, exist_ok=True)
         self.restored = 0
         self._mapped: dict[int, set[int]] = {}  # the clients that have mapped each segment
-        self._clients: set[int] = set()
         # The last two client numbers of a node are never assigned. The ledger uses the last one for prefetching.
         self.keeper = ClientNumber((neighbours.number + 1 << NODE_SHIFT) - 2)
         self.ledger.connect(self.keeper)
         self._kept: set[bytes] = set()
-        self._owner_timer: asyncio.TimerHandle | None = None
+        self._timer = loop.call_later(TICK_S, self._tick)
         self._pullers: dict[int, Puller] = {}
         self._sources: dict[int, list[Source]] = {}
         """The channels on which each node copies objects from here."""
@@ -268,20 +267,17 @@ class StoreService:
             self.do(self.ledger.release(self.keeper, [oid]))
 
     def connect(self, client: ClientNumber) -> None:
-        if self._owner_timer is None:
-            self._owner_timer = self._loop.call_later(ASK_OWNERS_S, self._ask_owners)
-        self._clients.add(client)
         self.do(self.ledger.connect(client))
 
     def disconnect(self, client: ClientNumber) -> None:
-        self._clients.discard(client)
         self.do(self.ledger.disconnect(client))
         for clients in self._mapped.values():
             clients.discard(client)
 
-    def _ask_owners(self) -> None:
+    def _tick(self) -> None:
+        self._timer = self._loop.call_later(TICK_S, self._tick)
         self.do(self.ledger.ask_owners())
-        self._owner_timer = self._loop.call_later(ASK_OWNERS_S, self._ask_owners) if self._clients else None
+        self.do(self.ledger.return_unused_memory(self._loop.time()))
 
     def _on_map(self, message: client_node.MapSegment, client: ClientNumber) -> None:
         segment = message.segment
@@ -390,8 +386,7 @@ class StoreService:
         return lambda: self.ledger.spilled(action.oid)
 
     def close(self) -> None:
-        if self._owner_timer is not None:
-            self._owner_timer.cancel()
+        self._timer.cancel()
         for puller in self._pullers.values():
             puller.abandon()
         for sources in self._sources.values():

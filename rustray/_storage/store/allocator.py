@@ -1,7 +1,7 @@
 """Allocates blocks in segments, in shared memory or on disk. It uses best fit and merges adjacent free ranges.
 
 Copying into used pages is about six times faster than into new ones, because the system must first provide each new
-page. So segments are reused, and dropped only if their memory is needed for another size.
+page. So segments are reused. They are dropped if their memory is needed for another size, or after `KEEP_IDLE_S`.
 
 Blocks of up to a few MiB share segments. A larger block has its own segment. Later, the segment can be reused
 for a block of at least 1/1.3 of the segment's size. All blocks start and end on a page, so views of them are aligned.
@@ -25,6 +25,8 @@ PAGE = max(4096, mmap.ALLOCATIONGRANULARITY)
 """The offset of a mapping must be a multiple of this."""
 MIB = 1 << 20
 _MAX_WASTE = 1.3  # a block may be larger than requested by this factor
+KEEP_IDLE_S = 30.0
+"""Seconds after which a segment without blocks returns to the system."""
 
 
 def pages(size: int) -> int:
@@ -149,6 +151,16 @@ class Allocator:
         """Return how many bytes new segments could have if all idle segments were dropped."""
         return self.limit - self.total + sum(segment.size for segment in self.idle.values())
 
+    def expired(self, now: float) -> list[Segment]:
+        """Return the segments without blocks for `KEEP_IDLE_S`. The time starts at the first call that finds them."""
+        expired = []
+        for segment in self.idle.values():
+            if segment.idle_since is None:
+                segment.idle_since = now
+            elif now - segment.idle_since >= KEEP_IDLE_S:
+                expired.append(segment)
+        return expired
+
     def drop(self, segment: Segment) -> None:
         assert not segment.blocks
         del self.segments[segment.number]
@@ -180,6 +192,7 @@ class Allocator:
                 self.retired[segment.number] = segment
 
     def _end_idle(self, segment: Segment) -> None:
+        segment.idle_since = None
         self.idle.pop(segment.number, None)
         self.retired.pop(segment.number, None)
 

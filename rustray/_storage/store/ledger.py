@@ -121,6 +121,13 @@ class ObjectLedger:
         """A delayed request has waited long enough. Refuse it if there is still no space."""
         return self._finish(self._space.refuse, request)
 
+    def return_unused_memory(self, now: float) -> list[Action]:
+        """Drop the segments that have been empty for a while. Call it every few seconds.
+
+        A dropped segment is only closed, never truncated. So a process that still maps a retired range keeps its values.
+        """
+        return self._finish(self._space.drop_expired, now)
+
     def spilled(self, oid: bytes) -> list[Action]:
         return self._finish(self._space.on_spilled, oid)
 

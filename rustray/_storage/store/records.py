@@ -30,6 +30,7 @@ class Segment:
     retired: dict[int, Block] = field(default_factory=dict)  # freed blocks that are never reused, by offset
     last_writer: int | None = None  # a client
     last_used: int = 0  # a sequence number: when one of the objects was created or requested last
+    idle_since: float | None = None  # when `Allocator.expired` first found the segment without blocks
 
 
 @dataclass(slots=True, eq=False, repr=False)

@@ -158,8 +158,15 @@ class Space:
     def drop_unusable(self) -> None:
         """Drop the idle segments that are on disk or have retired ranges."""
         for segment in [*self._disk.idle.values(), *self._memory.retired.values()]:
-            self._allocator_of(segment.number).drop(segment)
-            self._table.out.append(DropSegment(segment.number))
+            self._drop(segment)
+
+    def drop_expired(self, now: float) -> None:
+        for segment in self._memory.expired(now):
+            self._drop(segment)
+
+    def _drop(self, segment: Segment) -> None:
+        self._allocator_of(segment.number).drop(segment)
+        self._table.out.append(DropSegment(segment.number))
 
     def on_segment_ready(self, number: int) -> None:
         allocator = self._allocator_of(number)
@@ -227,9 +234,7 @@ class Space:
         block = allocator.allocate(request.size, request.client, request.count)
         if block is None and allocator.available() >= pages(request.size):
             while (block := allocator.grow(request.size, request.client)) is None:
-                segment = next(iter(allocator.idle.values()))
-                allocator.drop(segment)
-                self._table.out.append(DropSegment(segment.number))
+                self._drop(next(iter(allocator.idle.values())))
             self._table.out.append(
                 CreateSegment(block.segment.number, block.segment.size, allocator.is_on_disk)
             )

@@ -352,3 +352,27 @@ def test_a_client_disconnects_before_its_segment_is_ready() -> None:
     assert store.do("disconnect", B) == []
     assert store.do("segment_ready", 1) == []
     assert store.do("reserve", A, 1, 20 * MIB) == [SendToClient(A, Allocated(1, 1, 0, 20 * MIB, 1))]
+
+
+def test_memory_returns_to_the_system_after_30_seconds_without_use() -> None:
+    store = Store(64 * MIB)
+    store.put(1, SIZE)
+    store.put(2, SIZE)
+    store.do("release", A, [oid(1), oid(2)])
+    assert store.do("return_unused_memory", 100.0) == []
+    assert store.put(3, SIZE)[0] == 1  # a short use between two calls starts the time again
+    store.do("release", A, [oid(3)])
+    assert store.do("return_unused_memory", 129.0) == []
+    assert store.do("return_unused_memory", 130.0) == [DropSegment(2)]
+    assert store.do("return_unused_memory", 159.0) == [DropSegment(1)]
+
+
+def test_memory_stays_while_it_is_held_read_or_written() -> None:
+    store = Store(64 * MIB)
+    store.put(1, SIZE)
+    store.put(2, SIZE)
+    store.do("want", B, oid(2))
+    store.do("release", A, [oid(2)])
+    store.grant(SIZE)
+    assert store.do("return_unused_memory", 0.0) == []
+    assert store.do("return_unused_memory", 1000.0) == []
