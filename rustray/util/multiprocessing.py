@@ -22,8 +22,9 @@ from typing import Any
 
 from rustray._base.errors import ActorDiedError, SerializationError
 from rustray._base.model.options import ActorOptions
-from rustray._runtime.api.connect import init, is_initialized
+from rustray._runtime.api.connect import init
 from rustray._runtime.api.core import get, wait
+from rustray._runtime.client.session import current_or_none
 from rustray._runtime.pools.chunks import Call
 from rustray._runtime.pools.sending import PackedChunk, Submission
 from rustray._runtime.pools.sizes import capacity, wait_for_first_node
@@ -81,7 +82,7 @@ class Pool(multiprocessing.pool.ThreadPool):
         ray_remote_args: Mapping[str, object] | None = None,
     ) -> None:
         self._state = "INIT"  # `__del__` reads it
-        if not is_initialized():
+        if current_or_none() is None:
             init(ray_address, ignore_reinit_error=True)  # another thread may be faster
         options = ray_remote_args or {}
         if processes is None:

@@ -273,6 +273,14 @@ class SessionError(RustRayError, RuntimeError):
         )
 
     @classmethod
+    def lost_with(cls, node: str) -> SessionError:
+        """A ref or handle was used after its session had lost its node."""
+        return cls(
+            f"This ref, actor or task was lost with the node {node}, to which this process was connected. Run the "
+            "code that created it again."
+        )
+
+    @classmethod
     def forked(cls, parent: int) -> SessionError:
         return cls(
             f"rustray was called in a fork of the driver (process {parent}), which cannot share the driver's "

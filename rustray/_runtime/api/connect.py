@@ -6,13 +6,15 @@ import atexit
 import importlib
 import inspect
 import os
+import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from rustray._base import config, logs, patches
 from rustray._base import runtime_env as runtime_envs
 from rustray._base.advice import advise
-from rustray._base.errors import OptionError, SessionError, VersionMismatchError
+from rustray._base.errors import OptionError, RustRayError, SessionError, VersionMismatchError
 from rustray._base.model import option_checks
 from rustray._base.model.options import job_options
 from rustray._base.system import batch_jobs
@@ -31,6 +33,7 @@ from rustray._integrations.logging import LoggingConfig
 from rustray._pickling import serialization
 from rustray._runtime.api import debug, engine_addresses
 from rustray._runtime.api.functions import driver_environment
+from rustray._runtime.api.node_loss import DriverNode
 from rustray._runtime.api.setup import use_hook
 from rustray._runtime.client import session as this_process
 from rustray._runtime.client.imports import ImportReporter
@@ -408,6 +411,7 @@ def _connect(
     update_packages: Callable[[], int] | None = None,
 ) -> Session:
     raise_file_limit()  # not earlier, because the workers of a new server need the original limit
+    node = DriverNode(path, None if _server is None else _server.exit_reason)
     sock = discovery.connect_to_node(path)
     hello: JobSpec = {
         "pid": os.getpid(),
@@ -425,8 +429,9 @@ def _connect(
         prepared = runtime_envs.prepare(runtime_env, os.path.dirname(path))
         hello["environment"]["runtime_env"] = prepared
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
-    exit_reason = None if _server is None else _server.exit_reason
-    session = Session(NodeBackend(sock, Hello(builds.VERSIONS, "driver", hello), exit_reason), output)
+    reconnects = node.is_in_notebook and _can_replace(node.process)
+    describe_loss = partial(node.describe_loss, reconnects=reconnects)
+    session = Session(NodeBackend(sock, Hello(builds.VERSIONS, "driver", hello), describe_loss), output)
     if log_to_driver:
         wait_warnings.attach(session)  # before `start`, because `start` may wait for a head
     session.start(CONNECT_TIMEOUT_S)
@@ -437,8 +442,18 @@ def _connect(
     session.has_own_server = _server is not None
     session.code.modules.update_packages = update_packages
     session.on_tick.append(ImportReporter(session.send, process_context).tick)
+    if reconnects:
+        connect = partial(
+            _connect,
+            namespace=session.info["namespace"],
+            runtime_env=runtime_env,
+            name=name,
+            log_to_driver=log_to_driver,
+            terms=terms,
+        )
+        session.reconnect = partial(_reconnect, session, node, connect)
     files = None
-    if _server is None or registry.heads_of(os.path.dirname(path)):
+    if _server is None or node.heads:
         from rustray._runtime.project.program import ProgramFiles  # an embedded server has no other machines
 
         output.on_written = session.project.on_written
@@ -447,6 +462,33 @@ def _connect(
     if files is not None:
         files.resume()
     return session
+
+
+def _can_replace(node: registry.Process) -> bool:
+    """Return whether this driver can get another node without starting a cluster. A login by SSH may start one."""
+    if _server is None:
+        return node.role == "node" and not node.gateway
+    return isinstance(_server, processes.StartedProcess) and node.gateway and not node.ssh
+
+
+def _reconnect(lost: Session, node: DriverNode, connect: Callable[[str], Session]) -> None:
+    """Replace a session that has lost its node. After an error it stays current, so that the next call tries again."""
+    global _server
+    loss = f"The notebook's node {lost.link.lost_node} was lost"
+    try:
+        if _server is None:
+            path = node.find_successor()
+        else:
+            _server.stop()
+            _server = discovery.start_gateway(node.heads)
+            path = _server.socket
+        session = connect(path)
+    except RustRayError as error:
+        raise SessionError(f"{loss}. {error}") from None
+    lost.close()
+    print(
+        f"rustray: {loss}. Connected to the cluster again, through {session.info['node']}.", file=sys.stderr
+    )
 
 
 def _connect_engine(address: object, options: dict[str, Any], log_to_driver: bool) -> Session:

@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar, Unpack, overload
 
-from rustray._base.errors import OptionError, RustRayError, SessionError
+from rustray._base.errors import OptionError, RustRayError
 from rustray._base.errors.short_values import short
 from rustray._base.model import ids, option_checks
 from rustray._base.model.option_checks import type_text
@@ -202,7 +202,7 @@ def get(
         # This is the most frequent call, so it reads the entry itself. The functions for that would slow it down.
         entry = refs._entry
         if refs._table is not session.objects:
-            raise SessionError.shut_down("get()")
+            raise refs._table.stale_error("get()")
         if entry.state == VALUE and not session.project.is_receiving:
             return session.reader.value_of(entry)
         if (
@@ -249,7 +249,7 @@ def _check_refs(refs: Sequence[object], session: Session, call: str) -> None:
         if type(ref) is not ObjectRef:
             raise TypeError(f"{call}() takes ObjectRefs, but one of them is {type_text(ref)}: {short(ref)}.")
         if ref._table is not session.objects:
-            raise SessionError.shut_down(f"{call}()")
+            raise ref._table.stale_error(f"{call}()")
 
 
 def put(
@@ -400,8 +400,9 @@ def wait(
 
 
 def _check_waitable(refs: Sequence[object], session: Session) -> None:
-    if any(isinstance(ref, ObjectRefGenerator) and ref.stream.objects is not session.objects for ref in refs):
-        raise SessionError.shut_down("wait()")
+    for ref in refs:
+        if isinstance(ref, ObjectRefGenerator) and ref.stream.objects is not session.objects:
+            raise ref.stream.objects.stale_error("wait()")
     _check_refs([ref for ref in refs if not isinstance(ref, ObjectRefGenerator)], session, "wait")
 
 
@@ -529,7 +530,7 @@ def kill(actor: ActorProxy, *, no_restart: bool = True) -> None:
     """
     if not isinstance(actor, ActorHandle):
         raise ValueError(f"kill() takes an actor handle, not {type_text(actor)}. Use cancel() for tasks.")
-    current().check_open()
+    actor._session.check_open()
     actor._channel.kill(bool(no_restart))
 
 

@@ -106,7 +106,7 @@ def explain(
             details = session.describer.of_task(task.task)
     elif isinstance(task, ObjectRef):
         if task._table is not session.objects:
-            raise SessionError.shut_down("explain()")
+            raise task._table.stale_error("explain()")
         if not is_ready(task) and not is_owned(task):
             return explainer.of_id(task.hex())
         details = session.describer.of_ref(task)

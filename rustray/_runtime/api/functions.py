@@ -142,6 +142,7 @@ class RemoteFunction:
         if (
             session is None
             or session is not self._session
+            or session.link.lost_node
             or session.hooks.placement_group != self._placement_group
             or self._process_context != process_context.revision
             or count != len(sys.modules)

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from rustray._base.errors import SessionError
 from rustray._base.wire.messages.tasks import (
     Pickled,
     Plain,
@@ -137,7 +136,7 @@ class Arguments:
 
     def _entry_of(self, ref: ObjectRef) -> Entry:
         if ref._table is not self._objects:
-            raise SessionError.shut_down("remote()")
+            raise ref._table.stale_error("remote()")
         return ref._entry
 
     def put(self, value: object) -> ObjectRef:

@@ -17,7 +17,6 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from rustray._base.errors import SessionError
 from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages.client_node import Declare, Hold, HoldFor
 from rustray._base.wire.messages.directions import ClientToNode
@@ -159,8 +158,12 @@ class Sharing:
         `refs` may also contain handles of actors.
         """
         entries = tuple(ref._entry for ref in refs)
-        if any(type(ref) is ObjectRef and ref._table is not self._table for ref in refs):
-            raise SessionError.shut_down("Pickling an ObjectRef")
+        for ref in refs:
+            if type(ref) is ObjectRef:
+                if ref._table is not self._table:
+                    raise ref._table.stale_error("Pickling an ObjectRef")
+            elif ref._session.link.lost_node:
+                ref._session.check_open()
         self.share_entries(entries)
         return entries
 

@@ -29,6 +29,7 @@ from rustray._runtime.client.task_queue import SchedulingClass
 
 LAST_SEND_S = 0.2
 """Seconds within which the node must take the last messages of a session."""
+NODE_ENDED = "The connection to the cluster was lost, because the node {} has ended."
 
 
 class NodeBackend:
@@ -38,9 +39,8 @@ class NodeBackend:
     ----------
     hello
         None for a worker, which the node knows already.
-    exit_reason
-        A function that returns how the server of this process has ended, or "". The parameter is None if this process
-        has not started a server.
+    describe_loss
+        Returns the text of the session's error if the node closes the connection. It gets the name of the node.
     """
 
     is_native = True
@@ -49,11 +49,11 @@ class NodeBackend:
         self,
         sock: socket.socket,
         hello: client_node.Hello | None = None,
-        exit_reason: Callable[[], str] | None = None,
+        describe_loss: Callable[[str], str] = NODE_ENDED.format,
     ) -> None:
         self.connection = Connection(sock, NodeToClient, takes_fds=True)
         self._hello = hello
-        self._exit_reason = exit_reason
+        self._describe_loss = describe_loss
         self._welcome = Reply()
 
     def send(self, *messages: ClientToNode) -> None:
@@ -209,13 +209,10 @@ class NodeBackend:
         if self.connection.error is not None:
             self._session.end(self.connection.error)
         if self._session.ended is None:
-            reason = self._exit_reason() if self._exit_reason is not None else ""
-            self._session.end(
-                SessionError(
-                    f"The connection to the cluster was lost: its server process has ended{reason and f' ({reason})'}. "
-                    "Call rustray.shutdown() and rustray.init() to continue with a new cluster."
-                )
-            )
+            node = self._session.info.get("node", "on this machine")  # the name comes with the welcome
+            error = SessionError(self._describe_loss(node))
+            self._session.link.lost_node = node
+            self._session.end(error)
 
     def wait(self, awaited: Awaited, timeout: float | None) -> bool:
         return self._session.reactor.wait(awaited, timeout)

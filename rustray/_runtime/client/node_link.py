@@ -45,6 +45,7 @@ class NodeLink:
         self.id_prefix = b""  # the start of the id of each object that this client creates
         self.info = cast(ClientInfo, {})  # empty until the welcome
         self.ended: RustRayError | None = None  # why the session has ended
+        self.lost_node = ""  # the name of the node, if its loss has ended the session
         self.pid = os.getpid()
         self.next_number: Callable[[], int] = itertools.count(1).__next__
         """Returns a new number for a task or a `put` of this process."""

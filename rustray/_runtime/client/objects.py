@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Protocol
 
+from rustray._base.errors import SessionError
 from rustray._base.model import ids
 from rustray._base.model.generic import T_co
 from rustray._base.wire.messages.client_node import KeepReplicas, Publish, Release, RetireBlock, Unread, Want
@@ -435,6 +436,12 @@ class ObjectTable:
             for entry in list(self.entries.values()):
                 if entry.state == PENDING or entry.waiters:
                     entry.settle(ERROR, error)
+
+    def stale_error(self, call: str) -> SessionError:
+        """Return the error for a `call` in a later session that uses an object of this table."""
+        if self._link.lost_node:
+            return SessionError.lost_with(self._link.lost_node)
+        return SessionError.shut_down(call)
 
     def submitter_of(self, ref: ObjectRef) -> DelegatedTasks | None:
         """Return the process that was asked to submit the task, or None if this process has submitted it."""

@@ -33,6 +33,7 @@ from rustray._runtime.client.repeated_parts import RepeatedParts
 from rustray._runtime.client.runs import RunReporter
 from rustray._runtime.client.snapshots import Snapshots
 from rustray._runtime.client.tasks import Tasks
+from rustray._runtime.client.threads import is_background_thread
 from rustray._runtime.client.values import Reader, Writer
 from rustray.stable import stable_name
 
@@ -59,6 +60,8 @@ class Session:
     """Whether this process has started the server of its cluster."""
     process_context: ProcessContext | None = None
     """None if workers do not follow the working directory and the environment variables of this process."""
+    reconnect: Callable[[], None] | None = None
+    """Replaces this session after the loss of its node, or raises SessionError. Only a notebook has this function."""
 
     def __init__(
         self, backend: Backend, output: OutputReceiver | None = None, hooks: WorkerHooks | None = None
@@ -236,6 +239,8 @@ class Session:
                     "rustray.shutdown() was called: this reference belongs to a session that has ended."
                 )
             )
+        elif self.link.lost_node:  # the first error has advice that no longer applies
+            self.link.ended = SessionError.lost_with(self.link.lost_node)
         self.reactor.close()
         self.backend.close()
 
@@ -253,8 +258,17 @@ init_lock = threading.RLock()
 
 
 def current() -> Session:
-    """Return the session of this process. Raise SessionError if there is none."""
+    """Return the session of this process. Raise SessionError if there is none.
+
+    This is the only place where a notebook connects again after the loss of its node.
+    """
     session = _current
+    if session is not None and session.link.lost_node and not is_background_thread():
+        with init_lock:
+            # Another thread may have replaced the session in the meantime.
+            if session is _current and session.reconnect is not None:
+                session.reconnect()
+            session = _current
     if session is None:
         if _forked:
             raise SessionError.forked(os.getppid())
@@ -280,9 +294,8 @@ def set_current(session: Session | None) -> None:
 
 def auto_init(open_session: Callable[[], Session] | None = None) -> Session:
     """Return the session of this process. If there is none, open it with default settings, as Ray does."""
-    session = _current
-    if session is not None:
-        return session
+    if _current is not None:
+        return current()
     with init_lock:
         # Another thread may have opened a session in the meantime.
         if _current is not None or _auto_init is None or _forked:

@@ -23,6 +23,11 @@ def numbers_alive() -> set[int]:
     return {number_of(thread) for thread in threading.enumerate()}
 
 
+def is_background_thread() -> bool:
+    """Return whether RustRay has started the calling thread. The names of all its threads have the same prefix."""
+    return threading.current_thread().name.startswith("rustray-")
+
+
 class _Present(threading.local):
     """The number of the calling thread. Reading it costs as little as reading an attribute."""
 

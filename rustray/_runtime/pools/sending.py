@@ -24,7 +24,7 @@ from rustray._pickling.serialization.changes import Watch
 from rustray._pickling.serialization.namespaces import PoolCode, SentNamespaces
 from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.records import INLINE_LIMIT
-from rustray._runtime.client.session import auto_init
+from rustray._runtime.client.session import Session, auto_init
 from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.pools.chunks import Call, CallChunk, Function, SentCode
 from rustray._runtime.pools.pickles import CodeById, PickledValue
@@ -89,6 +89,15 @@ class Sender:
         self._lock = threading.RLock()  # two threads must not create two versions of the same code
         self._snapshots: dict[str, _Snapshot] = {}  # by their names
         self._functions: WeakValueDictionary[object, _PickledFunction] = WeakValueDictionary()
+        self._session: Session | None = None
+
+    def use_session(self, session: Session) -> None:
+        """Forget the pickles of an earlier session, because they may refer to its objects."""
+        with self._lock:
+            if session is not self._session:
+                self._session = session
+                self._snapshots = {}
+                self._functions.clear()
 
     def snapshot_of(self, code: CodeById, name: str) -> _Snapshot:
         """Return the last snapshot of this code, or a new one if anything has changed. `name` is for errors."""
@@ -162,6 +171,7 @@ class Submission:
         is_initializer: bool = False,
         around: bytes | None = None,
     ) -> None:
+        sender.use_session(auto_init())  # here, because the threads of a pool do not connect again
         self.context = call_settings.snapshot()
         self._sender = sender
         self._around = around

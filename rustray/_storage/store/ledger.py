@@ -124,7 +124,7 @@ class ObjectLedger:
     def return_unused_memory(self, now: float) -> list[Action]:
         """Drop the segments that have been empty for a while. Call it every few seconds.
 
-        A dropped segment is only closed, never truncated. So a process that still maps a retired range keeps its values.
+        A segment is only closed, never truncated, so a process that still maps a retired range keeps its values.
         """
         return self._finish(self._space.drop_expired, now)
 

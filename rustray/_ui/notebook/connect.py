@@ -289,6 +289,7 @@ def stop(name: str = "") -> None:
 def shutdown() -> None:
     """Disconnect the notebook. A cluster that was started for this notebook stops."""
     if not is_initialized():
+        disconnect_process()  # a session that has lost its node must not connect again
         print("This notebook is not connected to a cluster.")
         return
     is_own = has_own_cluster(current())

@@ -20,6 +20,7 @@ from rustray._runtime.api import core
 from rustray._runtime.api.connect import is_initialized
 from rustray._runtime.api.status import TIMELINE_FILE, status
 from rustray._runtime.cache import results
+from rustray._runtime.client.session import current_or_none
 from rustray._runtime.console.tracebacks import format_frames, name_cell, render_called, running_shell
 from rustray._ui.notebook import commands, connect, get_command, runs_command
 from rustray._ui.notebook.adopt import adopt
@@ -324,7 +325,7 @@ class ConsoleMagics(Magics):
                 return None
             name = arguments.pop("command")
             run = arguments.pop("run")
-            if name not in WITHOUT_CLUSTER and not is_initialized():
+            if name not in WITHOUT_CLUSTER and current_or_none() is None:
                 raise OptionError(
                     f"%rustray {name}: this notebook is not connected to a cluster. Run %rustray init first."
                 )

@@ -57,6 +57,7 @@ from rustray._runtime.maps.driver.reuse import UNKNOWN_NOTEBOOK, Reuse
 from rustray._runtime.maps.file_access import file_access, works_in_copy
 from rustray._runtime.maps.history.messages import Destination, NewHashes, Saved
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
+from rustray._runtime.maps.history.segments import saved_addresses
 from rustray._runtime.maps.job.shell import MapJob
 from rustray._runtime.maps.limits import ASYNC_CONCURRENCY, CallRules
 from rustray._runtime.maps.random_numbers import SeededSnapshot, Splitter
@@ -395,6 +396,8 @@ class MapRun(MapReader):
         if layout.kind.is_saved or work.cached_cell:
             self._reuse = self._open_reuse(setting, inputs, saved_runs)
         request = self._request(setting, taken, id=card.id if card else uuid.uuid4().hex)
+        self._id = request.id
+        self._store = setting.destination.store
         if card is None and kernel_shell() is not None and not session.is_worker:
             card = MapCard(state, request.id)
         _running.add(self)
@@ -526,7 +529,7 @@ class MapRun(MapReader):
                     error.add_note(
                         f"{state.layout.name} continues; %rustray attach shows it in the next kernel"
                     )
-                else:
+                elif not self._session.link.lost_node:
                     error.add_note(self._stop())
             finally:
                 self._end(error)
@@ -698,6 +701,15 @@ class MapRun(MapReader):
             self._splitter.end()
             self._conclude(problem)
 
+    def _count_saved(self, store: RunStore) -> int:
+        """Return how many values resume will find on the disk. A lost owner cannot report this."""
+        # The run may not have copied the values of its earlier attempts yet.
+        saved = self.state.done - self.state.counts[Origin.COMPUTED]
+        with contextlib.suppress(OSError):
+            if (stored := store.find(self._id)) is not None:
+                saved = max(saved, saved_addresses(stored.folder).total())
+        return saved
+
     def _add_resume_hint(self, subject: Subject, can_resume: bool) -> None:
         """Write the last lines of the error: how to resume the map, and where the finished values are."""
         state = self.state
@@ -708,6 +720,13 @@ class MapRun(MapReader):
             where = f"rustray_cells[{state.layout.name!r}] has"
         option = "--resume" if state.layout.outputs else "resume=True"
         lines = []
+        if self._session.link.lost_node:
+            if self._store is None:
+                lines.append("Its cell server is on another node. To follow the map again: %rustray attach")
+            elif subject.is_resumable:
+                saved = self._count_saved(self._store)
+                can_resume = saved > 0
+                lines.append(f"{counted(saved, 'value')} {'is' if saved == 1 else 'are'} saved.")
         if can_resume and subject.is_resumable:
             lines.append(
                 f"To compute only the rest, run it again with {option}. You may edit the code first."
