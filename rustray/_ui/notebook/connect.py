@@ -20,7 +20,7 @@ from rustray._base.wire.builds import changed_files
 from rustray._cluster.deploy import discovery, registry
 from rustray._cluster.deploy.cluster import Cluster, stop_on_server
 from rustray._cluster.deploy.registry import MAX_NAME
-from rustray._integrations.ipykernel import is_restarting, kernel_shell
+from rustray._integrations.ipykernel import is_interactive, is_restarting, kernel_shell
 from rustray._integrations.jupyter_sessions import dashboard_path
 from rustray._runtime.api import core, engine_addresses
 from rustray._runtime.api.connect import init as connect_process
@@ -29,7 +29,9 @@ from rustray._runtime.api.connect import shutdown as disconnect_process
 from rustray._runtime.cells.cell_client import grace_s
 from rustray._runtime.client.notebook_identity import kernel_connection_file, notebook_id, this_notebook
 from rustray._runtime.client.session import Session, auto_init, current, current_or_none, forbid_auto_init
+from rustray._runtime.console.tracebacks import running_shell
 from rustray._ui.notebook import ssh
+from rustray._ui.notebook.variables.waiting import waiting_table
 
 DEFAULT_NAME = "notebook"
 """The name of the cluster if the name of the notebook is unknown."""
@@ -257,7 +259,7 @@ def stop(name: str = "") -> None:
     cluster = connected
     if name.startswith(discovery.SSH):
         if connected is not None and _server_of(connected.address) == _server_of(name):
-            disconnect_process()
+            _disconnect()
         print(stop_on_server(name))
         return
     if name:
@@ -280,7 +282,7 @@ def stop(name: str = "") -> None:
     is_remote = cluster.address.startswith(discovery.SSH)
     parts.append(cluster.address if is_remote else counted(cluster.nodes, "node"))  # before the cluster stops
     if connected is not None and connected.name == cluster.name:
-        disconnect_process()
+        _disconnect()
     killed = cluster.stop()
     by_force = f" Processes that did not stop in time and were killed: {len(killed)}." if killed else ""
     print(f"Stopped the cluster {cluster.name}: {', '.join(parts)}.{by_force}")
@@ -294,11 +296,18 @@ def shutdown() -> None:
         return
     is_own = has_own_cluster(current())
     cluster = None if is_own else connected_cluster()
-    disconnect_process()
+    _disconnect()
     if is_own:
         print("Disconnected. This notebook's cluster has stopped.")
     else:
         print(f"Disconnected. {f'Cluster {cluster.name!r}' if cluster else 'The cluster'} is still running.")
+
+
+def _disconnect() -> None:
+    """Leave the cluster. If values wait there, a person first gets a chance to fetch them."""
+    if is_interactive():
+        waiting_table(running_shell().user_ns).refuse_to_leave()
+    disconnect_process()
 
 
 # -- the notebook's own cluster ----------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from functools import partial
 
 from IPython.display import display
 
-from rustray._base.errors import GetTimeoutError, OptionError, RustRayError
+from rustray._base.errors import GetTimeoutError, OptionError, RustRayError, SessionError
 from rustray._base.model.option_checks import suggestion
 from rustray._runtime.api import core
 from rustray._runtime.client.objects import ObjectRef
@@ -159,6 +159,15 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
     _wait(cell.state)
     for thread in cell.arrivals:
         thread.join()
+    if cell.lost_node:
+        table.remove_background(cell.name)
+        table.note_failed(cell.name, cell.names())
+        remedy = "Run it again."
+        if notebook_session().info.get("on_gateway"):
+            remedy = "The cluster may still have its results: %rustray attach"
+        raise SessionError(
+            f"The background cell {cell.name} was lost with the notebook's node {cell.lost_node}. {remedy}"
+        )
     names = []
     if cell.returns_variables:
         if (returned := arrival.returned_by(cell.state, cell.refs[1])) is not None:

@@ -15,6 +15,7 @@ from rustray.testing import Cluster
 from rustray.util.multiprocessing import Pool
 from tests.support import eventually
 from tests.support.notebook import Notebook
+from tests.support.random_cells import LOW_LIMIT
 
 AGAIN = "Connected to the cluster again"
 MAP = """%%remote --map 'n in range(6)' -o {name} --resume
@@ -156,6 +157,23 @@ def test_the_next_call_connects_again_and_never_starts_a_cluster() -> None:
         assert "The cluster has ended" in error and "%rustray init" in error
         notebook.run("%rustray shutdown")
         assert "not connected" in notebook.run("%rustray nodes").text["stderr"]
+
+
+def test_waiting_values_and_background_cells_name_the_lost_node() -> None:
+    with Cluster(num_cpus=0) as cluster, notebook_on(cluster) as notebook:
+        [own] = cluster.nodes
+        name = own.name
+        cluster.add_node(2)
+        notebook.run(LOW_LIMIT)
+        notebook.run("%%remote\nfield = bytes(4_000_000)")
+        notebook.run("%%remote -b --name finished\nearly = 1")
+        notebook.run("rustray.get(rustray_cells['finished'])")
+        notebook.run("%%remote -b\nlate = time.sleep(1000)")
+        cluster.kill_node(own)
+        wait_for_loss(notebook)
+        for use in ("len(field)", "%%remote\nlen(field)", "%rustray get early", "%rustray get"):
+            assert f"node {name}" in notebook.run(use).error, use
+        assert "Disconnected" in notebook.run("%rustray shutdown").text["stdout"]
 
 
 def test_a_notebook_replaces_its_gateway() -> None:

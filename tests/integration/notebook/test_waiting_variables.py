@@ -152,6 +152,29 @@ def test_a_lost_value_does_not_stop_the_cell_that_assigns_it(far: Notebook) -> N
     assert ok(far, "%%remote\nfield = np.zeros(500_000)\nfirst(0)") == "0"
 
 
+def test_a_local_error_that_names_a_waiting_variable_gets_a_hint(far: Notebook) -> None:
+    assert "%rustray get field" in far.run("raise LookupError('no table ' + 'FIELD'.lower())").text["stderr"]
+    assert not far.run("raise LookupError('no table fields')").text["stderr"]
+    assert not is_in_kernel(far, "field")
+
+
+def test_leaving_the_cluster_names_the_waiting_variables(far: Notebook) -> None:
+    lost = "are now lost: "
+    for command in ("%rustray stop", "%rustray shutdown"):
+        ok(far, DOUBLE)  # a new value is protected again
+        refusal = far.run(command).text["stderr"]
+        assert "field" in refusal.partition("%rustray get")[2]
+        assert ok(far, "rustray.is_initialized()") == "True"
+    assert "field" in far.run("%rustray shutdown").text["stderr"].partition(lost)[2]
+
+    for command, is_interactive in (("%rustray shutdown", False), ("rustray.shutdown()", True)):
+        ok(far, "rustray.init(cluster.address)\nfield = np.ones(500_000)")
+        ok(far, DOUBLE)
+        far.client.allow_stdin = is_interactive
+        assert f"{lost}field." in far.run(command).text["stderr"]
+    ok(far, "rustray.init(cluster.address)")
+
+
 def test_the_cache_hashes_a_waiting_value_where_it_is(far: Notebook) -> None:
     cell = "%%remote --map 'i in range(2)' -o got --cache\nfirst(i)"
     assert "from the cache" not in far.run(cell).card

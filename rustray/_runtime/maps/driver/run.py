@@ -721,8 +721,10 @@ class MapRun(MapReader):
         option = "--resume" if state.layout.outputs else "resume=True"
         lines = []
         if self._session.link.lost_node:
-            if self._store is None:
-                lines.append("Its cell server is on another node. To follow the map again: %rustray attach")
+            if self._store is None:  # the lost node was a gateway
+                lines.append("The map continues in the cluster. To follow it again: %rustray attach")
+                if names:
+                    lines.append(f"That keeps existing variables, so first run: del {', '.join(names)}")
             elif subject.is_resumable:
                 saved = self._count_saved(self._store)
                 can_resume = saved > 0

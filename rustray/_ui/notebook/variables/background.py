@@ -72,6 +72,11 @@ class BackgroundCell:
     def returns_variables(self) -> bool:
         return len(self.refs) > 1
 
+    @property
+    def lost_node(self) -> str:
+        """The name of the notebook's node if it was lost since the start of the cell, or ""."""
+        return "" if self.session is None else self.session.link.lost_node
+
     def names(self) -> list[str]:
         return background_names(self.state, self.expected or ())
 

@@ -5,17 +5,23 @@ from __future__ import annotations
 import ast
 import re
 import shlex
+import sys
+import threading
+import traceback
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from types import FunctionType
 from typing import Any
 
-from rustray._base.errors import ObjectLostError, OptionError, TaskError
+from IPython.core.error import UsageError
+
+from rustray._base.errors import ObjectLostError, OptionError, RustRayError, TaskError
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables.buffers import Sources
 from rustray._runtime.cells.variables.records import Bundle, Reason, WaitingInput, WaitingSummary
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
+from rustray._runtime.console.tracebacks import running_shell
 from rustray._runtime.maps.records import decode
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.reads import ReadSearch, names_read_by
@@ -38,6 +44,8 @@ class WaitingGroup:
         The results of that cell that have the large buffers of this group.
     originals
         The notebook's objects that these variables contain, or None if the notebook does not have them.
+    has_refused
+        Whether a command has already refused to disconnect because of this group.
     """
 
     cell: str
@@ -47,6 +55,7 @@ class WaitingGroup:
     sources: Sources = field(default_factory=dict)
     originals: list[object] | None = None
     session: Session | None = field(default_factory=current_or_none)
+    has_refused: bool = False
 
     @property
     def is_newest(self) -> bool:
@@ -58,12 +67,20 @@ class WaitingGroup:
         """Whether the values have left their worker, so that the cluster has them."""
         return self.summary.position is not None
 
+    @property
+    def needs_session(self) -> bool:
+        """Whether the kernel has only refs of the values, which end with their session."""
+        return ObjectRef in map(type, (self.bundles, *self.sources.values()))
+
+    @property
+    def is_lost(self) -> bool:
+        return self.needs_session and self.session is not None and self.session.ended is not None
+
     def position(self, name: str) -> int:
         """Return the index of the bundle. Raises OptionError if there is none, and ObjectLostError."""
         if self.summary.position is None:
             raise OptionError(self.advice(name))
-        is_on_cluster = ObjectRef in map(type, (self.bundles, *self.sources.values()))
-        if is_on_cluster and self.session is not current_or_none():
+        if self.is_lost:
             raise ObjectLostError("The notebook has left the cluster that had the value.")
         return self.summary.position
 
@@ -139,7 +156,7 @@ class WaitingTable:
         """A cell replaces an older cell of the same name."""
         self.has_had_background = True
         other = self._background.get(cell.name)
-        if other is None or other.state.started < cell.state.started:
+        if other is None or other.lost_node or other.state.started < cell.state.started:
             self.remove_background(cell.name)
             self._background[cell.name] = cell
 
@@ -152,7 +169,9 @@ class WaitingTable:
         for cell in list(self._background.values()):
             is_arriving = any(thread.is_alive() for thread in cell.arrivals)
             is_complete = cell.state.is_success and not (cell.returns_variables or is_arriving)
-            if is_complete or cell.session is not current_or_none():
+            # A cell of a lost node stays until `%rustray get` has raised its error.
+            is_given_up = cell.session is not current_or_none() and not cell.lost_node
+            if is_complete or is_given_up:
                 self.remove_background(cell.name)
         return sorted(self._background.values(), key=lambda cell: cell.state.started)
 
@@ -182,6 +201,8 @@ class WaitingTable:
                 entries[name] = _Entry(group, older=self._older(name))
         self.forget(group.summary.names)
         self._entries |= entries
+        if group.session is not None and _report_unfetched not in group.session.on_leave:
+            group.session.on_leave.append(_report_unfetched)
 
     def _older(self, name: str) -> object:
         return self._entries[name].older if name in self._entries else _MISSING
@@ -253,6 +274,26 @@ class WaitingTable:
         """Return the `groups` whose values replace those of the notebook."""
         return {name: group for name, group in self.groups().items() if group.is_newest}
 
+    def unfetched(self) -> dict[str, WaitingGroup]:
+        """Return the `newest` groups that the notebook would lose if it left its cluster."""
+        return {
+            name: group
+            for name, group in self.newest().items()
+            if group.is_stored and group.needs_session and not group.is_lost
+        }
+
+    def refuse_to_leave(self) -> None:
+        """Raise OptionError if leaving the cluster would lose values, but only once for the same values."""
+        groups = self.unfetched()
+        if all(group.has_refused for group in groups.values()):
+            return
+        for group in groups.values():
+            group.has_refused = True
+        raise OptionError(
+            f"This would lose variables that wait on the cluster: {', '.join(groups)}. To give them up, repeat "
+            f"the command. To fetch them first: %rustray get {' '.join(groups)}"
+        )
+
     def needed_by(
         self,
         statements: Iterable[ast.stmt] = (),
@@ -318,9 +359,12 @@ class WaitingTable:
         return list(waiting_inputs.values())
 
     def lost_text(self, name: str) -> str:
-        cell = self._entries[name].group.cell
+        group = self._entries[name].group
+        reason = "the node or the cluster that had it has ended"
+        if group.session is not None and group.session.link.lost_node:
+            reason = f"the notebook's node {group.session.link.lost_node} has ended"
         return (
-            f"`{name}` of {cell} is lost, because the node or the cluster that had it has ended. Run the cells "
+            f"`{name}` of {group.cell} is lost, because {reason}. Run the cells "
             f"that have computed it again.{self.older_advice(name)}"
         )
 
@@ -331,12 +375,16 @@ class WaitingTable:
         return f" To get the notebook's older value back: %rustray get --old {name}"
 
     def hint(self, error: BaseException | None) -> str:
-        """Return where the variable of a NameError is, or "". The error may come from a task."""
-        if isinstance(error, TaskError):
-            error = error.cause
-        if not isinstance(error, NameError) or not (match := _UNDEFINED.match(str(error))):
+        """Return where a variable is that an error names, or "". Of the errors of tasks, only a NameError counts."""
+        cause = error.cause if isinstance(error, TaskError) else error
+        if isinstance(cause, NameError) and (match := _UNDEFINED.match(str(cause))):
+            return self.advice(match[1])
+        if not isinstance(error, Exception) or isinstance(error, RustRayError | UsageError):
             return ""
-        return self.advice(match[1])
+        # A library such as DuckDB finds variables by the names in a string, and has its own error for a missing one.
+        words = re.findall(r"\w+", "".join(traceback.format_exception_only(error)))
+        missing = {*self.newest(), *self.in_background(), *self.workspaces} - self._space.keys()
+        return "\n".join(self.advice(name) for name in sorted(missing.intersection(words)))
 
     def advice(self, name: str) -> str:
         if cell := self.in_background().get(name):
@@ -344,10 +392,22 @@ class WaitingTable:
         if name in self.workspaces:
             return f"`{name}` is in the workspace {self.workspaces[name]!r}. To fetch it: %rustray get {name}"
         if group := self.groups().get(name):
+            if group.is_stored and group.is_lost:
+                return self.lost_text(name)
             if not group.is_stored and (older := self.older_advice(name)):
                 return f"{group.advice(name)}.{older}"
             return group.advice(name)
         return self._dropped.get(name, "")
+
+
+def _report_unfetched() -> None:
+    """Print the variables that the notebook loses, because it leaves its cluster now."""
+    is_exiting = not threading.main_thread().is_alive()
+    if not is_exiting and (names := waiting_table(running_shell().user_ns).unfetched()):
+        print(
+            f"rustray: Variables that waited on the cluster are now lost: {', '.join(names)}.",
+            file=sys.stderr,
+        )
 
 
 def waiting_table(space: dict[str, Any]) -> WaitingTable:

@@ -127,7 +127,8 @@ def test_a_failed_init_starts_no_other_cluster(
 
 def test_init_names_the_current_cluster(monkeypatch: pytest.MonkeyPatch, runtime_folder: Path) -> None:
     node = register(heads=["h:1", "h:2"])
-    monkeypatch.setattr(session, "_current", SimpleNamespace(info={"socket": node.socket}, ended=None))
+    connected = SimpleNamespace(info={"socket": node.socket}, ended=None, link=SimpleNamespace(lost_node=""))
+    monkeypatch.setattr(session, "_current", connected)
     message = "RustRay is already connected to the cluster at h:1,h:2"
     assert connect.already_connected("", has_options=False) == f"{message}."
     assert connect.already_connected("h:2", has_options=False) == f"{message}."
