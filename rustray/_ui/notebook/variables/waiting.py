@@ -74,7 +74,7 @@ class WaitingGroup:
 
     @property
     def is_lost(self) -> bool:
-        return self.needs_session and self.session is not None and self.session.ended is not None
+        return self.needs_session and (self.session is None or self.session.ended is not None)
 
     def position(self, name: str) -> int:
         """Return the index of the bundle. Raises OptionError if there is none, and ObjectLostError."""
