@@ -210,6 +210,8 @@ def test_a_fetch_is_no_conflict_for_a_background_cell(far: Notebook) -> None:
 
 
 def test_a_slow_fetch_shows_a_bar_and_can_be_stopped(far: Notebook) -> None:
+    # Equal buffers share one object, and an earlier test may have copied it to the node of the kernel.
+    ok(far, "%%remote\nfield[1:] = np.random.default_rng().random(len(field) - 1)")
     # The list of bundles is read first. Only the large buffer must be slow.
     ok(
         far,
