@@ -294,22 +294,31 @@ class ProjectCopy:
         self._scanner.pending = (self._scanner.pending - paths) | new_folders
 
     def _changed_stamps(self, paths: Iterable[str]) -> list[tuple[str, Stamp | None]]:
-        """Return the stamps that differ from the record. Missing paths come last, and files before their folder."""
+        """Return the stamps that differ from the record, in the order in which the driver must apply them."""
         real_path = functools.cache(os.path.realpath)
         present: list[tuple[str, Stamp | None]] = []
         missing: list[tuple[str, Stamp | None]] = []
         for path in sorted(paths):
             with contextlib.suppress(OSError):  # an unreadable file is not a deleted file
                 stamp = files.present_stamp(self.top + path)
-                if stamp and self.file(path) and not self._is_in_copy(path, real_path):
+                if stamp and self.file(path) and self._is_behind_link(path, real_path):
                     stamp = None
                 if not self._is_recorded(path, stamp):
                     (present if stamp else missing).append((path, stamp))
-        return present + missing[::-1]
+        # Deletions come last, so that the driver always has a renamed file under one of its names. But a file and a
+        # folder cannot have the same name, so the one that was replaced must go first.
+        names = {path.rstrip("/") for path, _stamp in present}
+        replaced: list[tuple[str, Stamp | None]] = []
+        deleted: list[tuple[str, Stamp | None]] = []
+        for path, stamp in reversed(missing):  # files before their folder
+            is_replaced = any(str(name) in names for name in (Path(path), *Path(path).parents))
+            (replaced if is_replaced else deleted).append((path, stamp))
+        return replaced + present + deleted
 
-    def _is_in_copy(self, path: str, real_path: Callable[[str], str]) -> bool:
-        """Return False if a task has replaced a folder above this path with a link that leaves the copy."""
-        return is_inside(real_path(self.top + files.parent_of(path)), self.top)
+    def _is_behind_link(self, path: str, real_path: Callable[[str], str]) -> bool:
+        """Return whether a task has replaced a folder above this path with a link. It then names another file."""
+        folder = self.top + files.parent_of(path).rstrip("/")
+        return real_path(folder) != folder
 
     def _read_written(self, path: str, stamp: Stamp, host: str) -> tuple[File, bytes]:
         size, modified, _changed, _inode = stamp
@@ -422,7 +431,7 @@ class ProjectCopy:
             if file is not None and file.copy == self._record.state.id:
                 self._record[path] = file, _UNCHECKED
                 self._scanner.pending.add(path)
-            elif self._is_in_copy(path, real_path):
+            elif not self._is_behind_link(path, real_path):
                 applicable[path] = file
         return applicable
 

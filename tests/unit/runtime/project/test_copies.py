@@ -76,6 +76,31 @@ def test_each_kind_of_change_is_sent(node: Node, has_inotify: bool) -> None:
     assert changes() == {}
 
 
+def test_a_deletion_comes_first_only_if_its_name_is_needed(node: Node) -> None:
+    node.edit({"/a": "1", "/b/": "", "/b/c/": "", "/b/c/1": "1"})
+    worker = node.worker()
+    (node.top / "a").unlink()
+    (node.top / "a").mkdir()
+    (node.top / "input").rename(node.top / "a/input")
+    shutil.rmtree(node.top / "b")
+    (node.top / "b").touch()
+    worker.send()
+    assert list(node.receive()) == ["/b/c/1", "/b/c/", "/b/", "/a", "/a/", "/a/input", "/b", "/input"]
+
+
+@pytest.mark.parametrize("edit", [None, "2"])
+def test_an_update_does_not_follow_a_link_that_replaced_a_folder(node: Node, edit: str | None) -> None:
+    node.edit({"/latest/": "", "/latest/result": "1"})
+    worker = node.worker()
+    (node.top / "latest").rename(node.top / "run")
+    (node.top / "latest").symlink_to("run")
+    worker.send()
+    node.receive()
+    node.edit({"/latest/result": edit})
+    worker.update()
+    assert (node.top / "run/result").read_text() == "1"
+
+
 def test_a_file_is_deleted_while_another_worker_sends_it(node: Node) -> None:
     first, second = node.worker(), node.worker()
     temporary = node.top / "temporary"
