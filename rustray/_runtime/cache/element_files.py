@@ -14,11 +14,11 @@ import re
 import stat
 import time
 
+from rustray._runtime.cache.appended import NO_ROWS, is_disposable
 from rustray._runtime.cache.names import is_pattern
 from rustray._runtime.cache.stamps import (
     FINE_TICK_S,
     FOLDER,
-    IGNORED,
     MATCHING,
     MISSING,
     UNKNOWN,
@@ -52,6 +52,7 @@ class ElementFiles:
         self._outputs: dict[str, Use] = {}
         self._sizes_of_logs: dict[str, int] = {}
         self._removed: set[str] = set()
+        self._of_log_handlers: set[str] = set()
         self.created: set[str] = set()
         self.has_program = False
 
@@ -94,6 +95,10 @@ class ElementFiles:
         if use is Use.APPENDED:
             self._sizes_of_logs.setdefault(path, self._size(path))
 
+    def mark_as_log(self, name: str) -> None:
+        """Record that the lines which are appended to this file are not results."""
+        self._of_log_handlers.add(self._paths.short(name))
+
     def remove(self, name: str) -> None:
         """Record that a file is about to be removed. An input then becomes an output of the element."""
         path = self._paths.short(name)
@@ -116,6 +121,8 @@ class ElementFiles:
         for (use, path), stamp in stamps.items():
             if use in WRITES:
                 self._add_output(use, path)
+                if stamp == NO_ROWS:
+                    self.mark_as_log(path)
             elif path not in self._outputs:
                 self._inputs.setdefault((use, path), stamp)
 
@@ -184,11 +191,11 @@ class ElementFiles:
         for path, use in outputs.items():
             stamps.pop((Use.STAT, path), None)
             was_read = stamps.pop((Use.READ, path), None) is not None
-            after = self._paths.stamp((use, path)).value
+            after = self._paths.stamp((Use.WRITTEN, path)).value
             if was_read:
                 stamps[Use.UPDATED, path] = after
             elif use is Use.APPENDED:
-                stamps[use, path] = IGNORED
+                stamps[use, path] = self._stamp_appended(path)
             elif after != MISSING:
                 stamps[use, path] = after
             if after == FOLDER and (Use.PASSED, path) in inputs:
@@ -199,6 +206,11 @@ class ElementFiles:
                 if use in (Use.LISTED, Use.MATCHED, Use.TREE) and path.partition(MATCHING)[0] in folders:
                     stamps[use, path] = self._paths.stamp((use, path)).value
         return stamps
+
+    def _stamp_appended(self, path: str) -> bytes:
+        if path in self._of_log_handlers or is_disposable(path):
+            return NO_ROWS
+        return self._paths.stamp((Use.APPENDED, path)).value or NO_ROWS
 
     def _is_temporary(self, path: str) -> bool:
         """Return whether the element has created and removed this path, or a folder above it."""

@@ -13,8 +13,9 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from rustray._base.errors import RustRayError
+from rustray._runtime.cache.appended import lost_rows
 from rustray._runtime.cache.run_files import Look, RunFiles, present_state
-from rustray._runtime.cache.stamps import Folder
+from rustray._runtime.cache.stamps import Folder, Stamps, Use
 from rustray._runtime.cache.verdicts import SAME, Evidence, Judge, Manifest, Present, State, Verdict
 from rustray._storage.durable.results import CacheEntry, ResultTable
 
@@ -53,6 +54,7 @@ class Manifests:
         self._judges: dict[bytes, Judge] = {}
         self._stored: dict[bytes, Manifest] = defaultdict(Manifest)
         self._changed: dict[bytes, Manifest] = {}
+        self._appended: Stamps = {}
         self.continued: dict[bytes, Continued] = {}
 
     def add(self, manifests: Mapping[bytes, Manifest]) -> None:
@@ -93,6 +95,9 @@ class Manifests:
                 present = look(partial(present_state, entries=entries, folders=folders, hashed=hashed))
             except RustRayError as error:
                 return [Verdict(State.IN_DOUBT, f"the files cannot be checked ({error})")] * len(evidence)
+        for entry, stamp in present.stamps.items():
+            if entry[0] is Use.APPENDED:  # the first size counts, because the new map appends too
+                self._appended.setdefault(entry, stamp)
         for key, manifest in new.items():
             self._judges[key] = Judge(manifest, present, inputs)
         verdicts = []
@@ -107,6 +112,16 @@ class Manifests:
                     self.continued.setdefault(files.manifest, unused).folders.update(files.folders)
             verdicts.append(verdict)
         return verdicts
+
+    def lost_rows(self, evidence: Evidence) -> str:
+        """After `verdicts`, return which file has lost the rows that this element has appended, or ""."""
+        return lost_rows(evidence.stamps, self._appended)
+
+    def edited_module(self, evidence: Evidence) -> str:
+        """After `verdicts`, return which of the modules that only workers have imported has changed, or ""."""
+        if judge := self._judges.get(evidence.manifest):
+            return judge.code.cause
+        return ""
 
     def _load(self, keys: Collection[bytes]) -> dict[bytes, Manifest]:
         if self._source is not None and (wanted := list(filter(None, keys))):

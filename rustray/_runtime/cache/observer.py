@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from rustray._base.system.files import has_open_stream, io_counters, is_virtual
 from rustray._runtime.cache import events
+from rustray._runtime.cache.appended import is_log_handler
 from rustray._runtime.cache.element_files import ElementFiles
 from rustray._runtime.cache.holders import Holder, Memo
 from rustray._runtime.cache.stamps import FINE_TICK_S, FOLDER, UNKNOWN, WRITES, Paths, Stamps, Use
@@ -349,6 +350,8 @@ class Observation:
     def add(self, use: Use, path: str, caller: FrameType | None) -> None:
         """Record a use for the running element. A file that is read inside a memoised function is also kept."""
         stamps = self.files().add(use, path)
+        if use is Use.APPENDED and is_log_handler(caller):
+            self.files().mark_as_log(path)
         if use is Use.READ and FOLDER in stamps.values():
             # An event does not show `dir_fd`. So with the descriptor of a folder, any file in it may be read.
             stamps = self.files().add(Use.TREE, path)

@@ -63,7 +63,7 @@ class Ownership:
             self.paths[use].add(path)
             if self.owners.setdefault(path, owner) != owner:
                 self._shared.add(path)
-            if stamp not in (MISSING, FOLDER, IGNORED):
+            if use is not Use.APPENDED and stamp not in (MISSING, FOLDER, IGNORED):
                 self.watched.add(path.partition(MATCHING)[0])
             if has_run and use in WRITES:
                 self.output_kinds.add(kind_of(path))

@@ -164,7 +164,7 @@ class Judge:
 
     `inputs` returns the paths in the inputs of the new map. Such a file counts only for its own element, also if it is
     in a watched folder. The judge keeps the `present` state of the shared files, because the new map may write them
-    before its last look-up.
+    before its last look-up. `code` is the verdict on the modules that workers have imported.
     """
 
     def __init__(
@@ -184,7 +184,7 @@ class Judge:
                 *(self._folders[folder] for folder in manifest.common),
             ]
         )
-        self._code = self._compare(manifest.sources, present.stamps)
+        self.code = self._compare(manifest.sources, present.stamps)
 
     def verdict(self, evidence: Evidence, present: Stamps, *, with_code: bool = False) -> Verdict:
         """Return the freshness of one value. `present` contains the present stamps of its own files.
@@ -192,8 +192,8 @@ class Judge:
         With `with_code`, the modules that workers have imported count too. The cache needs this, but `resume` allows
         edited code.
         """
-        if with_code and self._code is not SAME:
-            return self._code
+        if with_code and self.code is not SAME:
+            return self.code
         if evidence.version > self.manifest.version:
             return Verdict(State.IN_DOUBT, "the record of the run's files is missing")
         own = self._compare(evidence.stamps, present)
@@ -205,6 +205,8 @@ class Judge:
     def _compare(self, stamps: Stamps, present: Stamps) -> Verdict:
         verdict = SAME
         for entry, stamp in stamps.items():
+            if entry[0] is Use.APPENDED:
+                continue
             now = present[entry]
             if entry in self.manifest.final:
                 now = self._present.stamps[entry]

@@ -46,12 +46,12 @@ FIXED = PROGRAM.format(body="-k", body_of_method="-self.k")
     ],
 )
 def test_resume_separates_functions_with_the_same_name(function: str) -> None:
-    def sweep(program: str) -> list[Any]:
+    def sweep(program: str, resume: Any = True) -> list[Any]:
         functions = (eval(function.format(k), run(program)) for k in (10, 20))
-        return [rustray.map(one, [1, 0], resume=True, errors="keep") for one in functions]
+        return [rustray.map(one, [1, 0], resume=resume, errors="keep") for one in functions]
 
     assert [results[0] for results in sweep(BROKEN)] == [10, 20]
-    assert sweep(FIXED) == [[10, -10], [20, -20]]
+    assert sweep(FIXED, resume="force") == [[10, -10], [20, -20]]
 
 
 def test_resume_recognises_instances_of_a_fixed_class() -> None:

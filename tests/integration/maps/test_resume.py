@@ -217,7 +217,7 @@ def test_after_an_edit_a_generator_may_be_as_the_failed_map_has_left_it() -> Non
     names["rng"].seed(0)
     draw("rng.random() / x")
     assert "2 from earlier code" in draw("rng.random() / (x or 0)", resume=True)._state.summary()
-    fixed = draw("rng.random() / (x or 1)", resume=True)
+    fixed = draw("rng.random() / (x or 1)", resume="force")
     assert fixed == expected and "1 computed" in fixed._state.summary()
     assert names["rng"].getstate() == after_one_map
 

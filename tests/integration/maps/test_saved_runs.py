@@ -67,7 +67,7 @@ def test_a_run_that_does_not_fit_keeps_a_part_and_leaves_the_cache(monkeypatch: 
     assert "rustray runs --clear" in note and "RUSTRAY_DATA_DIR" in note
     sweep("1 / 0", range(7), resume=True)
     assert megabytes() == [3, 0]
-    assert sweep("-1", range(7), resume=True).count(-1) == 4
+    assert sweep("-1", range(7), resume="force").count(-1) == 4
     assert rustray.map(os.urandom, [8], cache=True) == cached
 
 
@@ -143,8 +143,8 @@ def test_cache_with_resume_keeps_its_run_while_the_code_is_the_same() -> None:
 def test_only_an_edit_makes_code_earlier_code() -> None:
     sweep("6 // x")
     assert "2 from the earlier run" in sweep("6 // x", resume=True, cache=True)._state.summary()
-    for _ in range(2):
-        assert "2 from earlier code" in sweep("7 // x", resume=True)._state.summary()
+    for resume in "force", True:
+        assert "2 from earlier code" in sweep("7 // x", resume=resume)._state.summary()
 
 
 def test_equal_inputs_never_get_a_value_and_its_copy() -> None:

@@ -264,7 +264,10 @@ class Project:
         """Compare a map with a loop in a copy of the folder. Return the elements that have computed a value."""
         sweep = self._sweep
         inputs = [sweep.file.format(i) if sweep.over_paths else i for i in range(self.count)]
-        results = rustray.map(self._function(rate, failing), inputs, errors="keep", **options)
+        try:
+            results = rustray.map(self._function(rate, failing), inputs, **options)
+        except rustray.MapError as error:
+            results = error.results
         assert results._state.errors.keys() == {failing} - {None}
         self.notes = results._state.sentences()
 

@@ -127,6 +127,7 @@ class CellReuse(Reuse):
         self._notes_of_hit = [line]
         if any(earlier.manifest.may_miss_files for earlier in self._cache_manifests.continued.values()):
             self._notes_of_hit.append(UNSEEN.format(self._depends_on_option))
+        self._note_lost_rows(self._cache_manifests, record)
         compared = self._seeds()
         outcome = Outcome(
             values=[summary.value],

@@ -126,9 +126,9 @@ def map(  # noqa: A001
         Call the function with a list of up to this many inputs, or one list for each iterable. It returns one value for
         each input. docs/models.md has the rules.
     resume
-        Keep the values of this function's runs that failed or were stopped, if only the code has changed. Or pass
-        earlier results, to keep their values without any check. "force" also keeps doubtful values. If a script has
-        died, its next run also keeps the values of the maps that had succeeded.
+        Keep the values of this function's runs that failed or were stopped, also after an edit that can be a repair.
+        Or pass earlier results, to keep their values without any check. "force" keeps the values after a
+        `ResumeError`. If a script has died, its next run also keeps the values of the maps that had succeeded.
     depends_on
         The files on which saved values depend, besides the observed ones: paths, folders, patterns, or a function that
         gets the arguments of one element and returns its paths. Without it, RustRay infers them from strings.

@@ -3,7 +3,7 @@
 Both sources, the cache and the earlier runs, store the same records, and check their files in the same way.
 
 - The cache needs the same code, variables, input and random stream. In a case of doubt, it computes the value again.
-- `resume` does not compare the code, because the user has usually just fixed it. It searches the unfinished runs of
+- `resume` accepts an edit of the code that can be a repair (`history.repairs`). It searches the unfinished runs of
   the function or cell. In a case of doubt, it raises ResumeError, so that the user decides and no value is lost.
 - `resume=results` matches the given results by their inputs, and checks nothing else. It is for a fix that changes a
   variable, such as a higher limit of iterations.
@@ -12,7 +12,6 @@ Both sources, the cache and the earlier runs, store the same records, and check 
 from __future__ import annotations
 
 import functools
-import marshal
 import os
 import shlex
 from array import array
@@ -23,7 +22,6 @@ from typing import Any, TypeVar
 
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.model.options import TaskOptions
-from rustray._base.text import clock
 from rustray._integrations.ipykernel import is_interactive
 from rustray._runtime.cache.comparison import (
     GENERATOR,
@@ -48,12 +46,14 @@ from rustray._runtime.client.program_identity import PROCESS_ID, this_program
 from rustray._runtime.maps.driver.describer import ChunkInputs, Describer, Send
 from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.driver.options import Resume
+from rustray._runtime.maps.driver.resumed import ResumedValues
 from rustray._runtime.maps.file_access import FileAccess
 from rustray._runtime.maps.history.cache import NOT_SAVED, noting
 from rustray._runtime.maps.history.messages import Identity, NewHashes, WatchedFiles
-from rustray._runtime.maps.history.resume import EarlierRuns, StoreAccess, has_same_code
+from rustray._runtime.maps.history.repairs import Attempt, can_be_repair
+from rustray._runtime.maps.history.resume import Candidate, EarlierRuns, StoreAccess, has_same_code
 from rustray._runtime.maps.history.scripts import is_script, this_script
-from rustray._runtime.maps.history.segments import addresses_of
+from rustray._runtime.maps.history.segments import addresses_of, input_id
 from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.maps.records import Chunk, Item, KeptInputs, Origin, Outcome, Piece, Status, encode
 from rustray._runtime.maps.saved import with_identities
@@ -64,7 +64,7 @@ T = TypeVar("T")
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 25 ms."""
 NO_RUN = "There is no failed or stopped run to resume."
-FROM_DEAD_SCRIPT = "The values from {} are used again, because that run of the script did not end normally."
+NOT_RECORDED = "The decision about the earlier run is not saved"
 UNKNOWN_NOTEBOOK = (
     "The file of this notebook is unknown, so another kernel can resume a run only in the same working directory, and "
     "with identical code or the same --name (for rustray.map: name=)."
@@ -147,6 +147,8 @@ class Reuse:
         self._explained: set[str] = set()
         self._repeats: Counter[bytes] = Counter()
         self._given: dict[bytes, list[tuple[object, float]]] = defaultdict(list)
+        self._given_start = 0.0
+        self._resumed = ResumedValues()
         # If an element of another map has started this one, it depends on the same files.
         self._outer = [observation.files() for observation in observations()]
         self._cache: MapCache | None = None
@@ -323,19 +325,22 @@ class Reuse:
         self._state.notes[f"Not from the earlier run: {reason}"] = None
 
     def _open_given(self, earlier: MapState) -> None:
+        self._given_start = earlier.started
         for index in reversed(range(len(earlier.values))):
             if earlier.values[index] is not MISSING:
                 name = self._given_name(earlier.inputs[index])
                 self._given[name].append((earlier.value(index), earlier.seconds[index]))
 
     def _given_name(self, shown: object) -> bytes:
-        return marshal.dumps(self._fingerprint().key_of_value(shown).name, 2)
+        return input_id(self._fingerprint().key_of_value(shown).name)
 
     def chunk(self, indices: range, read: InputChunk) -> Chunk:
         """Return the chunk for the next inputs, with the values that are known. Raises ResumeError."""
         inputs = self._add_inputs(indices, read)
         if self._cache or self._runs.has_earlier or self._given:
             chunk = self._without_known(inputs, read)
+            if indices.stop == self._state.layout.expected:
+                self._note_resumed()
         else:
             chunk = Chunk(read.labels, [], indices, read.items, read.is_plain)
             self._describer.add(inputs, {})
@@ -366,11 +371,10 @@ class Reuse:
         if self._runs.has_earlier:
             self._runs.discard(cached, addresses)
             missing = {index: addresses[index] for index in indices if index not in cached}
-            for origin, records in self._from_runs(missing, dict(zip(indices, keys, strict=True))).items():
+            by_index = dict(zip(indices, keys, strict=True))
+            for origin, records in self._from_runs(missing, by_index, inputs.streams).items():
                 known += self._pieces(origin, records, inputs)
                 earlier |= records
-            if (started := self._runs.orphan_start) is not None:
-                self._state.notes[FROM_DEAD_SCRIPT.format(clock(started))] = None
         self._describer.add(inputs, cached | earlier)
         if self._given:
             if read.unkept:  # different inputs may have the same description
@@ -433,32 +437,107 @@ class Reuse:
         for index, verdict in zip(list(records), verdicts, strict=True):
             if verdict is SAME:
                 del wanted[index]
+                self._note_lost_rows(self._cache_manifests, records[index])
             else:
                 del records[index]
                 self._note("the cache", verdict)
         self._cache_keys |= wanted
         return records
 
+    def _note_lost_rows(self, manifests: Manifests, cached: SavedElement) -> None:
+        if (
+            cached.files.stamps
+            and "rows" not in self._explained
+            and (loss := manifests.lost_rows(cached.files))
+        ):
+            self._explained.add("rows")
+            self._state.notes[f"{loss}. Values from the cache do not restore its rows."] = None
+
     def _from_runs(
-        self, addresses: dict[int, bytes], keys: dict[int, Key]
+        self, addresses: dict[int, bytes], keys: dict[int, Key], streams: bytes
     ) -> dict[Origin, dict[int, SavedElement]]:
-        """Return the records that resume keeps. Raises ResumeError if a value of an unfinished run is in doubt."""
-        records: dict[Origin, dict[int, SavedElement]] = defaultdict(dict)
-        judge = functools.partial(self._verdicts, self._runs.manifests, list(keys.values()))
-        for index, candidate in self._runs.take(addresses, keys, judge).items():
+        """Return the records that resume keeps. Raises ResumeError if only the user can decide about a value."""
+        runs = self._runs
+        judge = functools.partial(self._verdicts, runs.manifests, list(keys.values()))
+        kept = {}
+        for index, candidate in runs.take(addresses, keys, judge).items():
             verdict = candidate.verdict
-            if verdict.state is State.SAME or (verdict.state is State.IN_DOUBT and self._is_forced):
-                records[candidate.origin][index] = candidate.record
-            elif verdict.state is State.CHANGED or candidate.needs_same_code:
-                self._note("the earlier run", verdict)
+            user_decides = self._is_forced or not candidate.needs_same_code
+            if verdict.state is State.SAME or (verdict.state is State.IN_DOUBT and user_decides):
+                kept[index] = candidate
             else:
-                force = "--resume force" if self._is_cell else 'resume="force"'
-                raise ResumeError(
-                    f"{self._state.layout.name} was not resumed, because its saved values may be outdated: "
-                    f"{verdict.cause}. To keep them, use {force}. To compute all values again, leave out the option."
-                    + self._ignore_advice("If the values never depend on this", verdict.names)
-                )
+                self._note("the earlier run", verdict)
+        with noting(self._state.notes, "Nothing is resumed"):
+            if (reason := runs.reason_for_miss(addresses, keys, streams)) is not SAME:
+                self._note("the earlier run", reason)
+        self._require_force(kept, keys)
+        records: dict[Origin, dict[int, SavedElement]] = defaultdict(dict)
+        for index, candidate in kept.items():
+            records[candidate.origin][index] = candidate.record
+            stored = candidate.source.stored
+            self._resumed.add(stored.run.started, is_earlier_code=candidate.origin is Origin.EARLIER)
+            if candidate.source.is_cached:
+                self._note_lost_rows(runs.manifests, candidate.record)
         return records
+
+    def _require_force(self, kept: dict[int, Candidate], keys: dict[int, Key]) -> None:
+        """Raise ResumeError if there are objections to these values, unless the map has "force"."""
+        objections: dict[str, str] = {}
+        sources = set()
+        for candidate in kept.values():
+            if of_value := self._objections(candidate):
+                objections |= of_value
+                sources.add(candidate.source)
+        if not objections:
+            return
+        if self._is_forced:
+            self._resumed.overridden |= dict.fromkeys(objections)
+            with noting(self._state.notes, NOT_RECORDED):
+                self._runs.accept_edits(kept, keys)
+            return
+        with noting(self._state.notes, NOT_RECORDED):
+            self._runs.refuse(sources, keys.values())
+        option, force = ("--resume", "--resume force") if self._is_cell else ("resume", 'resume="force"')
+        advice = "".join(dict.fromkeys(objections.values()))
+        raise ResumeError(
+            f"{self._state.layout.name} was not resumed, because its saved values may be outdated: "
+            f"{listed(list(objections))}. To keep them, use {force}. "
+            f"To compute all values again, run it once without {option}.{advice}"
+        )
+
+    def _objections(self, candidate: Candidate) -> dict[str, str]:
+        """Return the reasons why a value needs "force", each with its further advice for the error."""
+        objections = {}
+        verdict = candidate.verdict
+        if candidate.edit:
+            objections[f"the code has changed ({candidate.edit})"] = ""
+        if verdict.state is State.IN_DOUBT:
+            objections[verdict.cause] = self._ignore_advice(
+                "If the values never depend on this", verdict.names
+            )
+        if not candidate.source.is_cached and (
+            loss := self._runs.manifests.lost_rows(candidate.record.files)
+        ):
+            objections[loss] = ' "force" does not restore the rows of a file.'
+        return objections
+
+    def _note_resumed(self) -> None:
+        """Report the resumed values, once their number is known. For an iterator, that is at the end of the map."""
+        if self._resumed.count:
+            self._state.notes[self._resumed.note(has_script_died=self._runs.has_used_orphan)] = None
+            self._resumed = ResumedValues()
+
+    @property
+    def allows_repair(self) -> bool:
+        """Whether the values of this map will survive an edit of the code."""
+        state = self._state
+        return can_be_repair(
+            Attempt(
+                resumes=self._uses_runs,
+                keeps_errors=state.layout.keeps_errors,
+                has_failed_element=bool(state.errors),
+            )
+        )
 
     def _from_given(
         self, indices: range, shown: Sequence[object], skipped: set[int]
@@ -470,6 +549,7 @@ class Reuse:
             if index not in skipped and (rows := self._given.get(self._given_name(given))):
                 value, seconds = rows.pop()
                 value = encode(value, f"the earlier value of element {index}")
+                self._resumed.add(self._given_start)
                 records[index] = SavedElement(value, seconds, Evidence({}), drawn)
         return records
 
@@ -557,6 +637,7 @@ class Reuse:
 
     def end(self, send: Send) -> None:
         """Give the owner the hashes that it still needs."""
+        self._note_resumed()
         state = self._state
         send = self._completing(send)
         is_left = state.report.status is Status.LEFT
@@ -602,7 +683,6 @@ class Reuse:
             is_declared=self.subject.depends_on is not None,
             identities=fingerprint.identities,
             resumed=list(self._runs.accepted),
-            resumes=self._uses_runs,
             is_script=is_script(),
             is_requested=self._is_requested,
             is_urgent=self._is_urgent,
@@ -629,6 +709,7 @@ class Reuse:
             kernel=this_program().kernel,
             is_named=self.subject.is_named,
             seeds=self._splitter.saved_seeds(),
+            resumes=self._uses_runs,
         )
 
     def _continued(self) -> dict[bytes, Continued]:

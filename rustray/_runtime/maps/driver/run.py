@@ -690,7 +690,7 @@ class MapRun(MapReader):
                 self._reuse.note_success()
             is_unfinished = state.done and not state.is_success and state.report.status is not Status.LEFT
             if self._reuse and is_unfinished and state.layout.kind.is_saved:
-                self._add_resume_hint(self._reuse.subject, saved.can_resume)
+                self._add_resume_hint(self._reuse, saved.can_resume)
             if self._block and state.report.status is not Status.LEFT:
                 self._owner.drop_results()
         finally:
@@ -710,9 +710,10 @@ class MapRun(MapReader):
                 saved = max(saved, saved_addresses(stored.folder).total())
         return saved
 
-    def _add_resume_hint(self, subject: Subject, can_resume: bool) -> None:
+    def _add_resume_hint(self, reuse: Reuse, can_resume: bool) -> None:
         """Write the last lines of the error: how to resume the map, and where the finished values are."""
         state = self.state
+        subject = reuse.subject
         where = "The attribute `results` of this error has"
         if names := state.layout.outputs[1:]:
             where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
@@ -730,9 +731,9 @@ class MapRun(MapReader):
                 can_resume = saved > 0
                 lines.append(f"{counted(saved, 'value')} {'is' if saved == 1 else 'are'} saved.")
         if can_resume and subject.is_resumable:
-            lines.append(
-                f"To compute only the rest, run it again with {option}. You may edit the code first."
-            )
+            lines.append(f"To compute only the rest, run it again with {option}.")
+            if reuse.allows_repair:
+                lines[-1] += " You may edit the code first."
             if this_program().kernel and not subject.is_named:
                 lines.append(UNKNOWN_NOTEBOOK)
         lines.append(f"{where} the {counted(state.done, 'finished value')}.")

@@ -41,8 +41,6 @@ class Identity(NamedTuple):
         For the random identity of each of the driver's classes, a substitute that survives a restart.
     resumed
         The ids of the earlier attempts whose variables the driver has accepted.
-    resumes
-        Whether the map has `resume=True` or `resume="force"`.
     is_script
         Whether the driver is a script. Then it holds its successful maps with `resume` until it ends.
     is_requested
@@ -63,12 +61,15 @@ class Identity(NamedTuple):
     is_declared: bool
     identities: Mapping[bytes, bytes]
     resumed: Collection[str]
-    resumes: bool
     is_script: bool
     is_requested: bool
     is_urgent: bool
     is_copy: bool
     possible_outputs: Strings = ()
+
+    @property
+    def resumes(self) -> bool:
+        return bool(self.signature.resumes)
 
     @property
     def watches_files(self) -> bool:

@@ -3,7 +3,7 @@
 `EarlierRuns.open` selects whole attempts, by their variables. `EarlierRuns.take` then finds a value for each input by
 its *address* (`segments.addresses_of`), and checks the files of that value.
 
-The values of a failed or stopped attempt survive an edit of the code, because the user has probably fixed the fault.
+The values of a failed or stopped attempt survive an edit of the code if it can be a repair (see `repairs`).
 The values of a successful run need unchanged code. They count only if its script has died since (an *orphan*, see
 `scripts`), or if both maps use `cache` and `resume`.
 """
@@ -11,23 +11,30 @@ The values of a successful run need unchanged code. They count only if its scrip
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 from functools import cached_property, partial
+from hashlib import sha256
 from typing import NamedTuple, Protocol, TypeVar
 
-from rustray._runtime.cache.comparison import SHARING, differences, listed
+from rustray._runtime.cache.comparison import SHARING, differences, listed, title_of
 from rustray._runtime.cache.entries import SavedElement
 from rustray._runtime.cache.fingerprints import IGNORE_PART, Key
 from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.verdicts import SAME, Manifest, State, Verdict, worst
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.maps.history import segments
+from rustray._runtime.maps.history.repairs import Attempt, can_be_repair
 from rustray._runtime.maps.history.scripts import Call, this_script
 from rustray._runtime.maps.history.segments import Segment
 from rustray._runtime.maps.records import Origin
 from rustray._runtime.maps.saved import with_identities
+from rustray._storage.durable.record_file import FileRecord
 from rustray._storage.durable.runs import (
+    ACCEPTED,
+    DISMISSED,
     RECEIVED,
+    REFUSED,
     VALUES,
     RunFolder,
     RunStore,
@@ -38,6 +45,10 @@ from rustray._storage.durable.runs import (
 )
 
 T = TypeVar("T")
+OTHER_GENERATORS = (
+    "a random generator or a seed was added or removed, and each value belongs to its random numbers"
+)
+OTHER_POSITIONS = "the inputs have other positions, which select their random numbers"
 
 
 class StoreAccess(Protocol):
@@ -50,12 +61,30 @@ def in_local_store(function: Callable[[RunStore], T], /) -> T:
     return function(RunStore.here())
 
 
-def has_same_code(before: Signature, now: Signature) -> bool:
-    """Return whether the functions, classes and other parts of code that both runs use are unchanged."""
+def _edited_parts(before: Signature, now: Signature) -> list[str]:
+    """Return the functions, classes and other parts of code that both runs use, and that have changed."""
     common = before.parts.keys() & now.parts.keys()
     variables = before.variables.keys() & now.variables.keys()
     code = common - variables - {IGNORE_PART, SHARING}
-    return all(before.parts[part] == now.parts[part] for part in code)
+    return sorted(part for part in code if before.parts[part] != now.parts[part])
+
+
+def has_same_code(before: Signature, now: Signature) -> bool:
+    return not _edited_parts(before, now)
+
+
+def _code_hash(signature: Signature) -> bytes:
+    code = signature.parts.keys() - signature.variables.keys() - {IGNORE_PART, SHARING}
+    return sha256(ascii([(part, signature.parts[part]) for part in sorted(code)]).encode()).digest()
+
+
+def attempt_of(stored: StoredRun) -> Attempt:
+    signature = stored.state.signature
+    return Attempt(
+        resumes=signature.resumes if signature else None,
+        keeps_errors=stored.state.layout["keeps_errors"],
+        has_failed_element=stored.has_failed_element,
+    )
 
 
 def is_same_program(before: Signature, now: Signature) -> bool:
@@ -67,21 +96,49 @@ def is_same_program(before: Signature, now: Signature) -> bool:
     return before.kernel == now.kernel or (before.is_named and now.is_named) or has_same_code(before, now)
 
 
+@dataclass(eq=False)
+class SourceRun:
+    """An attempt whose values a map may use.
+
+    Attributes
+    ----------
+    verdict
+        The result of comparing its variables.
+    edit
+        The names of the code that has changed since then, or "".
+    is_cached
+        Whether it has succeeded with `cache` and `resume`, and so counts as a part of the cache.
+    accepted
+        The hashes of the edited code for which "force" has kept its values.
+    """
+
+    stored: StoredRun
+    verdict: Verdict
+    edit: str
+    is_cached: bool
+    accepted: set[bytes] = field(default_factory=set)
+
+    @cached_property
+    def allows_repair(self) -> bool:
+        return can_be_repair(attempt_of(self.stored))
+
+
 class Candidate(NamedTuple):
     """A saved value that resume may keep. `code` is the hash of the code in its input, such as the input's class.
 
-    `succeeded` is the run of the value if that run has succeeded. Such a value also needs unchanged code.
+    `edit` describes an edit of the code that this value survives only with "force", or is "".
     """
 
     record: SavedElement
     verdict: Verdict
     origin: Origin
     code: bytes
-    succeeded: StoredRun | None
+    source: SourceRun
+    edit: str = ""
 
     @property
     def needs_same_code(self) -> bool:
-        return self.succeeded is not None
+        return self.source.stored.has_succeeded
 
 
 class EarlierRuns:
@@ -97,8 +154,8 @@ class EarlierRuns:
         Whether no finished run has followed the attempts.
     has_strangers
         Whether a notebook without a known file has a run of this name, with other code.
-    orphan_start
-        The start of the first run whose values the map has taken from a script that has died, or None.
+    has_used_orphan
+        Whether the map has taken values from a script that has died.
     """
 
     def __init__(self, access: StoreAccess, series: str) -> None:
@@ -108,12 +165,14 @@ class EarlierRuns:
         self.manifests = Manifests()
         self.is_latest_unfinished = False
         self.has_strangers = False
-        self.orphan_start: float | None = None
+        self.has_used_orphan = False
+        self._code = b""  # the hash of the new map's code
+        self._unfinished: list[SourceRun] = []  # also with changed variables, the oldest first
         # By address. The last candidate is used first.
         self._earlier: dict[bytes, list[Candidate]] = defaultdict(list)
         # The successful runs of dead scripts by their ids, and those that are not read yet, the oldest first.
         self._orphans: set[str] = set()
-        self._unread: list[tuple[StoredRun, Verdict]] = []
+        self._unread: list[SourceRun] = []
         self._calls: dict[str, set[Call]] = {}  # only with orphans: the calls that each run has
         self._taken: set[Call] = set()  # the calls that this map has taken
 
@@ -155,6 +214,7 @@ class EarlierRuns:
         """
         refusal = SAME
         usable = []
+        self._code = _code_hash(own)
         for stored in reversed(self._attempts):
             signature = stored.state.signature
             if signature is None or not stored.size:
@@ -167,33 +227,38 @@ class EarlierRuns:
                 self.has_strangers = True
                 continue
             verdict = compare(signature.variables)
-            is_same_code = has_same_code(signature, own)
+            edit = listed([title_of(part) for part in _edited_parts(signature, own)])
+            source = SourceRun(stored, verdict, edit, bool(is_cached))
+            if not stored.has_succeeded:
+                self._unfinished.append(source)
             if verdict.state is State.CHANGED:
                 refusal = verdict
-            elif is_orphan and not is_same_code:
+            elif is_orphan and edit:
                 refusal = Verdict(State.CHANGED, listed(differences(signature.parts, own.parts)))
             elif is_orphan:
                 self._orphans.add(stored.run.id)
-                self._unread.append((stored, verdict))
+                self._unread.append(source)
             else:
                 if verdict.state is State.SAME or is_forced:
                     self.accepted[stored.run.id] = signature.variables
-                usable.append((stored, verdict, is_same_code))
-        for stored, verdict, is_same_code in usable:
-            self._read(stored, verdict, is_same_code=is_same_code)
+                usable.append(source)
+        for source in usable:
+            self._read(source)
         if self.has_earlier:
             self.manifests.add(self._access(partial(_manifests, self._series)))
         elif refusal is not SAME:
             self.is_latest_unfinished = self._access(partial(_is_latest_unfinished, self._series))
         return refusal
 
-    def _read(self, stored: StoredRun, verdict: Verdict, *, is_same_code: bool) -> None:
+    def _read(self, source: SourceRun) -> None:
         """Add the values of a run. They are used before the values that were read earlier."""
-        succeeded = stored if stored.has_succeeded else None
+        stored = source.stored
+        if not source.allows_repair:
+            source.accepted = self._access(partial(_read_accepted, stored.folder))
         candidates: dict[int, tuple[bytes, Candidate]] = {}
         for segment in self._access(partial(_segments, stored.folder)):
             origin = Origin.EARLIER
-            if is_same_code and segment.origin is not Origin.EARLIER:
+            if not source.edit and segment.origin is not Origin.EARLIER:
                 origin = Origin.RESUMED
             addresses = segments.addresses_of(segment.streams, segment.indices, segment.names)
             for at, index in enumerate(segment.indices):
@@ -205,7 +270,7 @@ class EarlierRuns:
                         value, segment.seconds[at], segment.files[at], segment.drawn.get(index, ())
                     )
                     code = segment.codes.get(index, b"")
-                    candidates[index] = addresses[at], Candidate(record, verdict, origin, code, succeeded)
+                    candidates[index] = addresses[at], Candidate(record, source.verdict, origin, code, source)
         if self._orphans:
             self._calls[stored.run.id] = {_call_of(*pair) for pair in candidates.values()}
         # A run has copies of the values that it has resumed. Equal inputs must not get a value and also its copy.
@@ -219,7 +284,7 @@ class EarlierRuns:
             self._earlier[address] = older + group
 
     def _is_from_orphan(self, candidate: Candidate) -> bool:
-        return candidate.succeeded is not None and candidate.succeeded.run.id in self._orphans
+        return candidate.source.stored.run.id in self._orphans
 
     def _read_orphans(self, wanted: set[bytes]) -> None:
         """Read the oldest orphans, until each wanted address has a value that this process has not taken before.
@@ -227,14 +292,14 @@ class EarlierRuns:
         So the replicates of a script get their values in the same order again, and a loop reads each run only once.
         """
         missing = self._without_orphan(wanted)
-        for stored, verdict in self._unread.copy():
+        for source in self._unread.copy():
             if not missing:
                 break
-            if missing.isdisjoint(segments.saved_addresses(stored.folder)):
+            if missing.isdisjoint(segments.saved_addresses(source.stored.folder)):
                 continue
-            self._unread.remove((stored, verdict))
-            if this_script.adopt(stored):
-                self._read(stored, verdict, is_same_code=True)
+            self._unread.remove(source)
+            if this_script.adopt(source.stored):
+                self._read(source)
                 missing = self._without_orphan(wanted)
 
     def _without_orphan(self, wanted: set[bytes]) -> set[bytes]:
@@ -251,7 +316,7 @@ class EarlierRuns:
 
     def exhausted(self) -> Collection[str] | None:
         """Return the ids of the runs whose values the map has all taken, or None if it has used no orphan."""
-        if self.orphan_start is None:
+        if not self.has_used_orphan:
             return None
         return [id for id, calls in self._calls.items() if calls <= self._taken]
 
@@ -290,24 +355,78 @@ class EarlierRuns:
         for index, address in addresses.items():
             if self._earlier.get(address):
                 candidate = self._earlier[address].pop()
-                if candidate.needs_same_code and keys[index].doubt:  # the cache would refuse this input too
+                key = keys[index]
+                if not candidate.needs_same_code:
+                    candidate = self._with_edit(candidate, key)
+                elif key.doubt or candidate.code != key.code:  # the cache would refuse this input too
                     continue
-                if candidate.code == keys[index].code:
-                    taken[index] = candidate
-                elif not candidate.needs_same_code:
-                    taken[index] = candidate._replace(origin=Origin.EARLIER)
-                if index in taken:
-                    self._note_taken(address, candidate)
+                taken[index] = candidate
+                self._note_taken(address, candidate)
         return taken
+
+    def _with_edit(self, candidate: Candidate, key: Key) -> Candidate:
+        """Mark a value of an unfinished attempt if any code has changed on which it depends."""
+        source = candidate.source
+        edit = source.edit or self.manifests.edited_module(candidate.record.files)
+        if not edit and candidate.code != key.code:
+            edit = "a class or function in the inputs"
+        if not edit:
+            return candidate
+        if source.allows_repair or self._code + key.code in source.accepted:
+            return candidate._replace(origin=Origin.EARLIER)
+        return candidate._replace(origin=Origin.EARLIER, edit=edit)
+
+    def accept_edits(self, taken: Mapping[int, Candidate], keys: Mapping[int, Key]) -> None:
+        """Record the edits that "force" has overridden, so that the same code needs no "force" again."""
+        sources = set()
+        for index, candidate in taken.items():
+            if candidate.edit:
+                candidate.source.accepted.add(self._code + keys[index].code)
+                sources.add(candidate.source)
+        for source in sources:
+            self._access(partial(_write_accepted, source.stored.folder, source.accepted))
+
+    def refuse(self, sources: Collection[SourceRun], keys: Iterable[Key]) -> None:
+        """Record a ResumeError about these attempts, so that a run without `resume` can dismiss them.
+
+        This includes the other attempts with earlier code and these inputs, whose values would take their place.
+        """
+        inputs = {segments.input_id(key.name) for key in keys}
+        refused = set(sources)
+        for source, saved in self._saved_inputs.items():
+            if source.edit and source.verdict.state is not State.CHANGED and not inputs.isdisjoint(saved):
+                refused.add(source)
+        self._access(partial(_mark_refused, [source.stored.folder for source in refused]))
+
+    @cached_property
+    def _saved_inputs(self) -> dict[SourceRun, dict[bytes, bytes]]:
+        folders = [source.stored.folder for source in self._unfinished]
+        return dict(zip(self._unfinished, self._access(partial(_inputs_of, folders)), strict=True))
+
+    def reason_for_miss(
+        self, addresses: Mapping[int, bytes], keys: Mapping[int, Key], streams: bytes
+    ) -> Verdict:
+        """Return why the map has found no value although an unfinished attempt has these inputs, or `SAME`."""
+        if self._taken or not self._earlier.keys().isdisjoint(addresses.values()):
+            return SAME
+        inputs = {segments.input_id(keys[index].name) for index in addresses}
+        for source, saved in reversed(self._saved_inputs.items()):
+            if common := inputs & saved.keys():
+                if source.verdict.state is State.CHANGED:
+                    return source.verdict
+                if saved[common.pop()] != streams:
+                    return Verdict(State.CHANGED, OTHER_GENERATORS)
+                if streams:
+                    return Verdict(State.CHANGED, OTHER_POSITIONS)
+        return SAME
 
     def _note_taken(self, address: bytes, candidate: Candidate) -> None:
         call = _call_of(address, candidate)
         self._taken.add(call)
         if self._orphans:
             this_script.taken.add(call)
-        if self.orphan_start is None and self._is_from_orphan(candidate) and candidate.verdict is SAME:
-            assert candidate.succeeded is not None
-            self.orphan_start = candidate.succeeded.run.started
+        if self._is_from_orphan(candidate) and candidate.verdict is SAME:
+            self.has_used_orphan = True
 
     def note_success(self) -> None:
         """The map has succeeded. An attempt with further inputs stays on the disk, but these values are used up."""
@@ -341,7 +460,7 @@ def _attempts(series: str, store: RunStore) -> list[StoredRun]:
     """Return the attempts that are running or have values. The size of a run counts as 0 if no value can be resumed."""
     folders = [folder for folder in store.attempts(series) if folder.has(VALUES) or not folder.has(RECEIVED)]
     attempts = []
-    for stored in read_all(folders):
+    for stored in read_all(folder for folder in folders if not folder.has(DISMISSED)):
         if stored.has_succeeded or segments.has_hashes(stored.folder):
             attempts.append(stored)
         elif stored.run.is_active:
@@ -355,6 +474,23 @@ def _is_latest_unfinished(series: str, store: RunStore) -> bool:
 
 def _segments(folder: RunFolder, _store: RunStore) -> list[Segment]:
     return [record for record in segments.read_values(folder) if isinstance(record, Segment) and record.names]
+
+
+def _inputs_of(folders: list[RunFolder], _store: RunStore) -> list[dict[bytes, bytes]]:
+    return [segments.saved_inputs(folder) for folder in folders]
+
+
+def _mark_refused(folders: list[RunFolder], _store: RunStore) -> None:
+    for folder in folders:
+        folder.mark(REFUSED)
+
+
+def _read_accepted(folder: RunFolder, _store: RunStore) -> set[bytes]:
+    return {code for record in folder.records(ACCEPTED) for code in record.head["codes"]}
+
+
+def _write_accepted(folder: RunFolder, codes: set[bytes], _store: RunStore) -> None:
+    folder.replace(ACCEPTED, FileRecord({"codes": codes}))
 
 
 def _manifests(series: str, store: RunStore) -> dict[bytes, Manifest]:

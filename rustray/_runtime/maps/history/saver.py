@@ -29,7 +29,17 @@ from rustray._runtime.maps.history.segments import Attachment
 from rustray._runtime.maps.history.writer import SMALL_BYTES, RunWriter
 from rustray._runtime.maps.records import Chunk, MapRequest, Origin, Outcome, Piece, Rows
 from rustray._runtime.maps.tracker import RunTracker
-from rustray._storage.durable.runs import MANIFESTS, RECEIVED, RELEASED, VALUES, StoredRun, read_all
+from rustray._storage.durable.runs import (
+    DISMISSED,
+    MANIFESTS,
+    RECEIVED,
+    REFUSED,
+    RELEASED,
+    VALUES,
+    RunFolder,
+    StoredRun,
+    read_all,
+)
 
 SAVE_S = 0.5
 """The time between two saves. Less work than this is not worth a save."""
@@ -109,6 +119,9 @@ class RunSaver:
         self._stage = Stage.OPEN
         self._copies = Copies.NONE
         self._exhausted: Collection[str] | None = None  # the runs whose values it has all taken over
+        self._refused: dict[
+            RunFolder, set[bytes]
+        ] = {}  # the inputs of the attempts that this run may dismiss
         self._previous: StoredRun | None = None  # the attempt before this one, once the job has ended
 
     @property
@@ -160,7 +173,9 @@ class RunSaver:
                 with self._writer.guarded():
                     self._elements.save_all(is_last=False)
                 self._writer.write_state()
-            return self._tracker.has_ended and any(not older.is_finished for older in self._comparable())
+            if not self._tracker.has_ended:
+                return False
+            return bool(self._refused) or any(not older.is_finished for older in self._comparable())
 
     def _take(self, description: NewHashes) -> None:
         if self._is_received:  # another kernel has attached the run
@@ -172,9 +187,12 @@ class RunSaver:
             self._writer.signature = identity.signature
             if self._writer.exists:
                 self._writer.write_state()
+            if not identity.resumes:
+                self._find_refused()
         if self._identity is not None:  # an interrupt may have lost the first description
             self._elements.add_keys(description)
             self._exhausted = description.exhausted
+            self._dismiss_refused(description)
 
     def add(self, piece: Piece, outcome: Outcome) -> None:
         """Take ended elements."""
@@ -192,6 +210,7 @@ class RunSaver:
 
     def tick(self) -> None:
         """Save what is due. The job calls this before each report."""
+        self._writer.save_first_failure()
         self._fill_cache()
         is_urgent = self._identity is not None and self._identity.is_urgent
         if not is_urgent and time.monotonic() < self._due:
@@ -264,7 +283,7 @@ class RunSaver:
                 self._save_affordable()
         self.update_state()
         writer.store.expire()
-        with_values = read_all(folder for folder in older if folder.has(VALUES))
+        with_values = read_all(folder for folder in older if _has_values(folder))
         may_replace = any(run.state.signature and not run.is_finished for run in with_values)
         return writer.exists or self._has_resumed or self._watches_files or may_replace
 
@@ -412,6 +431,21 @@ class RunSaver:
 
     # -- older attempts --------------------------------------------------------------------------------
 
+    def _find_refused(self) -> None:
+        for folder in self._writer.older_attempts():
+            if folder.has(REFUSED) and _has_values(folder):
+                with contextlib.suppress(OSError):  # resume cannot read it either
+                    self._refused[folder] = set(segments.saved_inputs(folder))
+
+    def _dismiss_refused(self, description: NewHashes) -> None:
+        """The user has answered a ResumeError with this run. Attempts with only other inputs are not concerned."""
+        for folder, saved in list(self._refused.items()):
+            names = (name for inputs in description.inputs for name in inputs.names)
+            if not saved.isdisjoint(map(segments.input_id, names)):
+                del self._refused[folder]
+                with contextlib.suppress(OSError):  # resume then refuses it again
+                    folder.mark(DISMISSED)
+
     def _comparable(self) -> Iterator[StoredRun]:
         """Yield the ended attempts that have values, and the same variables."""
         if self._identity is None:
@@ -420,7 +454,7 @@ class RunSaver:
         resumed = (*self._identity.resumed, *(self._exhausted or ()))
         for position, folder in enumerate(self._writer.older_attempts()):
             is_resumed = folder.name.endswith(resumed)
-            if not ((is_resumed or position < MAX_COMPARED) and folder.has(VALUES)):
+            if not ((is_resumed or position < MAX_COMPARED) and _has_values(folder)):
                 continue
             # After a failure, replacing only saves space. A loop of tiny failing maps must stay quick.
             if (
@@ -474,3 +508,8 @@ class RunSaver:
             elif addresses <= on_disk():
                 writer.folder.sync()
                 writer.replace(older.folder)
+
+
+def _has_values(folder: RunFolder) -> bool:
+    """Return whether an attempt has values that count. No run replaces dismissed values, so the user can compare."""
+    return folder.has(VALUES) and not folder.has(DISMISSED)

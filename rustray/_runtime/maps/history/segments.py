@@ -29,6 +29,11 @@ def addresses_of(streams: bytes, indices: Iterable[int], names: Iterable[Any]) -
     return [marshal.dumps((streams, *pair), 2) for pair in zip(indices, names, strict=True)]
 
 
+def input_id(name: Any) -> bytes:
+    """Return the bytes that identify an input, regardless of its position and of random seeds."""
+    return marshal.dumps(name, 2)
+
+
 @dataclass
 class Segment:
     """One record in the file of a run's values. It stores ended elements as columns, and its dicts are by index.
@@ -150,6 +155,16 @@ def saved_addresses(folder: RunFolder) -> Counter[bytes]:
             for index in head["unusable"]:
                 del addresses[index]
     return Counter(addresses.values())
+
+
+def saved_inputs(folder: RunFolder) -> dict[bytes, bytes]:
+    """Return the hash of the random seeds for each `input_id` that has a value for resume."""
+    inputs = {}
+    for head, _blobs in folder.records(VALUES, with_blobs=False):
+        for index, name in zip(head.get("indices", ()), head.get("names", ()), strict=False):
+            if index not in head["unusable"]:
+                inputs[input_id(name)] = head["streams"]
+    return inputs
 
 
 def write_manifests(folder: RunFolder, manifests: Mapping[bytes, Manifest]) -> None:

@@ -51,6 +51,7 @@ class RunWriter:
         self._tracker = tracker
         self._lock = threading.Lock()
         self._state_due = 0.0
+        self._has_saved_failure = False
         self._space = SMALL_BYTES
         self._copied = 0
         self._is_synced = True
@@ -104,6 +105,11 @@ class RunWriter:
         if time.monotonic() >= self._state_due:
             self.write_state()
 
+    def save_first_failure(self) -> None:
+        """Record at once that an element has failed. The user may see the error, kill the program, and repair it."""
+        if self.exists and self._tracker.progress["failed"] and not self._has_saved_failure:
+            self.write_state()
+
     def create(self) -> None:
         """Raises OSError."""
         if not self.exists:
@@ -128,6 +134,7 @@ class RunWriter:
             if not self.exists:
                 self.folder.create()
             self.folder.write_state(state)
+            self._has_saved_failure = run.failed > 0
             self.exists = True
 
     def append(self, record: FileRecord, *, is_copy: bool = False) -> bool:

@@ -1,0 +1,29 @@
+"""Decides whether the values of an unfinished attempt survive an edit of the code. Nothing here does I/O.
+
+A *repair* makes the failed elements work, and leaves the other values as they are. A corrected formula changes all
+values. The code does not show which of the two an edit is, so the way in which the attempt has run decides.
+docs/map.md has the rule as a table.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Attempt(NamedTuple):
+    """The facts about an unfinished attempt that decide. They are on the disk even if its program was killed.
+
+    `resumes` is whether it ran with `resume`. It is None for versions up to 0.4, which did not save this.
+    """
+
+    resumes: bool | None
+    keeps_errors: bool
+    has_failed_element: bool
+
+
+def can_be_repair(attempt: Attempt) -> bool:
+    """Return whether an edit after this attempt can be a repair."""
+    if attempt.resumes is False:  # the user has just added the option, and so asks for these values
+        return True
+    # With `errors="keep"`, a failed element is a normal result, which may stay forever.
+    return attempt.has_failed_element and not attempt.keeps_errors
