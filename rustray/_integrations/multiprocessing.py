@@ -7,6 +7,11 @@ import sys
 from types import SimpleNamespace
 
 from rustray._base import patches
+from rustray._base.system.modules import imported
+
+_INHERITED = frozenset(
+    {"multiprocessing.queues", "multiprocessing.sharedctypes", "multiprocessing.synchronize"}
+)
 
 
 def set_up_worker() -> None:
@@ -28,3 +33,14 @@ def name_process(name: str, number: int) -> None:
     process = multiprocessing.current_process()
     process.name = f"{name}-{number}"
     process._identity = (number,)
+
+
+def run_finalizers() -> None:
+    """Run the callbacks of `multiprocessing.util.Finalize`, as a process of a standard pool does at its end."""
+    if util := imported("multiprocessing.util"):
+        util._exit_function()
+
+
+def needs_inheritance(value: object) -> bool:
+    """Return whether only child processes can share this value, as with a `Lock`, a `Value` or a `Queue`."""
+    return any(str(base.__module__) in _INHERITED for base in type(value).__mro__)

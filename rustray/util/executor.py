@@ -136,8 +136,10 @@ class Executor(concurrent.futures.Executor):
         if wait:
             try:
                 self._queue.wait_until_idle()
-            finally:
+            except BaseException:
                 self.terminate_workers()
+                raise
+            self._workers.close()
             self._workers.wait_for_exit()
 
     def terminate_workers(self, *, force: bool = False) -> None:

@@ -18,6 +18,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextvars import Context
 from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
@@ -37,14 +38,17 @@ from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.api.core import get, put
 from rustray._runtime.client.capacity import max_cpus
 from rustray._runtime.client.session import auto_init
+from rustray._runtime.maps import paces
 from rustray._runtime.maps.plan import longest_s
 from rustray._runtime.pools.call_queue import CallQueue
 from rustray._runtime.pools.chunks import Answer, Call
-from rustray._runtime.pools.sending import PackedChunk, Submission, identity_of
+from rustray._runtime.pools.guessed import GuessedChunk
+from rustray._runtime.pools.sending import PackedChunk, Submission, identity_of, name_of
 from rustray._runtime.pools.sizes import wait_for_first_node
 from rustray._runtime.pools.workers import ActorWorkers, TaskWorkers, Workers
 
 MAX_GROWTH = 8  # from one batch to the next, because later calls may take longer than the first ones
+MAX_FIRST = 64  # calls in a first batch, whose size comes from the last `Parallel`
 SHORT_CALL_S = 0.3  # see `retrieval_context`
 SHARED_BYTES = 1 << 20  # larger arrays and tables are stored once, and not sent with each task
 
@@ -86,6 +90,8 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         self._submission: Submission | None = None
         self._count = 0  # the inputs of the present call so far
         self._has_read_inputs = False
+        self._pace_key = ""
+        self._is_size_guessed = False  # whether the first batch size of this call comes from the last call
         self._batch_size = 1
         self._asked_size = 0  # the last result of `compute_batch_size`
         self._read_size = 0  # the size with which joblib has last read inputs
@@ -140,13 +146,10 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
             self._workers = ActorWorkers(options, n_jobs, initializer, initargs, max_calls, is_like_loky=True)
         self._queue = CallQueue(n_jobs)
 
-    def _stop(self) -> None:
-        self._queue.close()
-        self._workers.interrupt()
-
     def start_call(self) -> None:
         """Read the settings of libraries, because joblib submits the later batches in other threads."""
         self._batch_size = 1
+        self._is_size_guessed = False
         self._asked_size = 0
         self._count = 0
         self._start_submission()
@@ -174,12 +177,19 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
             self._collected[thread].append(batch)
             return batch.future
         batches = [batch]
-        if len(func) < self._read_size and self._users == 1:
-            # joblib has divided its last inputs into ten batches for each worker, however short the calls are.
+        reads_ahead = False
+        if batch.positions.start == 0:
+            function, _args, _kwargs = batch.calls[0]
+            self._guess_batch_size(function)
+            reads_ahead = self._is_size_guessed
+        # joblib divides its last inputs into ten batches for each worker, however short the calls are.
+        if (reads_ahead or len(func) < self._read_size) and self._users == 1:
             self._collected[thread] = batches
             try:
-                while self.parallel.dispatch_one_batch(iter(())):
-                    pass
+                self._collect_ready_batches()
+                if reads_ahead:
+                    self.parallel.dispatch_next()
+                    self._collect_ready_batches()
             finally:
                 del self._collected[thread]
         # Neighbours go to different workers, because sorted inputs often take longer and longer.
@@ -187,6 +197,26 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         for first in range(count):
             self._submit_together(batches[first::count])
         return batch.future
+
+    def _guess_batch_size(self, function: object) -> None:
+        """Start with full batches if the calls of this function were short a moment ago, as in an optimiser's loop.
+
+        joblib begins with single calls to measure them. For short calls, that takes longer than the calls themselves.
+        """
+        parallel = self.parallel
+        self._pace_key = f"joblib {name_of(function)} {identity_of(function)}"
+        has_default_sizes = parallel.batch_size == "auto" and parallel.pre_dispatch == "2 * n_jobs"
+        if has_default_sizes and self._waits_for_all() and (call_s := paces.recent(self._pace_key)):
+            self._batch_size = max(1, min(MAX_FIRST, int(longest_s(self._queue.limit) / call_s)))
+            self._is_size_guessed = self._batch_size > 1
+
+    def _waits_for_all(self) -> bool:
+        """Return whether the only caller needs no result before the last one."""
+        return self._users == 1 and not self.parallel.return_generator and self.parallel.timeout is None
+
+    def _collect_ready_batches(self) -> None:
+        while self.parallel.dispatch_one_batch(iter(())):
+            pass
 
     def _submit_together(self, batches: list[_Batch]) -> None:
         try:
@@ -204,8 +234,11 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
             packed = self._pack(
                 submission, calls, [position for batch in batches for position in batch.positions]
             )
-            run = partial(self._workers.run, self._workers.stops, packed)
-            future = self._queue.submit(partial(submission.context.copy().run, run))
+            start = partial(_start_chunk, self._queue, self._workers, submission.context)
+            if self._is_size_guessed:
+                future = GuessedChunk(start, packed, seconds=2 * longest_s(self._queue.limit)).future
+            else:
+                future = start(packed)
         except Exception as error:
             # joblib also submits in callbacks, where it would wait forever after an error.
             future = Future()
@@ -219,6 +252,7 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
                 future.set_exception(error)
             return
         answer = done.result()
+        paces.remember(self._pace_key, answer.seconds / len(answer.values))
         growth = min(MAX_GROWTH, longest_s(self._queue.limit) / answer.seconds)
         self._batch_size = max(1, int(growth * len(answer.values)))
         values = iter(answer.values)
@@ -232,7 +266,8 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
             submission.use_function(None)
         elif self._has_read_inputs or identity_of(submission.function) not in identities:
             # The generator of the inputs may have changed the variables of the function.
-            submission.use_function(calls[0][0])
+            # With full batches from the start, joblib usually reads inputs only once.
+            submission.use_function(calls[0][0], expects_repeat=not self._is_size_guessed)
         self._has_read_inputs = False
         return submission.pack(calls, positions)
 
@@ -260,12 +295,14 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         """End the actors, if there are any."""
         self._users -= 1
         if not self._users:
-            self._stop()
+            self._queue.close()
+            self._workers.close()
             self._workers.wait_for_exit()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Cancel all tasks, because one of them has failed or the caller was interrupted."""
-        self._stop()
+        self._queue.close()
+        self._workers.interrupt()
         if ensure_ready or self._users > 1:
             self._start(self._queue.limit)
             self._start_submission()  # for the new workers
@@ -279,9 +316,13 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
     @contextlib.contextmanager
     def retrieval_context(self) -> Iterator[None]:
         """Wait for the end of a short call. joblib itself looks for results only every 10 ms."""
-        if self._users == 1 and not self.parallel.return_generator and self.parallel.timeout is None:
+        if self._waits_for_all():
             self._queue.wait_until_idle(SHORT_CALL_S)
         yield
+
+
+def _start_chunk(queue: CallQueue, workers: Workers, context: Context, packed: PackedChunk) -> Future[Answer]:
+    return queue.submit(partial(context.copy().run, workers.run, workers.stops, packed))
 
 
 def _size(value: Any) -> int:

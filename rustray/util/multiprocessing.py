@@ -117,9 +117,16 @@ class Pool(multiprocessing.pool.ThreadPool):
         self._quick_put = self._inqueue.send
         self._quick_get = self._outqueue.get
 
+    def close(self) -> None:
+        """Accept no further calls. After the last call, the processes run their exit functions and end."""
+        self._inqueue.is_closed = True
+        super().close()
+
     def terminate(self) -> None:
         """End the running calls, and wait for the end of the processes. Unfinished results raise ActorDiedError."""
         super().terminate()
+        if self._inqueue.workers is not None:
+            self._inqueue.workers.interrupt()  # a closed pool may be running its exit functions
         for result in list(self._cache.values()):  # type: ignore[attr-defined]
             while isinstance(result, multiprocessing.pool.ApplyResult) and not result.ready():
                 result._set(0, (False, ActorDiedError("The pool was terminated.")))  # type: ignore[attr-defined]
@@ -220,12 +227,15 @@ class _Calls(SimpleQueue[object]):
 
     def __init__(self, processes: int) -> None:
         self.workers: ActorWorkers | None = None
+        self.is_closed = False
         self._space = threading.Semaphore(max(processes, 1))
 
     def send(self, task: tuple[int, int, Any, Any, Any] | None) -> None:
         """Queue a call. The standard library reports an exception as the result of this call."""
         if task is None or self.workers is None:  # all calls have finished, or the pool is terminated
-            if self.workers is not None:
+            if self.workers is not None and self.is_closed:
+                self.workers.close()
+            elif self.workers is not None:
                 self.workers.interrupt()
             return self.put(None)
         job, index, function, args, kwargs = task

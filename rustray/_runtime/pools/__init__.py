@@ -16,11 +16,13 @@ A script must behave as with the original library, after a change of the import.
    variables of a script are fresh for each chunk too.
 5. Each call gets its own stream from each global random generator. The driver draws one seed for a submission, and the
    position of the call selects the stream. So the numbers depend neither on the worker nor on `chunksize`.
+6. After `close`, `shutdown` or its last allowed chunk, an actor runs its exit functions. Stopping a pool kills it.
 
 The files, in the order in which a call passes them:
 
 - `sending` and `pickles` turn a submission into `chunks`, in the driver.
 - `call_queue` has the threads that wait for the chunks. `batches` lets short chunks of `Executor.map` share a task.
+- `guessed` divides a chunk of joblib whose calls take longer than in the last submission.
 - `workers` runs a chunk as a task or in an actor. `sizes` decides how many of them a pool has, and on which nodes.
 - `running` runs the calls in the worker, and `variables` keeps the worker's copies between chunks.
 """

@@ -57,6 +57,10 @@ class CallChunk(NamedTuple):
         The key that a child process would inherit. Proxies of a `multiprocessing.Manager` need it.
     around
         A pickled function that returns a context manager for the calls. With it, joblib configures nested calls.
+    seconds
+        The duration after which the worker starts no further call, or None. The answer then has fewer values.
+    part
+        The calls to run. So the rest of a chunk that has ended early needs no new pickle.
     """
 
     calls: SentValue
@@ -67,6 +71,8 @@ class CallChunk(NamedTuple):
     settings: bytes
     authkey: bytes | None
     around: bytes | None
+    seconds: float | None = None
+    part: slice = slice(None)
 
 
 class Answer(NamedTuple):

@@ -22,6 +22,7 @@ from rustray._runtime.pools.chunks import Answer, Call, CallChunk
 from rustray._runtime.pools.variables import WorkerVariables
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.executor import arguments_text
+from rustray._runtime.worker.process_exit import finish_pool_process
 
 
 @dataclass(eq=False)
@@ -90,6 +91,15 @@ class PoolProcess:
     def run(self, chunk: CallChunk) -> Answer:
         return self._run(chunk, is_initializer=False)
 
+    def exit(self) -> None:
+        """Run the exit functions. The process ends after this call."""
+        if threading.current_thread() is threading.main_thread():  # not so with `max_concurrency`
+            finish_pool_process()
+        # From this thread, the request would fail the call, and the dashboard would show an error for each process.
+        request = threading.Thread(target=current().hooks.on_exit_actor)
+        request.start()
+        request.join()
+
     def _run(self, chunk: CallChunk, *, is_initializer: bool) -> Answer:
         try:
             with _command_line(self._argv):
@@ -143,7 +153,9 @@ def _run_chunk(chunk: CallChunk, variables: WorkerVariables, *, is_initializer: 
         around = pickle.loads(chunk.around)
     values = []
     with around():
-        for position, (function, args, kwargs) in zip(chunk.positions, calls, strict=True):
+        for position, (function, args, kwargs) in zip(
+            chunk.positions[chunk.part], calls[chunk.part], strict=True
+        ):
             for generator, seed in streams:
                 start_stream(generator, seed, position)
             try:
@@ -152,6 +164,8 @@ def _run_chunk(chunk: CallChunk, variables: WorkerVariables, *, is_initializer: 
                 # The error shows the user's arguments. With an empty text, the worker would show the whole chunk.
                 task.arguments = arguments_text(function, args, kwargs) or "…"
                 raise
+            if chunk.seconds is not None and perf_counter() - began > chunk.seconds:
+                break
     seconds = perf_counter() - began
     if is_initializer:
         return Answer(values, seconds, changed="")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import multiprocessing
 import threading
 import uuid
@@ -9,18 +10,21 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import FunctionType, MethodType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 import cloudpickle
 
 from rustray._base.errors import SerializationError
 from rustray._base.system.modules import imported
+from rustray._integrations.multiprocessing import needs_inheritance
 from rustray._integrations.registry import integration
 from rustray._integrations.settings import call_settings
 from rustray._integrations.settings.cell_settings import read_settings
 from rustray._pickling import serialization
 from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.global_names import global_names
+from rustray._pickling.serialization.modules import is_local
 from rustray._pickling.serialization.namespaces import PoolCode, SentNamespaces
 from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.records import INLINE_LIMIT
@@ -112,20 +116,21 @@ class Sender:
             self._snapshots[names] = _Snapshot(code, names, uuid.uuid4().hex, taken, watch)
             return self._snapshots[names]
 
-    def pickle_function(self, function: Function) -> _PickledFunction:
+    def pickle_function(self, function: Function, *, expects_repeat: bool) -> _PickledFunction:
         """Return the pickle of a function as it is now.
 
         A script may submit the method of a large model a thousand times. The waiting calls then share one pickle,
         instead of filling the object store.
         """
+        if not self._is_like_loky:  # the workers of loky do not share them either
+            _refuse_locks_of_module(function)
         key = identity_of(function)
         last = self._functions.get(key)
         if last is not None and last.watch is not None and last.watch.change() is None:
             return last
         new = _PickledFunction(function, self.pickle(function, f"function {name_of(function)}"))
-        # A watch costs as much as a pickle. It pays only for a large function that is used again. joblib asks again
-        # for its function each time that it has read more inputs.
-        is_repeated = last is not None or (self._is_like_loky and not self._functions)
+        # A watch costs as much as a pickle. It pays only for a large function that is used again.
+        is_repeated = last is not None or (expects_repeat and not self._functions)
         if is_repeated and new.pickled.size >= INLINE_LIMIT:
             new.watch = Watch(function, ignored=new.pickled.global_generators)
         self._functions[key] = new
@@ -187,12 +192,15 @@ class Submission:
             return None
         return self._function.function
 
-    def use_function(self, function: Function | None) -> None:
-        """Let later chunks call this function, with the variables as they are now. The random streams continue."""
+    def use_function(self, function: Function | None, *, expects_repeat: bool = False) -> None:
+        """Let later chunks call this function, with the variables as they are now. The random streams continue.
+
+        `expects_repeat` means that the caller will probably pass the same function again.
+        """
         if function is None:
             self._function = None
         else:
-            self._function = self._sender.pickle_function(function)
+            self._function = self._sender.pickle_function(function, expects_repeat=expects_repeat)
         self._code: tuple[_Snapshot, SentCode] | None = None
 
     def look_at(self, calls: Sequence[Call]) -> None:
@@ -260,6 +268,33 @@ class Submission:
         except SerializationError:
             _raise_clear_error(calls)
             raise
+
+
+def _refuse_locks_of_module(function: Any) -> None:
+    """Raise SerializationError if a function of a local module uses a `Lock` or the like from the top of its module.
+
+    No pickle contains such a variable, because each worker imports the module itself.
+    """
+    while type(function) is partial:
+        function = function.func
+    if type(function) is MethodType:
+        function = function.__func__
+    if type(function) is FunctionType:
+        function = inspect.unwrap(function)
+    if type(function) is not FunctionType or not is_local(function.__module__):
+        return
+    for name in global_names(function).used:
+        if needs_inheritance(value := function.__globals__.get(name)):
+            path = f"global {name!r} of the module {function.__module__}"
+            reason = f"each worker would have its own multiprocessing {type(value).__name__} object"
+            raise SerializationError(
+                f"function {function.__name__} -> {path}: {reason}. Workers are not child processes of your program, "
+                "so they cannot inherit it. Get it from a Manager in your script, as in "
+                "multiprocessing.Manager().Lock(), and pass it as an argument. For several machines, use an actor or "
+                "rustray.util.queue.Queue.",
+                path=path,
+                reason=reason,
+            )
 
 
 def _raise_clear_error(calls: Sequence[Call]) -> None:

@@ -19,7 +19,7 @@ from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages.queries import ListWorkerLoads
 from rustray._integrations.settings import call_settings
 from rustray._runtime.api.actors import ActorHandle
-from rustray._runtime.api.core import cancel, get, kill, remote
+from rustray._runtime.api.core import cancel, get, kill, remote, wait
 from rustray._runtime.api.functions import RemoteFunction
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Sink
@@ -35,7 +35,7 @@ CHANGED = (
     "change. Return what you need as the value of the call."
 )
 EXIT_S = 10.0
-"""Seconds to wait for the end of killed processes. A process on a hanging disk must not block the script forever."""
+"""Seconds to wait for processes that are ending. A process on a hanging disk must not block the script forever."""
 EXIT_POLL_S = 0.005
 """The first pause between two checks of whether they have ended. Most processes need a few milliseconds."""
 _actor_numbers = itertools.count(1)
@@ -113,8 +113,12 @@ class Workers:
             with contextlib.suppress(errors.UnsupportedError, errors.SessionError):  # Dask cannot stop a task
                 cancel(ref, force=force)
 
+    def close(self) -> None:
+        """Let the pool's processes end normally, without waiting. If calls are still running, interrupt them."""
+        self.interrupt()
+
     def wait_for_exit(self) -> None:
-        """After `interrupt`, wait until the pool's processes have ended. The workers of tasks belong to no pool."""
+        """After `close` or `interrupt`, wait for the end of the pool's processes. Task workers belong to no pool."""
 
 
 class TaskWorkers(Workers):
@@ -215,7 +219,9 @@ class ActorWorkers(Workers):
         self._max_chunks = max_chunks
         self._idle = queue.SimpleQueue[tuple[ActorHandle, int]]()  # each with the number of chunks it has run
         self._is_ended = False
-        self._killed: set[str] = set()  # the ids of the actors whose processes may still exist
+        self._ending: set[str] = set()  # the ids of the actors whose processes may still exist
+        self._placed: dict[ActorHandle, ObjectRef] = {}  # each ref is ready once its actor has a process
+        self._exits: dict[ActorHandle, ObjectRef] = {}  # each ref is ready after the exit functions
         self.started: dict[ActorHandle, ObjectRef] = {}
         for _ in range(count):
             try:
@@ -230,6 +236,8 @@ class ActorWorkers(Workers):
         )
         actor = self._context.run(create)
         idle = self._idle  # the callback must not keep the pool alive
+        if self._session.backend.is_native:
+            self._placed[actor] = actor.__ray_ready__.remote()
         self.started[actor] = actor.start.remote(self._initializer)
         # An actor takes no call before it has started, because its resources may never be free.
         self.started[actor].future().add_done_callback(lambda _future: idle.put((actor, 0)))
@@ -249,41 +257,97 @@ class ActorWorkers(Workers):
             is_alive = isinstance(error, errors.TaskError)  # the call has raised it, about another actor
             raise
         finally:
-            with self._lock:
-                needs_replacement = not is_alive or chunks == self._max_chunks
-                if needs_replacement and not self._is_ended and is_connected():
-                    del self.started[actor]
+            if not is_alive:
+                self._replace(actor)
+            elif chunks == self._max_chunks:
+                self._retire(actor)
+            else:
+                self._idle.put((actor, chunks))
+
+    def _retire(self, actor: ActorHandle) -> None:
+        """Replace an actor after its exit functions, because the next initializer may open the same files."""
+
+        def replace_after_exit() -> None:
+            self._wait_for_exit_functions(actor)
+            self._replace(actor)
+
+        self._end(actor)
+        try:
+            threading.Thread(target=replace_after_exit, name="rustray-pool-exit", daemon=True).start()
+        except RuntimeError:  # Python is exiting, or the system allows no further thread
+            replace_after_exit()
+
+    def _replace(self, actor: ActorHandle) -> None:
+        with self._lock, contextlib.suppress(errors.SessionError):  # the next call raises it
+            if not self._is_ended and is_connected():
+                if actor not in self._exits:
                     self._kill(actor)
-                    self._add_actor()
-                else:
-                    # A dead actor of an ended pool also returns, so that the waiting threads get its error.
-                    self._idle.put((actor, chunks))
+                self._add_actor()
+                for refs in self.started, self._placed, self._exits:
+                    refs.pop(actor, None)
+                return
+        # A dead actor of an ended pool returns, so that the waiting threads get its error.
+        self._idle.put((actor, 0))
+
+    def _end(self, actor: ActorHandle) -> None:
+        """Let an actor run its exit functions and end. On Ray and Dask, its process is not ours to end in this way."""
+        with self._lock, contextlib.suppress(errors.SessionError):  # it has ended with the session
+            if actor in self._exits or self._session.ended is not None:
+                return
+            if actor in self._placed and wait([self._placed[actor]], timeout=0)[0]:
+                self._exits[actor] = actor.exit.remote()
+                self._ending.add(actor._actor_id.hex())
+            else:  # its resources may never be free
+                self._kill(actor)
+
+    def _wait_for_exit_functions(self, actor: ActorHandle) -> None:
+        if (ended := self._exits.get(actor)) is not None:
+            with contextlib.suppress(errors.RustRayError):  # the process has ended meanwhile
+                get(ended)
 
     def _kill(self, actor: ActorHandle) -> None:
         kill(actor)
-        self._killed.add(actor._actor_id.hex())
+        self._ending.add(actor._actor_id.hex())
 
-    def interrupt(self, force: bool = False) -> None:
-        """End the actors and their calls."""
+    def close(self) -> None:
         self.sender.release()
-        with self._lock, contextlib.suppress(errors.SessionError):  # they have ended with the session
-            if not self._is_ended:
+        with self._lock:
+            if self._running:
+                self.interrupt()
+            elif not self._is_ended:
                 self._is_ended = True
                 for actor in self.started:
-                    self._kill(actor)
+                    self._end(actor)
+
+    def interrupt(self, force: bool = False) -> None:
+        """Kill the actors, even if they are running their exit functions."""
+        self.sender.release()
+        with self._lock, contextlib.suppress(errors.SessionError):  # they have ended with the session
+            actors = list(self._exits if self._is_ended else self.started)
+            self._is_ended = True
+            self._exits.clear()
+            for actor in actors:
+                self._kill(actor)
 
     def wait_for_exit(self) -> None:
-        """Wait until the killed actors have released their files. A script often writes to their database next."""
+        """Wait until the actors have released their files. A script often writes to their database next."""
+        try:
+            for actor in list(self._exits):
+                self._wait_for_exit_functions(actor)
+                self._exits.pop(actor, None)
+        except KeyboardInterrupt:
+            self.interrupt()  # Ctrl-C also reaches the processes of a standard pool
+            raise
         if not self._session.backend.is_native:  # Ray and Dask do not report the end of a process
             return
         deadline = time.monotonic() + EXIT_S
         pause_s = EXIT_POLL_S
         # Without a session or a head, no process can be watched.
         with contextlib.suppress(errors.RustRayError):
-            while self._killed and self._session.ended is None and time.monotonic() < deadline:
+            while self._ending and self._session.ended is None and time.monotonic() < deadline:
                 alive = {row["actor"] for row in self._session.requests.query(ListWorkerLoads())}
                 with self._lock:
-                    self._killed &= alive
-                if self._killed:
+                    self._ending &= alive
+                if self._ending:
                     time.sleep(max(0.0, min(pause_s, deadline - time.monotonic())))
                     pause_s *= 1.5

@@ -10,11 +10,13 @@ import atexit
 import faulthandler
 import gc
 import io
+import multiprocessing
 import sys
 import threading
 import time
 from typing import NoReturn
 
+from rustray._integrations.multiprocessing import run_finalizers
 from rustray._runtime.worker.actor import ActorHost
 
 THREADS_S = 0.2
@@ -36,6 +38,21 @@ def clean_up(actor: ActorHost | None) -> bool:
     return finished
 
 
+def finish_pool_process() -> None:
+    """Wait for threads and run the exit functions, however long they take, as a process of a standard pool does.
+
+    Call this in the main thread before the exit begins, because the exit has a time limit.
+    """
+    if multiprocessing.active_children():
+        _end_executors()  # the finalizers would close their queues, and then wait for their processes forever
+    run_finalizers()  # one of them may stop a thread
+    _end_executors()
+    for thread in threading.enumerate():
+        if not thread.daemon and thread is not threading.main_thread():
+            thread.join()
+    atexit._run_exitfuncs()
+
+
 def exit_process(code: int, finished: bool) -> NoReturn:
     """End the process. `finished` is the result of `clean_up`."""
     # The connections are closed.
@@ -51,16 +68,16 @@ def exit_process(code: int, finished: bool) -> NoReturn:
     sys.exit(code)
 
 
+def _end_executors() -> None:
+    for function in reversed(threading._threading_atexits):  # type: ignore[attr-defined]
+        function()
+
+
 def _join_threads(deadline: float) -> bool:
     """Wait for the threads that the interpreter joins at its end. Return whether all of them have ended."""
-
-    def end_pools() -> None:
-        for function in reversed(threading._threading_atexits):  # type: ignore[attr-defined]
-            function()
-
-    # One of these functions waits for all threads of `concurrent.futures`. Some of them can be daemon threads, which
+    # This thread waits for all threads of `concurrent.futures`. Some of them can be daemon threads, which
     # the loop below does not wait for.
-    pools = threading.Thread(target=end_pools, daemon=True)
+    pools = threading.Thread(target=_end_executors, daemon=True)
     try:
         pools.start()
     except RuntimeError:

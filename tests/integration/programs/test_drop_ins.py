@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import atexit
 import concurrent.futures
 import itertools
 import multiprocessing
 import operator
 import os
+import pkgutil
 import sys
+import threading
+import time
 from functools import partial
 from multiprocessing.shared_memory import SharedMemory
+from multiprocessing.util import Finalize
 
 import numpy as np
 import pytest
@@ -276,6 +281,70 @@ def test_the_processes_have_ended_afterwards():
     assert not is_running(process)
 
 
+class TestExitFunctions:
+    @pytest.fixture
+    def start(self, tmp_path):
+        def record(event):
+            with open(tmp_path / "events", "a") as file:
+                print(event, file=file)
+
+        def start():
+            record("start")
+            is_finalized = threading.Event()
+            threading.Thread(target=lambda: is_finalized.wait() and record("thread")).start()
+            Finalize(None, is_finalized.set, exitpriority=1)
+            atexit.register(record, "atexit")
+
+        return start
+
+    def test_they_run_before_the_replacement_starts(self, start, tmp_path):
+        pool = Pool(1, start, maxtasksperchild=2)
+        pool.map(abs, range(3), chunksize=1)
+        pool.close()
+        pool.join()
+        assert (tmp_path / "events").read_text().split() == ["start", "thread", "atexit"] * 2
+
+    def test_only_the_with_of_an_executor_runs_them(self, start, tmp_path):
+        with Pool(1, start) as pool:
+            pool.apply(int)
+        with Executor(1, initializer=start) as executor:
+            executor.submit(int)
+        assert (tmp_path / "events").read_text().split() == ["start", "start", "thread", "atexit"]
+
+    def test_a_process_ends_although_joblib_keeps_its_children(self):
+        joblib = pytest.importorskip("joblib")
+        with Executor(1, initializer=int) as executor:
+            nested = executor.submit(lambda: joblib.Parallel(2)([joblib.delayed(os.getpid)()]))
+        assert not is_running(nested.result()[0])
+
+    def test_terminate_ends_an_exit_function_that_hangs(self, tmp_path):
+        def hang():
+            tick(tmp_path / "exits")
+            threading.Event().wait()
+
+        with Pool(1, atexit.register, [hang]) as pool:
+            process = pool.apply(os.getpid)
+            pool.close()
+            eventually(lambda: ticks(tmp_path / "exits"))
+        assert not is_running(process)
+
+
+@pytest.mark.parametrize("value", ["Lock()", "Value('i')", "Queue()"])
+def test_a_lock_at_the_top_of_a_module_is_refused(value, tmp_path, monkeypatch):
+    module = f"lab_with_{value.partition('(')[0]}"
+    (tmp_path / f"{module}.py").write_text(
+        f"import multiprocessing\nshared = multiprocessing.get_context('fork').{value}\n"
+        "def uses(x): return shared and x\ndef other(x): return x"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    lab = pkgutil.resolve_name(module)
+    with Executor() as executor:
+        with pytest.raises(SerializationError, match=f"'shared' of the module {module}.*Manager"):
+            executor.submit(partial(lab.uses, 1))
+        assert executor.submit(lab.other, 1).result() == 1
+    del sys.modules[module]
+
+
 def test_the_module_has_the_names_of_multiprocessing():
     from rustray.util.multiprocessing import Manager, cpu_count, get_context
 
@@ -318,6 +387,42 @@ def test_joblib_keeps_the_order_of_batches_that_share_a_task(count):
     with opened("joblib", workers=2):
         parallel = joblib.Parallel(2, backend="rustray")
         assert parallel(map(joblib.delayed(abs), range(count))) == list(range(count))
+
+
+class TestJoblibAfterShortCalls:
+    @pytest.fixture
+    def run(self, monkeypatch):
+        joblib = pytest.importorskip("joblib")
+        monkeypatch.setattr(paces, "recent", lambda _key: 1e-9)
+        with opened("joblib", workers=2), joblib.parallel_config("rustray"):
+            yield lambda function, inputs: joblib.Parallel(2)(map(joblib.delayed(function), inputs))
+
+    @pytest.fixture
+    def tasks(self, monkeypatch):
+        tasks = []
+        run = TaskWorkers.run
+        monkeypatch.setattr(TaskWorkers, "run", lambda *args: tasks.append(1) or run(*args))
+        return tasks
+
+    def test_each_worker_gets_one_task(self, run, tasks, monkeypatch):
+        monkeypatch.setattr("rustray.util.joblib.longest_s", lambda _workers: 1000)
+        assert run(abs, range(16)) == list(range(16))
+        assert len(tasks) == 2
+
+    def test_calls_that_have_become_slow_get_their_own_tasks(self, run, tasks, monkeypatch):
+        monkeypatch.setattr("rustray.util.joblib.longest_s", lambda _workers: 1e-4)
+        assert run(lambda number: time.sleep(1e-3) or number, range(16)) == list(range(16))
+        assert len(tasks) == 16
+        with pytest.raises(ZeroDivisionError):
+            run(lambda number: time.sleep(1e-3) or 1 / (number < 9), range(16))
+
+    @pytest.mark.parametrize("count", [1, 2, 3, 131, 1000])
+    def test_the_order_stays(self, run, count):
+        assert run(abs, range(count)) == list(range(count))
+
+    def test_an_error_of_the_inputs_is_raised(self, run):
+        with pytest.raises(ZeroDivisionError):
+            run(abs, (1 / (number - 5) for number in range(9)))
 
 
 class TestBatchesOfExecutor:
