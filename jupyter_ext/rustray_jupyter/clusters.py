@@ -18,7 +18,9 @@ import rustray.clusters
 from rustray._base import config
 from rustray._base.wire.messages import queries
 from rustray._cluster.deploy.connection import reach
+from rustray._cluster.deploy.local_health import local_health
 from rustray._cluster.deploy.registry import default_cluster, is_name, preferred_name
+from rustray._ui.dashboard.node_tables import sidebar_health
 from rustray.clusters import Contact
 from rustray.errors import RustRayError, SessionError
 
@@ -58,6 +60,7 @@ class ClusterRow(TypedDict):
     nodes: int
     launches: Sequence[str]
     down: Sequence[str]
+    health: dict[str, object]
 
 
 class ClusterManager:
@@ -173,7 +176,8 @@ def connect(name: str) -> rustray.clusters.Contact:
 
 
 def _row(cluster: rustray.clusters.Cluster) -> ClusterRow:
-    return cast(ClusterRow, {name: getattr(cluster, name) for name in ClusterRow.__annotations__})
+    row = {name: getattr(cluster, name) for name in ClusterRow.__annotations__ if name != "health"}
+    return cast(ClusterRow, row | {"health": sidebar_health(local_health(cluster._members(), cluster.name))})
 
 
 def json_value(value: object) -> object:

@@ -128,7 +128,7 @@ class RustRayExtension(ExtensionApp):
         self._repeated.append(callback)
 
     def _source(self, cluster: str) -> Fetch:
-        feed = Feed(time.time)
+        feed = Feed(time.time, cluster)
 
         async def fetch(panels: Collection[str]) -> dict[str, PanelTable]:
             return await self.contacts.call(cluster, lambda contact: feed.fetch(contact.query, panels))

@@ -28,7 +28,7 @@ from rustray._base.model.option_checks import unknown_name
 from rustray._cluster.deploy.registry import NameTakenError, preferred_name
 from rustray._ui.dashboard import PANELS, prometheus
 from rustray._ui.dashboard.diagnosis_tables import details_html
-from rustray._ui.dashboard.feed import OVERVIEW
+from rustray._ui.dashboard.feed import IN_OVERVIEW, OVERVIEW, TABS
 from rustray._ui.dashboard.scripts import script_with
 from rustray.errors import ClusterStartError, OptionError, RustRayError, SessionError
 from rustray_jupyter.clusters import LOG_LINES, ClusterManager, NoSuchClusterError
@@ -218,6 +218,7 @@ class PageHandler(JupyterHandler):
 
     - `cluster`: by default the cluster in $RUSTRAY_ADDRESS, else the newest. The page waits until the cluster runs.
     - `theme`: "light" or "dark". By default the browser's preference.
+    - `tab`: the tab of the overview to show first.
     """
 
     auth_resource = RESOURCE
@@ -226,7 +227,7 @@ class PageHandler(JupyterHandler):
     @authorized
     async def get(self, path: str = "") -> None:
         is_overview = path in ("", OVERVIEW)
-        panels = list(PANELS) if is_overview else parse_panels(path, PANELS)
+        panels = IN_OVERVIEW if is_overview else parse_panels(path, PANELS)
         if not panels:
             # The error page shows only `reason`.
             raise web.HTTPError(404, reason=f"Unknown panel. Panels: {', '.join(PANELS)}")
@@ -241,6 +242,7 @@ class PageHandler(JupyterHandler):
         from bokeh import __version__ as bokeh_version
 
         root = url_path_join(self.base_url, "rustray")
+        tab = self.get_argument("tab", "")
         config = {
             "root": root,
             "xsrf": self.xsrf_token.decode(),
@@ -248,6 +250,7 @@ class PageHandler(JupyterHandler):
             "preferred": preferred_name(),
             "panels": panels,
             "items": plots,
+            "tab": tab if tab in TABS else OVERVIEW,
         }
         title = f"{cluster or 'RustRay'} · {self.path_kwargs.get('path', OVERVIEW)}"
         return Template((HERE / "page.html").read_text()).substitute(

@@ -11,6 +11,7 @@ const CLUSTER_STOPPED = 4404; // WebSocket close code
 const headers = { "X-XSRFToken": config.xsrf };
 let clusterUrl = "";
 const panels = await Panels.show(Bokeh, config.items, document.querySelector("main"), {
+  tab: config.tab,
   details: (target) => fetchDetails(clusterUrl, target, headers),
 });
 let visible = false;

@@ -41,8 +41,9 @@ def test_a_later_view_shows_the_failed_run_and_restarts_dead_heads(
 ) -> None:
     page.set_viewport_size({"width": 1366, "height": 768})
     page.goto(f"{lab.url}rustray/dashboard?cluster=night&token={lab.token}")
-    expect(page.get_by_role("tab", name="Nodes")).to_be_visible()
-    expect(page.get_by_role("tab", name="Errors")).to_have_count(0)
+    expect(page.get_by_role("tab")).to_have_text(["Overview", "Tasks", "Errors", "Nodes", "Cluster"])
+    page.get_by_role("tab", name="Nodes").click()
+    expect(page.locator("[data-rustray-panel=events]")).to_contain_text("joined the cluster")
 
     write_notebook(lab.notebooks / "night.ipynb", NIGHT)
     page.goto(lab.page("night", "night.ipynb"))
@@ -51,6 +52,9 @@ def test_a_later_view_shows_the_failed_run_and_restarts_dead_heads(
     widget = page.locator("[data-rustray-state]")
     widget.scroll_into_view_if_needed()
     expect(widget.locator("[data-rustray-panel=runs]")).to_contain_text("7 of 8 done, 1 failed")
+    widget.get_by_role("tab", name="Nodes").click()
+    widget.get_by_role("row", name="this notebook").click()
+    expect(widget.get_by_role("table", name="Nodes")).to_contain_text("Own memory")
     with page.context.expect_page() as opened:
         page.get_by_role("link", name="Open the dashboard").click()
     overview = opened.value

@@ -70,8 +70,8 @@ def test_start_connect_run_watch_scale_and_stop(lab: Lab, page: Page) -> None:
     expect(shown.filter(has_text="from process")).not_to_contain_text(re.compile(rf"\b{here.strip()}\b"))
 
     run_cell(cell_with(page, "def short"))
-    mine.get_by_role("button", name="Resources").click()
-    frame = panel_frame(page, "Resources · mine")
+    mine.get_by_role("button", name="Tasks").click()
+    frame = panel_frame(page, "Tasks · mine")
     first = eventually(lambda: rates(frame))
     eventually(lambda: rates(frame) != first)
     eventually(lambda: max(rates(frame)) > 0)

@@ -27,7 +27,7 @@ REQUESTS = "**/rustray/api/**"
 TOP = "node => node.getBoundingClientRect().top"
 MOVE_BELOW = """() => {
   const { shell } = jupyterapp;
-  const [moved, other] = ["resources", "tasks"].map(panel =>
+  const [moved, other] = ["nodes", "tasks"].map(panel =>
     [...shell.widgets("main")].find(widget => widget.id === `rustray-dashboard-shown-${panel}`));
   shell.add(moved, "main", { mode: "split-bottom", ref: other.id });
 }"""
@@ -118,6 +118,7 @@ def test_card_shows_problems_and_keeps_its_place(lab: Lab, page: Page, cluster: 
         route.fulfill(json=[{**row, **state}, newer] if state["remark"] else [row])
 
     page.route("**/rustray/api/clusters?*", answer)
+    page.route_web_socket("**/live?*", lambda _socket: None)  # no head answers
     page.goto(lab.page("lacks"))
     sidebar = open_sidebar(page)
     shown = card(sidebar, "shown")
@@ -269,15 +270,15 @@ def test_dashboard_tabs_follow_the_theme_and_are_restored(lab: Lab, page: Page, 
     page.on("requestfinished", lambda request: kept.append(request.post_data or ""))
     page.goto(lab.page("theme"))
     sidebar = open_sidebar(page)
-    card(sidebar, "shown").get_by_role("button", name="Resources").click()
-    frame = page.locator('iframe[title="Resources · shown"]')
+    card(sidebar, "shown").get_by_role("button", name="Nodes", exact=True).click()
+    frame = page.locator('iframe[title="Nodes · shown"]')
     shown = frame.content_frame.locator("html")
     expect(shown).to_have_css("color-scheme", "light")
     page.evaluate("jupyterapp.commands.execute('apputils:change-theme', {theme: 'JupyterLab Dark'})")
     expect(shown).to_have_css("color-scheme", "dark")
     expect(shown.locator("[data-rustray-state=live]")).to_be_visible()
 
-    seen(page, lambda: any("rustray-dashboard-shown-resources" in text for text in kept))
+    seen(page, lambda: any("rustray-dashboard-shown-nodes" in text for text in kept))
     page.goto(lab.page("theme"))
     expect(shown).to_have_css("color-scheme", "dark")
 
@@ -293,28 +294,28 @@ def test_panels_open_beside_the_notebook_and_are_restored_in_place(
     notebook = page.locator(".jp-NotebookPanel")
     expect(notebook).to_be_visible()
     panels = card(sidebar, "shown").get_by_role("group", name="Dashboard of shown")
-    resources, tasks = (page.locator(f'iframe[title="{title} · shown"]') for title in ("Resources", "Tasks"))
+    nodes, tasks = (page.locator(f'iframe[title="{title} · shown"]') for title in ("Nodes", "Tasks"))
 
-    panels.get_by_role("button", name="Resources").click()
-    expect(resources).to_be_visible()
+    panels.get_by_role("button", name="Nodes", exact=True).click()
+    expect(nodes).to_be_visible()
     expect(notebook).to_be_visible()
-    place = box(resources)
+    place = box(nodes)
     assert box(notebook)["x"] + box(notebook)["width"] <= place["x"]
     panels.get_by_role("button", name="Tasks").click()
     expect(tasks).to_be_visible()
-    expect(resources).to_be_hidden()
+    expect(nodes).to_be_hidden()
     assert box(tasks) == place
     seen(page, lambda: any("rustray-dashboard-shown-tasks" in text for text in kept))
 
     page.evaluate(MOVE_BELOW)
-    expect(resources).to_be_visible()
+    expect(nodes).to_be_visible()
     seen(page, lambda: any('"vertical"' in text for text in kept))
     page.goto(lab.page("beside"))
-    expect(resources).to_be_visible()
+    expect(nodes).to_be_visible()
     expect(tasks).to_be_visible()
     expect(notebook).to_be_visible()
-    seen(page, lambda: box(resources)["y"] > box(tasks)["y"] + box(tasks)["height"])
-    assert box(resources)["x"] == box(tasks)["x"]
+    seen(page, lambda: box(nodes)["y"] > box(tasks)["y"] + box(tasks)["height"])
+    assert box(nodes)["x"] == box(tasks)["x"]
 
 
 def box(shown: Locator) -> FloatRect:
@@ -366,7 +367,7 @@ def test_connecting_keeps_the_users_code(lab: Lab, page: Page, cluster: Cluster)
 
 def test_page_shows_that_its_cluster_stopped(lab: Lab, page: Page) -> None:
     brief = clusters.start("brief", num_cpus=1)
-    page.goto(f"{lab.url}rustray/dashboard/resources?cluster=brief&token={lab.token}")
+    page.goto(f"{lab.url}rustray/dashboard/nodes?cluster=brief&token={lab.token}")
     panels = page.locator("[data-rustray-state]")
     expect(panels).to_have_attribute("data-rustray-state", "live")
     brief.stop()
@@ -381,8 +382,9 @@ def test_a_button_restarts_a_dead_head(lab: Lab, page: Page, tmp_path: Path) -> 
         page.goto(lab.page("repair"))
         shown = card(open_sidebar(page), "three")
         expect(shown).to_contain_text("1 of 3 heads is down")
+        expect(shown.locator(".rr-Card-dot")).to_have_attribute("data-level", "error")
         shown.screenshot(path=tmp_path / "card.png")
-        shown.get_by_role("button", name="Restart head-2").click()
+        shown.get_by_role("button", name="Restart now").click()
         expect(shown).to_contain_text("3 heads · 1 node")
         expect(shown.get_by_role("button", name="Restart")).to_have_count(0)
     finally:

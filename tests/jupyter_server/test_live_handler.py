@@ -74,8 +74,7 @@ async def test_all_panels_have_tables(jp_ws_fetch: Connect, session: None) -> No
 async def test_sidebar_receives_a_summary(jp_ws_fetch: Connect) -> None:
     socket = await jp_ws_fetch(*live(NAME), params={"panels": "summary"})
     summary = (await message(socket))["summary"]
-    assert summary["cluster"].pop("cores")[0] >= 1
-    assert summary["cluster"] == {"cpus": [1.0], "gpus": [0.0]}
+    assert (summary["health"]["size"], summary["texts"]["cpus"]) == ("1 node", "1 CPU")
     assert summary["samples"]["memory_total"][-1] > summary["samples"]["memory"][-1] > 0
     socket.close()
 

@@ -36,8 +36,9 @@ async def test_page_contains_the_plots_of_its_panels(jp_fetch: Fetch, jp_base_ur
     (item,) = page_config["items"]
     assert item["name"] == "resources" and item["figures"]["cpu"]["doc"]["roots"] and not item["tabs"]
     everything = config(await jp_fetch("rustray", "dashboard"))
-    assert everything["cluster"] == "" and everything["panels"] == list(PANELS)
-    overview = config(await jp_fetch("rustray", "dashboard", "overview"))
+    assert everything["cluster"] == "" and PANELS.keys() - everything["panels"] == {"workers", "gpus"}
+    overview = config(await jp_fetch("rustray", "dashboard", "overview", params={"tab": "nodes"}))
+    assert (everything["tab"], overview["tab"]) == ("overview", "nodes")
     assert overview["items"][1]["tabs"] == everything["items"][1]["tabs"] == ["overview"]
     some = config(await jp_fetch("rustray", "dashboard", "tasks,cluster"))
     assert some["panels"] == ["tasks", "cluster"]

@@ -49,6 +49,7 @@ async def test_clusters_are_listed(jp_fetch: Fetch, cluster: Cluster) -> None:
         "nodes": 1,
         "launches": [],
         "down": [],
+        "health": {"level": "ok", "size": "1 node", "alerts": []},
     }
 
 

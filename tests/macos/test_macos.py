@@ -54,7 +54,7 @@ def test_step(program: subprocess.Popen[str], step: str) -> None:
 def test_named_cluster_and_notebook() -> None:
     rustray_command("start", "--head", "--name", "mac", "--port", "0", "--num-cpus", "1")
     try:
-        assert "alive" in rustray_command("status", "mac")
+        assert "healthy" in rustray_command("status", "mac")
         notebook = Notebook()
         try:
             assert not notebook.run("%load_ext rustray\nimport rustray\nrustray.init('mac')\nx = 20").error

@@ -6,6 +6,7 @@ from typing import Any
 
 from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.usage_history import Bucket, Usage
+from rustray._base.model.health import ClusterEvent, HealthReport
 from rustray._base.model.rows import NODE_LEFT
 from rustray._base.model.runs import Run
 
@@ -48,7 +49,7 @@ def sample(**changes: Any) -> dict[str, Any]:
 
 def node_sample(**changes: Any) -> dict[str, Any]:
     """Return a sample as in the answer to "node_metrics"."""
-    return sample(**{"cpus": 8, "gpus": [], **changes})
+    return sample(**{"cpus": 8, "gpus": [], "finished": 40, "failed": 2, "disk_free": 9 * GIB, **changes})
 
 
 def function(name: str, **changes: Any) -> dict[str, Any]:
@@ -72,12 +73,21 @@ def function(name: str, **changes: Any) -> dict[str, Any]:
 def load(pid: int, mib: int, **changes: Any) -> dict[str, Any]:
     """Return a row of the answer to "workers"."""
     made = {"node": "node-1", "actor": "", "function": "", "running": [], "suspended": False, "cpu": 98.0}
-    return {"pid": pid, "memory": mib << 20, **made, **changes}
+    return {"pid": pid, "memory": mib << 20, "resident": (mib + 100) << 20, **made, **changes}
 
 
 def node(name: str, **changes: Any) -> dict[str, Any]:
     """Return a row of the answer to "nodes" or "gone_nodes". Its host has the name of the node."""
-    return {"name": name, "hostname": name, "number": 1, "alive": True, "resources": {"CPU": 8.0}, **changes}
+    made = {"address": "", "labels": {}, "joined": -1e6, "available": {}, "draining": False, "silent_s": 0.0}
+    return {
+        **made,
+        "name": name,
+        "hostname": name,
+        "number": 1,
+        "alive": True,
+        "resources": {"CPU": 8.0},
+        **changes,
+    }
 
 
 NIGHT = Bucket(-30_000, 600.0, mean=Usage(memory=GIB, tasks_per_s=0.5), peak=Usage(memory=7 * GIB))
@@ -123,11 +133,11 @@ ANSWERS: dict[str, Any] = {
         {"level": at, "waiting": 4 - at, "running": at, "suspended": at // 3, "quantum_s": quantum}
         for at, quantum in enumerate((0.02, 0.2, 2.0, None))
     ],
-    "nodes": [node("node-1"), node("node-2"), node("gateway", resources={})],
+    "nodes": [node("node-1"), node("node-2")],
     "gone_nodes": [
-        node("node-0", removed=NOW - 5.0, cause="it was lost"),
-        node("node-y", removed=NOW - 15.0, cause=NODE_LEFT),
-        node("node-x", removed=NOW - 5000.0, cause="it was lost"),
+        node("node-0", alive=False, removed=NOW - 5.0, cause="it was lost"),
+        node("node-y", alive=False, removed=NOW - 15.0, cause=NODE_LEFT),
+        node("node-x", alive=False, removed=NOW - 5000.0, cause="it was lost"),
     ],
     "actors": [],
     "history": {"hour": [], "day": [NIGHT]},
@@ -177,3 +187,13 @@ ANSWERS: dict[str, Any] = {
     ],
 }
 """By query."""
+
+
+def report(answers: dict[str, Any]) -> HealthReport:
+    """Return the answer to "report" that fits the other answers."""
+    samples = {name: samples[-1] for name, samples in answers["node_metrics"].items()}
+    events = [ClusterEvent(NOW - 5.0, "joined", "node-1")]
+    return HealthReport(answers["heads"], answers["nodes"], answers["gone_nodes"], samples, events)
+
+
+ANSWERS["report"] = report(ANSWERS)

@@ -7,6 +7,10 @@ from rustray._ui.dashboard.feed import QUERIES
 
 _NAMES: dict[object, str] = {
     **{kind: name for name, kind in QUERIES.items()},
+    queries.ListNodes: "nodes",
+    queries.ListGoneNodes: "gone_nodes",
+    queries.ListHeads: "heads",
+    queries.GetResources: "resources",
     queries.ListActors: "actors",
     queries.ListObjects: "objects",
     queries.ListGroups: "group_table",

@@ -8,7 +8,7 @@ import re
 import subprocess
 import sys
 
-import rustray.dashboard
+from rustray._ui.dashboard.feed import TABS
 
 from ..support import ROOT
 
@@ -34,12 +34,9 @@ def test_dependencies_have_exact_versions() -> None:
     assert [version for version in versions.values() if not version[0].isdigit()] == []
 
 
-def test_sidebar_has_all_panels() -> None:
+def test_sidebar_links_the_tabs() -> None:
     text = (SOURCES / "src" / "panels.ts").read_text()
-    first, *others = re.findall(r"^  \['(\w+)', ", text, re.MULTILINE)
-    assert first == "overview"
-    # The sidebar itself shows the health and the runs.
-    assert set(others) == set(rustray.dashboard.PANELS) - {"health", "runs"}
+    assert tuple(re.findall(r"^  \['(\w+)', ", text, re.MULTILINE)) == TABS
 
 
 def test_the_function_that_the_sidebar_calls_in_the_kernel_exists() -> None:

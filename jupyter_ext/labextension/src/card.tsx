@@ -2,12 +2,10 @@
 
 import * as React from 'react';
 import { Feed, ISummary } from './feed';
-import { PANELS } from './panels';
+import { TABS } from './panels';
 import { IRunActions, Runs } from './runs';
-import { ICluster, isOverSsh, RustRayServer } from './server';
+import { ICluster, IHealth, isOverSsh, RustRayServer } from './server';
 import { Sparkline } from './sparkline';
-
-const GIB = 2 ** 30;
 
 export interface IActions extends IRunActions {
   connect(name: string): void;
@@ -36,6 +34,9 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
   const latest = useSummary(server, name, isVisible && hasStarted);
   // Without nodes there are no new metrics, and the latest metrics are outdated.
   const summary = cluster.nodes > 0 ? latest : null;
+  const health = latest?.health ?? cluster.health;
+  // The remark repeats the alerts. It also has problems of the connection, such as a lost SSH login.
+  const remark = summary === null && health.alerts.length === 0 ? cluster.remark : '';
   const isConnected = notebook !== '' && !!latest?.jobs.namespace.some(path => `/${path}`.endsWith(`/${notebook}`));
   const label = `rr-cluster-${name}`;
   const node = React.useRef<HTMLElement>(null);
@@ -48,7 +49,7 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
   return (
     <section className="rr-Card" data-connected={isConnected} ref={node} aria-labelledby={label} data-state={operation || state}>
       <header>
-        <span className="rr-Card-dot" aria-hidden="true" />
+        <span className="rr-Card-dot" data-level={health.level} aria-hidden="true" />
         <h3 id={label} title={name}>
           {name}
         </h3>
@@ -57,7 +58,12 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
         </span>
       </header>
       <div aria-live="polite">
-        {cluster.remark && <p className="rr-Card-remark">{cluster.remark}</p>}
+        {health.alerts.map(({ level, title, text }) => (
+          <p key={title} className="rr-Card-remark" data-level={level} title={text}>
+            {title}
+          </p>
+        ))}
+        {remark && <p className="rr-Card-remark">{remark}</p>}
         {cluster.launches.map(line => (
           <p key={line} className="rr-Card-launch">
             {`Starting on ${line}`}
@@ -68,17 +74,17 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
         <div className="rr-Card-row">
           <button
             className="rr-Button rr-mod-main"
-            title={`Start ${cluster.down.join(', ')} again. Running work continues`}
+            title="Start the dead heads and nodes of this machine again. Running work continues"
             {...onClickUnless(operation !== '', () => actions.repair(name))}
           >
-            {`Restart ${cluster.down.length > 1 ? `${cluster.down.length} dead processes` : cluster.down[0]}`}
+            Restart now
           </button>
         </div>
       )}
       {hasStarted && (
         <>
           <div className="rr-Card-size">
-            {size(cluster, summary)}
+            {size(cluster, health, summary)}
             {cluster.heads > 0 && <Scale cluster={cluster} isBusy={operation !== ''} actions={actions} />}
           </div>
           <Numbers summary={summary} />
@@ -101,11 +107,11 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
             </button>
           </div>
           <div className="rr-Card-panels" role="group" aria-label={`Dashboard of ${name}`}>
-            {PANELS.filter(([panel]) => panel !== 'gpus' || latest?.cluster.gpus[0]).map(([panel, title]) => (
+            {TABS.map(([panel, title]) => (
               <button
                 key={panel}
                 className="rr-Link"
-                title={`Open the panel ${title} in a tab`}
+                title={`Open the dashboard at ${title}`}
                 onClick={() => actions.open(panel, name)}
               >
                 {title}
@@ -148,41 +154,32 @@ function useSummary(server: RustRayServer, name: string, isWanted: boolean): ISu
   return summary;
 }
 
-function size(cluster: ICluster, summary: ISummary | null): JSX.Element {
-  const { heads, nodes } = cluster;
-  const cpus = summary?.cluster.cpus[0];
-  const cores = summary?.cluster.cores?.[0] ?? 0;
-  const onCores = cpus !== undefined && cores > 0 && cpus > cores ? ` on ${counted(cores, 'core')}` : '';
-  const parts = [
-    heads > 1 ? `${heads} heads` : '',
-    isOverSsh(cluster) ? 'over SSH' : counted(nodes, 'node'),
-    cpus === undefined ? '' : counted(cpus, 'CPU') + onCores
-  ];
+function size(cluster: ICluster, health: IHealth, summary: ISummary | null): JSX.Element {
+  const parts = [isOverSsh(cluster) ? 'over SSH' : health.size, summary?.texts.cpus];
   return <span>{parts.filter(Boolean).join(' · ')}</span>;
 }
 
 function Numbers({ summary }: { summary: ISummary | null }): JSX.Element {
   const samples = summary?.samples ?? { time: [], cpu: [], memory: [], memory_total: [], tasks: [] };
-  const [cpu, memory, total, tasks] = [samples.cpu, samples.memory, samples.memory_total, samples.tasks].map(last);
   return (
     <>
       <Sparkline
         name="CPU"
-        value={cpu === undefined ? '–' : `${cpu.toFixed(0)} %`}
+        value={summary?.texts.cpu ?? '–'}
         times={samples.time}
         values={samples.cpu}
         limit={100}
       />
       <Sparkline
         name="Memory"
-        value={memory === undefined ? '–' : `${gib(memory)} / ${gib(total!)} GiB`}
+        value={summary?.texts.memory ?? '–'}
         times={samples.time}
         values={samples.memory}
-        limit={total}
+        limit={samples.memory_total[samples.memory_total.length - 1]}
       />
       <Sparkline
         name="Tasks"
-        value={tasks === undefined ? '–' : `${rate(tasks)}/s`}
+        value={summary?.texts.tasks ?? '–'}
         times={samples.time}
         values={samples.tasks}
       />
@@ -227,20 +224,4 @@ function Scale({ cluster: { name, nodes }, isBusy, actions }: IScaleProps): JSX.
       </button>
     </span>
   );
-}
-
-function last(values: number[]): number | undefined {
-  return values[values.length - 1];
-}
-
-function counted(count: number, word: string): string {
-  return `${count} ${word}${count === 1 ? '' : 's'}`;
-}
-
-function gib(bytes: number): string {
-  return (bytes / GIB).toFixed(bytes < 10 * GIB ? 1 : 0);
-}
-
-function rate(value: number): string {
-  return value < 9.95 && value > 0 ? value.toFixed(1) : Math.round(value).toLocaleString('en');
 }

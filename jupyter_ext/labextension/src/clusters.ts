@@ -61,7 +61,8 @@ export class Clusters implements IDisposable {
         heads: 0,
         nodes: 0,
         launches: [],
-        down: []
+        down: [],
+        health: { level: 'ok', size: '', alerts: [] }
       }));
   }
 

@@ -8,7 +8,7 @@ import { ReadonlyPartialJSONObject } from '@lumino/coreutils';
 import { Widget } from '@lumino/widgets';
 import { connect } from './connect';
 import { DashboardTab, tabId } from './dashboard';
-import { PANELS } from './panels';
+import { TABS } from './panels';
 import { ICluster, isOverSsh, RustRayServer, Theme } from './server';
 import { Sidebar } from './sidebar';
 import { askForLaunch, askForOptions, askForServer } from './start_dialog';
@@ -141,7 +141,7 @@ export function addCommands({ app, server, sidebar, notebooks, tabs, theme }: IP
     execute: async args => {
       const name = typeof args.name === 'string' ? args.name : (await select(args, 'Dashboard of'))?.name;
       const panel =
-        name && (typeof args.panel === 'string' ? args.panel : await choice('Open panel', [...PANELS]));
+        name && (typeof args.panel === 'string' ? args.panel : await choice('Open panel', [...TABS]));
       if (!name || !panel) {
         return;
       }

@@ -6,7 +6,7 @@
 
 import { IFrame, MainAreaWidget } from '@jupyterlab/apputils';
 import { rustrayIcon } from './icon';
-import { PANELS } from './panels';
+import { TABS } from './panels';
 import { RustRayServer, Theme } from './server';
 
 export interface IPage {
@@ -115,5 +115,5 @@ export function tabId(page: IPage): string {
 }
 
 function title({ panel, cluster }: IPage): string {
-  return `${PANELS.find(([name]) => name === panel)?.[1] ?? panel} · ${cluster}`;
+  return `${TABS.find(([name]) => name === panel)?.[1] ?? panel} · ${cluster}`;
 }

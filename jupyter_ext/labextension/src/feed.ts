@@ -2,7 +2,7 @@
 
 import { IDisposable } from '@lumino/disposable';
 import { ISignal, Signal } from '@lumino/signaling';
-import { RustRayServer } from './server';
+import { IHealth, RustRayServer } from './server';
 
 export interface ISummary {
   /** Samples of the last minute, oldest first. */
@@ -17,14 +17,17 @@ export interface ISummary {
     /** Tasks per second. */
     tasks: number[];
   };
-  /** One row. */
-  cluster: { cpus: number[]; cores?: number[]; gpus: number[] };
+  /** The latest values. Only `cpus` exists before the first sample. */
+  texts: { cpus: string; cpu?: string; memory?: string; tasks?: string };
+  health: IHealth;
   /** The running programs. The namespace of a notebook is its path. */
   jobs: { namespace: string[] };
 }
 
 const PANEL = 'summary';
 const RETRY_MS = [500, 1000, 2000, 5000];
+/** Without a leader, the connection stays open but receives nothing. */
+const STALE_MS = 5000;
 
 export class Feed implements IDisposable {
   /** The latest metrics; null while there is no connection. */
@@ -55,6 +58,8 @@ export class Feed implements IDisposable {
     this._socket.onmessage = event => {
       this._failures = 0;
       this.setSummary(JSON.parse(event.data)[PANEL]);
+      window.clearTimeout(this._stale);
+      this._stale = window.setTimeout(() => this.setSummary(null), STALE_MS);
     };
     this._socket.onclose = () => {
       if (this._disposed) {
@@ -76,6 +81,7 @@ export class Feed implements IDisposable {
   private _socket: WebSocket | null = null;
   private _failures = 0;
   private _retry = 0;
+  private _stale = 0;
   private _disposed = false;
   private _changed = new Signal<this, void>(this);
 }

@@ -1,15 +1,9 @@
-// Names and titles of the overview, and of the dashboard's panels, as in `rustray.dashboard.PANELS`.
+// Names and titles of the dashboard's tabs, as in `TABS` of `rustray/_ui/dashboard/feed.py`.
 
-export const PANELS: readonly (readonly [string, string])[] = [
+export const TABS: readonly (readonly [string, string])[] = [
   ['overview', 'Overview'],
-  ['resources', 'Resources'],
   ['tasks', 'Tasks'],
-  ['progress', 'Progress'],
   ['errors', 'Errors'],
-  ['workers', 'Workers'],
-  ['gpus', 'GPUs'],
-  ['queues', 'Queues'],
   ['nodes', 'Nodes'],
-  ['store', 'Object store'],
   ['cluster', 'Cluster']
 ];

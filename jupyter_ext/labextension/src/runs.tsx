@@ -151,6 +151,7 @@ function Row({ run, cluster, actions }: { run: IRun; cluster: string; actions: I
           <span className="rr-Run-dot" style={{ background: run.colour }} aria-hidden="true" />
           {run.name}
         </span>
+        {run.first_line && <code className="rr-Run-code">{run.first_line}</code>}
         <span>{[run.kind, run.notebook, started].filter(Boolean).join(' · ')}</span>
         <span>{[run.state_text, run.summary].filter(Boolean).join(' · ')}</span>
         {run.error && <span className="rr-Run-error">{run.error}</span>}

@@ -2,6 +2,15 @@
 
 import { URLExt } from '@jupyterlab/coreutils';
 import { ServerConnection } from '@jupyterlab/services';
+import { TABS } from './panels';
+
+/** The result of `cluster_health` in `rustray/_base/text/health.py`. */
+export interface IHealth {
+  level: 'ok' | 'warning' | 'error';
+  /** For example "3 heads · 1 of 2 nodes". */
+  size: string;
+  alerts: { level: 'warning' | 'error'; title: string; text: string }[];
+}
 
 export interface ICluster {
   name: string;
@@ -18,6 +27,8 @@ export interface ICluster {
   launches: string[];
   /** Names of the dead heads and nodes that `repair` starts again. */
   down: string[];
+  /** The health of the processes on the server's machine. It is shown while no head answers. */
+  health: IHealth;
 }
 
 /** Whether the cluster is on a server with an SSH login. It is listed while a program of this machine uses it. */
@@ -47,6 +58,8 @@ export interface IRun {
   kind: 'cell' | 'map' | 'workspace' | 'actor';
   name: string;
   notebook: string;
+  /** The first line of a cell without a name, or "". */
+  first_line: string;
   state: string;
   started: number;
   error: string;
@@ -168,6 +181,9 @@ function runsPath(cluster: string): string {
 }
 
 function pagePath(panel: string, cluster: string, theme: Theme): string {
+  if (TABS.some(([name]) => name === panel)) {
+    return 'rustray/dashboard/overview' + URLExt.objectToQueryString({ cluster, theme, tab: panel });
+  }
   return `rustray/dashboard/${encodeURIComponent(panel)}` + URLExt.objectToQueryString({ cluster, theme });
 }
 

@@ -44,8 +44,8 @@ class Ran(NamedTuple):
     stopped
         Number of cancelled runs. They are not in the other numbers, because their run times do not describe the
         function.
-    elements
-        How many of the runs are elements of maps.
+    elements, failed_elements
+        How many of the runs are elements of maps, and how many of these have failed. `errors` leaves them out.
     """
 
     name: str
@@ -57,6 +57,7 @@ class Ran(NamedTuple):
     memory: Count
     stopped: Count
     elements: Count = 0
+    failed_elements: Count = 0
 
 
 class OwnerMetrics(NamedTuple):

@@ -10,6 +10,8 @@ from rustray._base.model.resources import CPU, GPU, GPU_JOB, HAS_CPUS, NOT_IN, Y
 
 LABEL = "launched"
 """The label of a node that a launcher has started. Its value is for example "slurm-12", for the Slurm job 12."""
+LAUNCHER_LABEL = "launcher"
+"""The label of a node with the name of its launcher. Jobs on two Slurm clusters can have the same id."""
 NO_GPU_JOB = Match(GPU_JOB, NOT_IN, (YES,))
 
 _SBATCH_OPTIONS = {

@@ -10,16 +10,17 @@ from rustray._base.model.ids import ClientNumber
 from rustray._base.model.structs import Count, Number
 
 
-class _NodeName(TypedDict):
+class NodeIdentity(TypedDict):
     name: str
     number: int
     alive: bool
     hostname: str
     address: str
     labels: dict[str, str]
+    joined: float  # in seconds since the epoch; 0 if it is unknown
 
 
-class NodeRow(_NodeName):
+class NodeRow(NodeIdentity):
     """`silent_s` is the time since the latest sample. A node that has not joined the leader has no `pid`."""
 
     resources: dict[str, float]
@@ -31,13 +32,15 @@ class NodeRow(_NodeName):
     gateway: NotRequired[bool]
     disconnected: NotRequired[bool]
     socket: NotRequired[str]
+    slurm_job: NotRequired[str]
+    job_end: NotRequired[int | None]  # see `batch_jobs.end_time`
 
 
 NODE_LEFT = "it has left the cluster"
 """The `cause` of a node that was stopped, and has not failed."""
 
 
-class GoneNodeRow(_NodeName):
+class GoneNodeRow(NodeIdentity):
     removed: float
     cause: str
 
@@ -139,7 +142,7 @@ class RunningFor(NamedTuple):
 
 
 class WorkerLoad(TypedDict):
-    """`cpu` is in percent of one core, or None before the second query."""
+    """`cpu` is in percent of one core. It and `memory` are None before the second query."""
 
     node: str
     worker: ClientNumber
@@ -149,7 +152,8 @@ class WorkerLoad(TypedDict):
     running: list[RunningFor]
     suspended: bool
     cpu: float | None
-    memory: int
+    memory: int | None  # see `processes.family_memory`
+    resident: int  # with libraries and shared objects, like the peak memory of a function
 
 
 class ActorRow(TypedDict):
@@ -279,6 +283,9 @@ class Sample(TypedDict):
 
 class NodeSample(Sample):
     objects: float
+    finished: float  # the tasks since the start of the node
+    failed: float
+    disk_free: float  # in the folder for spilled objects
     gpus: list[GpuRow]
 
 

@@ -81,6 +81,8 @@ class Run(NamedTuple):
         One line about the first error, or about the reason for the state.
     workspace
         The name of the workspace in which a cell runs.
+    first_line
+        The first line of a cell to which the user has given no name.
     """
 
     id: str
@@ -98,6 +100,7 @@ class Run(NamedTuple):
     error: str = ""
     workspace: str = ""
     usage: RunUsage = RunUsage()
+    first_line: str = ""
 
     @property
     def is_active(self) -> bool:

@@ -63,6 +63,11 @@ def times() -> tuple[int, int] | None:
     return (int(start), int(end)) if start.isdigit() and end.isdigit() else None
 
 
+def slurm_job() -> str:
+    """Return the id of the Slurm job of this process, or ""."""
+    return environ.get("SLURM_JOB_ID", "")
+
+
 def end_time() -> int | None:
     """Return when the Slurm job of this process ends, in seconds since the epoch. None if there is no known end."""
     if TIMES_VARIABLE in environ:

@@ -211,6 +211,11 @@ def proportional_memory(pid: int) -> int:
     return private_memory(pid)
 
 
+def family_memory(pid: int) -> int:
+    """Return the `proportional_memory` of a process and its descendants. It takes milliseconds for each GiB."""
+    return sum(map(proportional_memory, [pid, *descendants(pid)]))
+
+
 def descendants(pid: int) -> list[int]:
     """Return the children of a process, their children, and so on."""
     if not (has_proc() and os.path.exists("/proc/thread-self/children")):
@@ -258,10 +263,15 @@ def signal_receiver(thread: threading.Thread, number: int) -> int:
 
 def own_memory() -> int:
     """Return the memory of this process in bytes, with shared memory. 0 if it is unknown."""
+    return resident_memory(os.getpid())
+
+
+def resident_memory(pid: int) -> int:
+    """Return the same as `own_memory` for any process."""
     if not has_proc():
-        return private_memory(os.getpid())
+        return private_memory(pid)
     try:
-        with open("/proc/self/statm", "rb") as file:
+        with open(f"/proc/{pid}/statm", "rb") as file:
             return int(file.read().split()[1]) * resource.getpagesize()
     except OSError:
         return 0

@@ -1,28 +1,11 @@
-"""Lines about waiting tasks and removed nodes, for `status` and `explain`."""
+"""Lines about waiting tasks, for `status` and `explain`."""
 
 from __future__ import annotations
 
 from rustray._base.model.descriptions import DemandFacts
 from rustray._base.model.ids import is_internal_code
-from rustray._base.model.rows import NODE_LEFT, GoneNodeRow, TaskCountRow, WaitingRow
-from rustray._base.text import counted, demand_text, infeasible_text, short_duration
-
-SHOW_DEAD_S = 900.0  # how long dead nodes are shown, in seconds
-SHOW_LEFT_S = 60.0  # the same for stopped nodes
-
-
-def recently_gone(rows: list[GoneNodeRow], now: float) -> list[GoneNodeRow]:
-    """Return the removed nodes that are still shown. Stopped nodes are shown for a shorter time than dead ones."""
-    return [
-        row
-        for row in rows
-        if now - row["removed"] < (SHOW_LEFT_S if row["cause"] == NODE_LEFT else SHOW_DEAD_S)
-    ]
-
-
-def removed_line(row: GoneNodeRow, now: float) -> str:
-    where = f" on {row['hostname']}" if row["hostname"] else ""
-    return f"{short_duration(now - row['removed'])} ago: node no. {row['number']}{where}: {row['cause']}"
+from rustray._base.model.rows import TaskCountRow, WaitingRow
+from rustray._base.text import counted, demand_text, infeasible_text
 
 
 def waiting_lines(slots: list[WaitingRow], tasks: list[TaskCountRow]) -> list[str]:

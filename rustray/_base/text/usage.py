@@ -3,7 +3,16 @@
 from rustray._base.model.runs import RunUsage
 from rustray._base.text import byte_size, counted
 
+USAGE_AFTER_S = 60.0
+"""A shorter run shows no usage, because its start dominates the numbers."""
 _UNITS = (("hours", 3600), ("minutes", 60), ("seconds", 1))
+
+
+def usage_lines(usage: RunUsage | None, seconds: float) -> list[str]:
+    """Return the `usage_text` of a run with this duration, or no line for a short run."""
+    if usage is None or seconds < USAGE_AFTER_S:
+        return []
+    return list(filter(None, [usage_text(usage)]))
 
 
 def usage_text(usage: RunUsage) -> str:

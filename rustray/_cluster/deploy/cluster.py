@@ -17,6 +17,7 @@ from rustray._base.text.table import html_table
 from rustray._base.wire.messages.queries import ListLaunches
 from rustray._cluster.deploy import processes, registry
 from rustray._cluster.deploy.connection import Contact, reach
+from rustray._cluster.deploy.local_health import local_health, restartable
 from rustray._cluster.deploy.processes import HeadSettings, NodeSettings, StartedProcess
 from rustray._cluster.deploy.registry import Process
 from rustray._cluster.deploy.repair import dead_processes, restart_head, settings_of
@@ -103,7 +104,7 @@ class Cluster:
     def status(self) -> ClusterStatus:
         """Return the nodes, resources and tasks. Raises ClusterStartError or SessionError."""
         with self.contact() as contact:
-            return query_status(contact.query)
+            return query_status(contact.query, restartable=restartable(self.name))
 
     def logs(self, process: str | None = None, lines: int = 200) -> str:
         """Return the last lines of each log of the cluster, or of one process, given by its name or pid."""
@@ -332,20 +333,12 @@ def health(group: Collection[Process]) -> tuple[str, str]:
         return "starting", ""
     if running[0].ssh:
         return "running", running[0].waits
-    heads = max(_count_heads(group), max(len(process.heads) for process in group))
-    heads_down = _count_heads(group) - _count_heads(running)
-    nodes = len(group) - _count_heads(group)
-    nodes_down = nodes - (len(running) - _count_heads(running))
-    remarks = []
-    for down, count, word in ((heads_down, heads, "head"), (nodes_down, nodes, "node")):
-        if down and count > 1:
-            remarks.append(f"{down} of {count} {word}s {'is' if down == 1 else 'are'} down")
-        elif down:
-            remarks.append(f"its {word} is down")
-    if not nodes:
+    local = local_health(group)
+    remarks = [alert.title for alert in local.alerts]
+    if not local.nodes:
         remarks.append("no nodes on this machine")
-    has_majority = 2 * (heads - heads_down) > heads or not heads
-    return "running" if has_majority and nodes_down < nodes else "broken", ", ".join(remarks)
+    has_majority = local.spare_heads >= 0 or not local.heads
+    return "running" if has_majority and local.nodes_up else "broken", ", ".join(remarks)
 
 
 def _count_heads(processes: Collection[Process]) -> int:

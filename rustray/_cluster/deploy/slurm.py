@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from rustray._base.errors import ClusterStartError
-from rustray._base.model.launches import LaunchedNode
+from rustray._base.model.launches import LAUNCHER_LABEL, LaunchedNode
 from rustray._base.model.rows import NodeRow
 from rustray._base.system.batch_jobs import TIMES_VARIABLE
 from rustray._base.system.files import write_private
@@ -25,8 +25,6 @@ from rustray._cluster.deploy.job_size import requested_clusters, requested_size
 from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, joined_node, run
 from rustray._cluster.deploy.slurm_jobs import QueueRow, SlurmJob, SlurmJobs
 
-LAUNCHER_LABEL = "launcher"
-"""The label of a node with the name of its launcher. Jobs on two Slurm clusters can have the same id."""
 CLUSTERS_VARIABLE = "SLURM_CLUSTERS"
 """It chooses where `sbatch` submits a job. All other commands name the cluster of their job instead."""
 _COLUMNS = "%i|%T|%C|%D|%S|%r"

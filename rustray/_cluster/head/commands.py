@@ -116,6 +116,8 @@ def add_node(
     total: Mapping[str, int],
     labels: Mapping[str, str],
     number: NodeNumber = NO_NODE,
+    hostname: str = "",
+    time: float = 0.0,
 ) -> Result:
     """A node joins. If it has a `number`, it joins again, and its record is updated.
 
@@ -136,7 +138,9 @@ def add_node(
         raise CommandRefused("node_exists", f"the cluster already has a node {node!r}")
     state.removed_nodes.pop(node, None)
     state.last_node += 1
-    state.nodes[node] = NodeRecord(node, NodeNumber(state.last_node), address, dict(total), dict(labels))
+    state.nodes[node] = NodeRecord(
+        node, NodeNumber(state.last_node), address, dict(total), dict(labels), hostname=hostname, joined=time
+    )
     return {"number": NodeNumber(state.last_node)}
 
 

@@ -222,8 +222,9 @@ class NodeConnections:
     def _remove(self, connection: _NodeConnection, cause: str, may_return: bool = False) -> None:
         if self._connections.pop(connection.name, None) is connection:
             members = self.head.members
+            silent_s = self._loop.time() - (connection.closed or connection.received)
             connection.channel.close()
-            (members.on_silent if may_return else members.on_node_lost)(connection.name, cause)
+            (members.on_silent if may_return else members.on_node_lost)(connection.name, cause, silent_s)
             event = (
                 "waiting for the gateway" if connection.name in self.head.nodes.disconnected else "removed"
             )

@@ -167,6 +167,7 @@ class Head:
         on(node_head.Unreachable, members.on_unreachable)
         on(node_head.PackagesChanged, members.on_packages_changed)
         on(node_head.UsageSample, metrics.on_sample)
+        on(node_head.KilledForMemory, metrics.on_killed_for_memory)
         on(node_head.TaskReport, metrics.on_task_report)
         on(client_node.MeasuredRunTimes, run_times.on_run_times)
         on(node_head.WorkerMemory, run_times.on_worker_memory)

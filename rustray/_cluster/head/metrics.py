@@ -16,10 +16,12 @@ from rustray._base.metrics.functions import Functions, PackedMetrics
 from rustray._base.metrics.runs import LoggedRun, RunLog
 from rustray._base.metrics.task_events import Event, RunningTask, TaskEvents
 from rustray._base.metrics.usage_history import Buckets, UsageHistory
+from rustray._base.model.health import MAX_EVENTS, ClusterEvent
 from rustray._base.model.rows import ClusterSample, GpuRow, NodeSample
+from rustray._base.text import byte_size
 from rustray._base.wire.codec import decoder_of, encode
 from rustray._base.wire.messages import Message
-from rustray._base.wire.messages.node_head import LinkUsage, TaskReport, UsageSample
+from rustray._base.wire.messages.node_head import KilledForMemory, LinkUsage, TaskReport, UsageSample
 from rustray._cluster.head.commits import Part, Shared
 from rustray._cluster.scheduler.status import LeaseTotals
 
@@ -45,11 +47,24 @@ _OF_NODES = (
     "spilled_per_s",
     "restored_per_s",
 )
-NODE_COLUMNS = ("time", "cpu", "machine_cpu", *_OF_MACHINES, *_OF_NODES, "suspended", "objects")
+NODE_COLUMNS = (
+    "time",
+    "cpu",
+    "machine_cpu",
+    *_OF_MACHINES,
+    *_OF_NODES,
+    "suspended",
+    "objects",
+    "finished",
+    "failed",
+    "disk_free",
+)
 
 SchedulerValues = Callable[[], LeaseTotals]
 """Returns the scheduler's part of a sample of the cluster (`SchedulerStatus.totals`)."""
 
+MAX_NAME = 100
+"""An event contains this many characters of a function's name."""
 MAX_SAMPLES = 600
 """Number of stored samples: five minutes with two samples per second."""
 
@@ -138,6 +153,9 @@ class Samples:
             answer[node] = list(itertools.takewhile(lambda row: row["time"] > time, rows))[::-1]
         return answer
 
+    def latest_of_nodes(self) -> dict[str, NodeSample]:
+        return {node: samples[-1].row() for node, samples in self._nodes.items()}
+
     def changes(self, since: float) -> tuple[list[ClusterSample], list[LatestSample]]:
         """Return the samples of the cluster after `since`, and the latest sample of up to NODES_SENT nodes."""
         latest = ((name, *samples[-1]) for name, samples in self._nodes.items())
@@ -185,22 +203,35 @@ class NodeMetrics(Part):
         self.events = history.events
         self.runs = history.runs
         self.errors = history.errors
+        self.cluster_events = history.cluster_events
+        self._started = self._wall()
         self._received: dict[str, float] = {}
         """When the latest sample of each node was received, by the clock of this machine."""
         self.running: dict[str, list[RunningTask]] = {}
         self.network: dict[str, list[LinkUsage]] = {}
         self.head_rtt: dict[str, float] = {}
+        if epoch > 1:
+            self.record(ClusterEvent(self._started, "leader", self._state.leader))
+
+    def record(self, event: ClusterEvent) -> None:
+        self.cluster_events.append(event)
+
+    def on_killed_for_memory(self, message: KilledForMemory, node: str) -> None:
+        worker = f"a worker of {message.function[:MAX_NAME]}" if message.function else "an actor"
+        self.record(ClusterEvent(self._wall(), "memory", node, f"{worker} with {byte_size(message.size)}"))
+
+    def on_heard(self, node: str) -> None:
+        self._received[node] = self._wall()
 
     def on_sample(self, message: UsageSample, node: str) -> None:
         gateway = self._nodes.is_gateway(node)
-        self._received[node] = self._wall()
+        self.on_heard(node)
         self.samples.add(node, message, self._status.totals, gateway=gateway)
         self.network[node] = message.links
 
     def silence(self, node: str) -> float:
-        """Return the seconds since the latest sample of the node, or 0 before the first one."""
-        now = self._wall()
-        return now - self._received.get(node, now)
+        """Return the seconds since the node has joined or sent a sample, or else since this head began to lead."""
+        return self._wall() - self._received.get(node, self._started)
 
     def on_task_report(self, report: TaskReport, node: str) -> None:
         now = self._wall()
@@ -238,6 +269,7 @@ class HistoryChanges(Message):
     runs: list[LoggedRun]
     errors: list[LoggedGroup]
     usage: Buckets | None
+    cluster_events: list[ClusterEvent] | None  # all of them, or None if they have not changed
 
 
 class History:
@@ -252,6 +284,8 @@ class History:
         self.events = TaskEvents()
         self.runs = RunLog()
         self.errors = ErrorLog()
+        self.cluster_events: deque[ClusterEvent] = deque(maxlen=MAX_EVENTS)
+        self._sent_events: list[ClusterEvent] = []
         self._epoch = 0
         self._sent_until = 0.0
         self._messages = 0
@@ -271,6 +305,9 @@ class History:
         if cluster:
             self._sent_until = cluster[-1]["time"]
         functions = self.functions.changes(everything)
+        cluster_events = list(self.cluster_events)
+        sends_events = everything or cluster_events != self._sent_events
+        self._sent_events = cluster_events
         changes = HistoryChanges(
             self._epoch,
             cluster,
@@ -280,6 +317,7 @@ class History:
             runs=self.runs.unsent.take(),
             errors=self.errors.unsent.take(),
             usage=self.samples.history.buckets() if everything else None,
+            cluster_events=cluster_events if sends_events else None,
         )
         packed = encode([changes])
         return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
@@ -292,6 +330,9 @@ class History:
             self.samples.apply(changes.cluster, changes.nodes)
             if changes.usage is not None:
                 self.samples.history.restore(changes.usage)
+            if changes.cluster_events is not None:
+                self.cluster_events.clear()
+                self.cluster_events.extend(changes.cluster_events)
             self.functions.apply(changes.functions)
             self.events.add(changes.events)
             self.runs.add(changes.runs)

@@ -14,8 +14,10 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 
 from rustray._base.model import ids
+from rustray._base.model.health import ClusterEvent, EventKind
 from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray._base.model.resources import NODE_ID, Resources
+from rustray._base.model.rows import NODE_LEFT
 from rustray._base.text import short_duration
 from rustray._base.wire.messages import node_head
 from rustray._base.wire.messages.node_head import (
@@ -128,6 +130,7 @@ class NodeMembership(Part):
         if name in self._expected:
             self._expected[name] = self._now() + NODE_TIMEOUT_S
         state = report or NodeReport()
+        is_new = not number
 
         def added(result: Result) -> None:
             number = result.get("number", NO_NODE)
@@ -143,6 +146,9 @@ class NodeMembership(Part):
             joined(number)
             self._nodes.to_all(self.describe(self._state.nodes[name]))
             self._nodes.add(link)
+            self._metrics.on_heard(name)
+            if is_new and resources:
+                self._metrics.record(ClusterEvent(self._wall(), "joined", name))
             self._leases.restore_classes(link, state.classes)
             leases = tuple(
                 events.LeaseAdopted(lease, key, client, name, blocked, suspended)
@@ -159,7 +165,9 @@ class NodeMembership(Part):
             if self._expected.pop(name, None) is not None and not self._expected:
                 self._settle()
 
-        command = commands.add_node(name, address, dict(total), labels, number)
+        command = commands.add_node(
+            name, address, dict(total), labels, number, info["hostname"], self._wall()
+        )
         self._commits.submit_own(command, added, retry_on=())
 
     def describe(self, node: NodeRecord) -> NodeUp:
@@ -246,7 +254,9 @@ class NodeMembership(Part):
         for name, deadline in list(self._expected.items()):
             is_hung = self._accepts_connections(self._state.nodes[name].address) is not False
             if now >= (deadline + HUNG_S - NODE_TIMEOUT_S if is_hung else deadline):
-                self.on_silent(name, "it did not join again after a change of the leading head")
+                self.on_silent(
+                    name, "it did not join again after a change of the leading head", now - self._start
+                )
         for name, since in list(self._nodes.disconnected.items()):
             if now - since > node_head.DISCONNECTED_S:
                 self.on_node_lost(
@@ -277,7 +287,7 @@ class NodeMembership(Part):
 
     # -- leaving ---------------------------------------------------------------------------------------
 
-    def on_silent(self, name: str, cause: str) -> None:
+    def on_silent(self, name: str, cause: str, silent_s: float = 0.0) -> None:
         """A node no longer answers. Remove it, unless it is a gateway with a job."""
         node = self._state.nodes.get(name)
         if (
@@ -286,7 +296,7 @@ class NodeMembership(Part):
             or not node.is_gateway
             or node.number not in self._with_drivers()
         ):
-            self.on_node_lost(name, cause)
+            self.on_node_lost(name, cause, silent_s)
             return
         self._nodes.disconnected[name] = self._now()
         self._metrics.forget(name)
@@ -294,18 +304,22 @@ class NodeMembership(Part):
         if self._expected.pop(name, None) is not None and not self._expected:
             self._settle()
 
-    def on_node_lost(self, name: str, cause: str) -> None:
-        """A node has died or left. Remove it with its leases, clients, jobs and actors."""
+    def on_node_lost(self, name: str, cause: str, silent_s: float = 0.0) -> None:
+        """A node has died or left, `silent_s` seconds ago. Remove it with its leases, clients, jobs and actors."""
         was_expected = self._expected.pop(name, None) is not None
         node = self._state.nodes.get(name)
         link = self._nodes.remove(name)
         if node is None or node.removed is not None:
             return
         self._metrics.forget(name)
+        since = self._wall() - silent_s
 
         def removed(result: Result) -> None:
             if "error" in result:
                 return  # it was removed before
+            if not node.is_gateway:
+                kind: EventKind = "left" if cause == NODE_LEFT else "lost"
+                self._metrics.record(ClusterEvent(since, kind, name, cause))
             rejoined = self._nodes.by_name.get(name)
             if rejoined is not None and rejoined.number == node.number:
                 self._disconnect(name, cause)  # it joined again too late
@@ -327,7 +341,7 @@ class NodeMembership(Part):
             if was_expected and not self._expected:
                 self._settle()
 
-        self._commits.submit_own(commands.remove_node(name, self._wall(), cause), removed)
+        self._commits.submit_own(commands.remove_node(name, since, cause), removed)
 
 
 CONFIRM_S = 2.0

@@ -68,7 +68,7 @@ class NodeRecord:
     number
         Never used again for another node.
     removed
-        None while the node belongs to the cluster.
+        When the node left or fell silent. None while it belongs to the cluster.
     """
 
     name: str
@@ -78,6 +78,8 @@ class NodeRecord:
     labels: dict[str, str]
     removed: float | None = None
     cause: str = ""
+    hostname: str = ""
+    joined: float = 0.0
 
     @property
     def is_gateway(self) -> bool:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from rustray._base.errors import RustRayError
 from rustray._base.model.ids import NO_NODE, NodeNumber, new_node_name
+from rustray._base.system import batch_jobs
 from rustray._base.wire.builds import refuse_changed_modules
 from rustray._base.wire.messages.directions import HeadToNode
 from rustray._base.wire.messages.specs import NodeSpec
@@ -74,6 +75,8 @@ class Server(Daemon[ServerSettings]):
             "labels": settings.labels,
             "address": "",
             "hostname": socket.gethostname(),
+            "slurm_job": batch_jobs.slurm_job(),
+            "job_end": batch_jobs.end_time(),
             "pid": os.getpid(),
             "gateway": False,
             "socket": settings.socket,

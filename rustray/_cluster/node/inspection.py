@@ -18,10 +18,11 @@ from dataclasses import dataclass
 from rustray._base.model.ids import ClientNumber, node_of
 from rustray._base.model.inspection import Inspection
 from rustray._base.model.rows import RunningFor, WorkerLoad
-from rustray._base.system.processes import cpu_use, has_file_lock
+from rustray._base.system.processes import cpu_use, family_memory, has_file_lock, resident_memory
 from rustray._base.wire.clock_file import request_stacks
 from rustray._base.wire.messages.client_node import Answer, Inspectable, ShowStacks, Stacks
 from rustray._base.wire.messages.node_node import Inspect
+from rustray._cluster.node.background import BackgroundMeasurement
 from rustray._cluster.node.clients import Clients, WorkerProcess
 from rustray._cluster.node.leases import LOCK_S, RETRY_S
 from rustray._cluster.node.metrics import MetricsCollector
@@ -50,6 +51,8 @@ class Inspector:
     def __post_init__(self) -> None:
         self._cpu: dict[ClientNumber, tuple[float, float, float | None]] = {}
         """For each worker, the time of the last measurement, its CPU time then, and its CPU use before that."""
+        self._memory: dict[int, int] = {}  # by process id
+        self._background = BackgroundMeasurement("rustray-memory")
 
     def on_inspect(self, request: Inspect) -> None:
         """Send the `Inspection` of a worker of any node to the client, or None if there is no such process."""
@@ -97,7 +100,8 @@ class Inspector:
         stacks = answer.result() if answer.done() else Stacks([], threads)
         running_s = {task.task: time.time() - task.start for task in self._metrics.running_on(worker.client)}
         is_held = not answer.done() and bool(threads)
-        return Inspection(stacks.tasks, stacks.threads, is_held, running_s, cpu, computes, memory=worker.size)
+        memory = await asyncio.to_thread(family_memory, worker.pid)
+        return Inspection(stacks.tasks, stacks.threads, is_held, running_s, cpu, computes, memory)
 
     @contextlib.asynccontextmanager
     async def _continued(self, worker: WorkerProcess) -> AsyncIterator[None]:
@@ -144,10 +148,18 @@ class Inspector:
                     ],
                     suspended=worker.suspended,
                     cpu=cpu,
-                    memory=worker.size,
+                    memory=None if cpu is None else self._memory.get(worker.pid),
+                    resident=resident_memory(worker.pid),
                 )
             )
+        pids = [row["pid"] for row in rows]
+        self._background.start(lambda: self._measure_memory(pids))
         return rows
+
+    def _measure_memory(self, pids: list[int]) -> None:
+        """`WorkerProcess.size` would be quicker, but it lacks the pages that a worker has copied from its zygote."""
+        self._memory = {pid: family_memory(pid) for pid in pids}
+        time.sleep(10 * time.thread_time())  # large workers are measured less often
 
 
 async def _measure(pid: int) -> tuple[float, bool]:

@@ -8,11 +8,9 @@ like our own.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import signal
-import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -24,7 +22,8 @@ from rustray._base.model.ids import ClientNumber, LeaseNumber
 from rustray._base.system.limits import memory, oom_kills
 from rustray._base.system.processes import descendants, private_memory, proportional_memory
 from rustray._base.text import byte_size
-from rustray._base.wire.messages.node_head import WorkerMemory, WorkerSize
+from rustray._base.wire.messages.node_head import KilledForMemory, WorkerMemory, WorkerSize
+from rustray._cluster.node.background import BackgroundMeasurement
 from rustray._cluster.node.clients import Clients, WorkerProcess
 from rustray._cluster.node.jobs import NodeTaskClasses
 from rustray._cluster.node.leases import WorkerLeases
@@ -106,7 +105,7 @@ class MemoryGuard:
     _pool: WorkerPool
     _leases: WorkerLeases
     _store_bytes: Callable[[], int]
-    _head: Callable[[WorkerMemory], None]
+    _head: Callable[[WorkerMemory | KilledForMemory], None]
 
     def __post_init__(self) -> None:
         self.used = self.limit = 0
@@ -117,7 +116,7 @@ class MemoryGuard:
         self._kills: dict[bytes, tuple[float, float]] = {}
         self._kernel_kills: int | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._thread: threading.Thread | None = None
+        self._background = BackgroundMeasurement("rustray-memory")
 
     def tick(self) -> None:
         """Measure if that is due. Called ten times a second, or once a second while the node is idle."""
@@ -167,13 +166,8 @@ class MemoryGuard:
             worker.size = size
             worker.grew_to = min(size, worker.grew_to)
             worker.leftover = min(size, worker.leftover)
-        if families and not (self._thread is not None and self._thread.is_alive()):
-            self._thread = threading.Thread(
-                target=_measure_families, args=(families,), name="rustray-memory", daemon=True
-            )
-            # If no thread can start now, the next measurement tries again.
-            with contextlib.suppress(RuntimeError):
-                self._thread.start()
+        if families:
+            self._background.start(lambda: _measure_families(families))
         self.used, self.limit = memory(own=self._own_bytes)
         self._count_kernel_kills(now)
 
@@ -260,6 +254,8 @@ class MemoryGuard:
         else:
             text += "It may fit alone: allow retries with max_retries=, or reserve its memory with memory="
         log.warning("worker %s %s", worker.pid, text)
+        cls = self._classes.by_key.get(victim.demand[0]) if victim.demand else None
+        self._head(KilledForMemory(cls.spec["name"] if cls else "", worker.size))
         if victim.demand is not None:
             # Other tasks of the same class will show how much it really needs.
             if not rivals:

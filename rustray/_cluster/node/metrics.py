@@ -50,7 +50,7 @@ class MetricsCollector:
         for row in message.rows:
             if not is_internal_code(row.name):
                 self.ran += sum(row.runs.values())
-                self.errors += row.errors
+                self.errors += row.errors + row.failed_elements
             if row.runs and worker is not None:
                 worker.task_since = time.monotonic()
         self._ran += message.rows

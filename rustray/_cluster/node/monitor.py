@@ -15,6 +15,7 @@ from rustray._base.system.gpus import nvml
 from rustray._base.system.limits import usable_cpus
 from rustray._base.system.processes import cpu_use, this_machine
 from rustray._base.wire.messages.node_head import LinkUsage, UsageSample
+from rustray._cluster.node.background import BackgroundMeasurement
 from rustray._cluster.node.inspection import COMPUTES_PERCENT
 
 if TYPE_CHECKING:
@@ -28,6 +29,8 @@ IDLE_SAMPLE_S = 4.0
 """Seconds between two samples while all workers with a lease rest, and no report waits. A sample costs about 1 ms."""
 MACHINE_SAMPLES = 2
 """Samples between two measurements of disks, networks and CPU limits, which take longer than the rest."""
+DISK_S = 10.0
+"""Seconds between two measurements of the free disk space."""
 BUSY_S = 1.0
 """A worker counts as busy for this time after a task. By then, it has reported its next task."""
 
@@ -67,6 +70,8 @@ class Monitor:
         self._links = Rates()
         self._processes = Rates()
         self._id = this_machine().id
+        self._disk = BackgroundMeasurement("rustray-disk")  # a network file system may hang
+        self._measure_disk()
         self._gpus = GpuUsage()
         psutil.cpu_percent()  # the first call only starts the measurement
         self._gpus.start()
@@ -101,6 +106,8 @@ class Monitor:
             self._cpus = usable_cpus()
             self._machine.take(now, machine_counters())
         self._samples += 1
+        if now >= self._next_disk:
+            self._disk.start(self._measure_disk)
         cpu = self._own_cpu(now)
         self._busy = sum(self._is_busy(worker, now) for worker in workers)
         values = {
@@ -119,10 +126,20 @@ class Monitor:
             "store_capacity": store["capacity"],
             "spilled": store["spilled_bytes"],
             "objects": store["objects"],
+            "finished": metrics.ran - metrics.errors,
+            "failed": metrics.errors,
+            "disk_free": self._disk_free,
         }
         node.head(UsageSample(self._id, values, self._gpus.rows, self._link_rows(now)))
         if not node.outage.lasts and (message := metrics.take()) is not None:
             node.head(message)
+
+    def _measure_disk(self) -> None:
+        self._next_disk = time.monotonic() + DISK_S
+        try:
+            self._disk_free = psutil.disk_usage(self._node.store.spill_folder).free
+        except OSError:
+            self._disk_free = 0  # nothing can be spilled there
 
     def _is_busy(self, worker: WorkerProcess, now: float) -> bool:
         """Return whether a worker runs the user's code. All counts of busy workers come from here."""

@@ -120,7 +120,7 @@ class StoreService:
             keep_big_buffers()
             self.ledger.federation.join(neighbours.number, neighbours.older)
         self._segments: dict[int, SegmentFile] = {}
-        self._spill_folder = spill_folder
+        self.spill_folder = spill_folder
         os.makedirs(spill_folder, mode=0o700, exist_ok=True)
         self.restored = 0
         self._mapped: dict[int, set[int]] = {}  # the clients that have mapped each segment
@@ -361,7 +361,7 @@ class StoreService:
 
     def _create(self, action: CreateSegment) -> Callable[[], Sequence[Action]]:
         try:
-            fd = create_segment(self._spill_folder if action.is_on_disk else None, action.size)
+            fd = create_segment(self.spill_folder if action.is_on_disk else None, action.size)
         except (StoreError, OSError) as error:
             text = str(error)
             return lambda: self.ledger.segment_failed(action.segment, text)

@@ -28,6 +28,7 @@ from rustray._base.errors import (
 from rustray._base.model.ids import ClientNumber, NodeNumber, new_node_name
 from rustray._base.model.launches import LABEL
 from rustray._base.runtime_env.versions import installed
+from rustray._base.system import batch_jobs
 from rustray._base.system.processes import file_system_view
 from rustray._base.text import short_duration
 from rustray._base.wire.builds import VERSIONS, with_remedy
@@ -165,6 +166,8 @@ class NodeProcess(Daemon[NodeSettings]):
             "labels": self.settings.labels,
             "address": self._address,
             "hostname": socket.gethostname(),
+            "slurm_job": batch_jobs.slurm_job(),
+            "job_end": batch_jobs.end_time(),
             "pid": os.getpid(),
             "gateway": self._gateway,
             "view": file_system_view(),

@@ -6,6 +6,7 @@ import json
 import threading
 import time
 import uuid
+from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, TypeVar
 
@@ -97,6 +98,7 @@ class _ProgressDisplay:
         self._before: int | None = None
         self._ended = 0
         self._ended_at = self._started
+        self._pace = PaceClock(self._started)
         self._run_times = RunTimeQuery(session)
         self._screen = Screen(session)
         session.objects.want_pending(refs)
@@ -124,7 +126,8 @@ class _ProgressDisplay:
         if count.ended != self._ended:
             self._ended = count.ended
             self._ended_at = now
-        shown = bar(self._desc, count, now - self._started, self._before, now - self._ended_at)
+        pace_s = self._pace.seconds(now, count.running)
+        shown = bar(self._desc, count, now - self._started, self._before, now - self._ended_at, pace_s)
         self._screen.show(shown._replace(details=(*shown.details, *self._straggler(now))))
         self._pause = max(COUNT_EVERY_S, SHARE * (time.monotonic() - now))
         return not count.left
@@ -142,15 +145,18 @@ class _ProgressDisplay:
         return [text + (line and f", at {line}")]
 
 
-def bar(desc: str, count: Count, seconds: float, before: int = 0, quiet_s: float = 0.0) -> Bar:
+def bar(
+    desc: str, count: Count, seconds: float, before: int = 0, quiet_s: float = 0.0, pace_s: float = 0.0
+) -> Bar:
     """Return the bar for tasks that were observed for `seconds`.
 
     `before` tasks had ended before that. No task has ended in the last `quiet_s` seconds.
+    `pace_s` is the time of a `PaceClock`.
     """
     ended = count.ended - before
     details = [rate_text(ended / seconds)] if ended and seconds > 0 else []
     if count.left:
-        details.append(time_left(seconds_left(count, seconds, before, quiet_s)))
+        details.append(time_left(seconds_left(count, pace_s or seconds, before, quiet_s)))
     elif ended:
         details.insert(0, f"in {short_duration(seconds)}")
     shown = tuple(filter(None, details))
@@ -166,6 +172,8 @@ def bar(desc: str, count: Count, seconds: float, before: int = 0, quiet_s: float
 
 
 ASK_EVERY_S = 2.0
+GAP_S = 2.0
+"""A worker still counts for the pace during a pause of this length between two tasks."""
 PACE_AFTER = 3
 """Number of tasks that must have ended before an estimate uses their pace."""
 
@@ -191,13 +199,38 @@ class Count(NamedTuple):
         return self.total - self.ended
 
 
+class PaceClock:
+    """Measures how long the work so far would have taken with the present number of workers.
+
+    An estimate from this time follows a lost or a new node within seconds, however long the tasks are.
+    """
+
+    def __init__(self, now: float) -> None:
+        self._time = now
+        self._worker_seconds = 0.0
+        self._recent: deque[tuple[float, int]] = deque()  # (time, running tasks), the largest number first
+
+    def seconds(self, now: float, running: int) -> float:
+        """Return that time. Call this regularly with the number of running tasks."""
+        recent = self._recent
+        while recent and recent[-1][1] <= running:
+            recent.pop()
+        recent.append((now, running))
+        while recent[0][0] < now - GAP_S:
+            recent.popleft()
+        workers = max(1, recent[0][1])
+        self._worker_seconds += workers * (now - self._time)
+        self._time = now
+        return self._worker_seconds / workers
+
+
 def seconds_left(count: Count, seconds: float, before: int, quiet_s: float = 0.0) -> float | None:
     """Estimate the seconds until all tasks have ended, from their pace. None if it is unknown.
 
     The parameters are the same as for `bar`.
     """
     ended = count.ended - before
-    return pace_left(count.left, ended / seconds, quiet_s) if ended >= PACE_AFTER else None
+    return pace_left(count.left, ended / seconds, quiet_s) if ended >= PACE_AFTER and seconds else None
 
 
 class TaskCounter:

@@ -520,6 +520,7 @@ class Running(Struct, eq=False):
     observer: int = 0  # see `Call.observer`
     arguments: str = ""  # describes them after a failure
     elements: int = 0  # how many elements of a map it has run
+    kept_errors: int = 0  # how many of them have failed without ending the task
     only_element: int | None = None  # the index of the element, in a batch with only one
     find_element: Callable[[], int | None] | None = None  # while a larger batch runs
     is_cancelled: bool = False  # its code has got the interrupt or the CancelledError, and may have caught it

@@ -16,8 +16,9 @@ from rustray._base.metrics.errors import ErrorLog
 from rustray._base.metrics.functions import FunctionMetrics, OwnerMetrics
 from rustray._base.metrics.task_events import FAILED, Event, RunningTask, TaskEvents
 from rustray._base.metrics.usage_history import UsageHistory
+from rustray._base.model.health import HealthReport
 from rustray._base.model.ids import NodeNumber
-from rustray._base.model.rows import FunctionRow, Sample
+from rustray._base.model.rows import FunctionRow, NodeRow, NodeSample, Sample
 from rustray._base.wire.messages import queries
 from rustray._runtime.client import clock
 
@@ -34,6 +35,11 @@ NodeUsages = dict[str, dict[str, float]]
 
 def usages_of(nodes: Iterable[EngineNode]) -> NodeUsages:
     return {node["name"]: node["usage"] for node in nodes if node["alive"]}
+
+
+def node_rows(nodes: Iterable[EngineNode]) -> list[NodeRow]:
+    unknown = {"leases": 0, "draining": False, "silent_s": 0.0, "joined": 0.0}
+    return [cast(NodeRow, {**unknown, **node, "number": number}) for number, node in enumerate(nodes, 1)]
 
 
 @dataclass
@@ -117,7 +123,7 @@ class Activity:
                 with self._lock:
                     return self._history.buckets()
             case queries.NodeSamples():
-                return {name: [{**sample, "gpus": []}] for name, sample in self._nodes(self.usage()).items()}
+                return {name: [sample] for name, sample in self._node_samples(self.usage()).items()}
             case queries.ListTaskEvents():
                 return self._task_events(query.cursor)
             case queries.ListFunctionMetrics():
@@ -132,6 +138,14 @@ class Activity:
             case queries.StoreStats():
                 return {"used": 0, "capacity": 0}
         return None
+
+    def health_report(self, nodes: list[EngineNode], engine: str) -> HealthReport:
+        """Ended nodes are left out, because an autoscaler may have ended them on purpose."""
+        rows = [row for row in node_rows(nodes) if row["alive"]]
+        return HealthReport(nodes=rows, samples=self._node_samples(usages_of(nodes)), engine=engine)
+
+    def _node_samples(self, usages: NodeUsages) -> dict[str, NodeSample]:
+        return {name: cast(NodeSample, {**usage, "gpus": []}) for name, usage in self._nodes(usages).items()}
 
     def _nodes(self, usages: NodeUsages) -> NodeUsages:
         zeros = dict.fromkeys(ZEROS, 0.0)
@@ -160,5 +174,5 @@ class Activity:
         ]
 
 
-ZEROS = (*Sample.__annotations__, "objects")
+ZEROS = NodeSample.__annotations__.keys() - {"gpus"}
 """The fields of a sample. A field that an engine does not report is 0."""

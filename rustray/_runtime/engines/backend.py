@@ -33,7 +33,7 @@ from rustray._runtime.client.records import QUEUED, SENT, WAITING, Entry, Target
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, check_scheduling, unsupported
-from rustray._runtime.engines.activity import Activity, usages_of
+from rustray._runtime.engines.activity import Activity, node_rows, usages_of
 from rustray._runtime.engines.calls import Calls, EngineActor, EngineFunction
 from rustray._runtime.engines.capacity import WORK_OF_SLOT_S, Capacity, Demand
 from rustray._runtime.engines.environment import Environments
@@ -286,11 +286,9 @@ class EngineBackend:
     def _query(self, query: queries.Query[object]) -> object:
         match query:
             case queries.ListNodes():
-                unknown = {"leases": 0, "draining": False, "silent_s": 0.0}
-                return [
-                    {**unknown, **node, "number": number}
-                    for number, node in enumerate(self.engine.nodes(), 1)
-                ]
+                return node_rows(self.engine.nodes())
+            case queries.GetHealthReport():
+                return self._activity.health_report(self.engine.nodes(), self.engine.name)
             case queries.GetResources():
                 total = Counter[str]()
                 available = Counter[str]()

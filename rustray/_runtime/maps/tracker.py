@@ -212,6 +212,7 @@ class RunTracker:
             error=error,
             workspace=self._workspace,
             usage=self.usage,
+            first_line=self._layout.first_line,
         )
         return run, details
 

@@ -47,11 +47,11 @@ class _FunctionRuns:
     def __init__(self) -> None:
         self.counts = [0] * (len(SECONDS) + 1)
         self.seconds = self.longest = self.cpu = 0.0
-        self.errors = self.memory = self.stopped = self.elements = 0
+        self.errors = self.memory = self.stopped = self.elements = self.failed_elements = 0
         self.quick: list[float] = []  # run times that are not counted yet
         # The values at the previous report.
         self._counts = self.counts.copy()
-        self._totals: tuple[float, ...] = (0,) * 5
+        self._totals: tuple[float, ...] = (0,) * 6
 
     def count_quick(self) -> int:
         """Count the runs in `quick`, and return their number."""
@@ -69,9 +69,9 @@ class _FunctionRuns:
     def report(self, name: str) -> Ran | None:
         """Return the runs since the previous report as a `Ran`, or None if there are none."""
         counts = self.counts.copy()
-        totals = self.seconds, self.cpu, self.errors, self.stopped, self.elements
+        totals = self.seconds, self.cpu, self.errors, self.stopped, self.elements, self.failed_elements
         runs = {bucket: count for bucket, count in enumerate(map(sub, counts, self._counts)) if count}
-        seconds, cpu, errors, stopped, elements = map(sub, totals, self._totals)
+        seconds, cpu, errors, stopped, elements, failed_elements = map(sub, totals, self._totals)
         if not runs and not stopped and cpu < NOTABLE_CPU_S:
             return None
         self._counts = counts
@@ -87,6 +87,7 @@ class _FunctionRuns:
             memory=memory,
             stopped=stopped,
             elements=elements,
+            failed_elements=failed_elements,
         )
 
 
@@ -135,8 +136,9 @@ class RunMetrics:
         number: int,
         input: str = "",  # noqa: A002
         elements: int = 0,
+        kept_errors: int = 0,
     ) -> None:
-        """A task has ended. A batch counts as the runs of its `elements`, and only its owner counts how they ended."""
+        """A task has ended. A batch counts as its `elements`, of which `kept_errors` failed without ending it."""
         self.last = number
         function = self._functions.get(name)
         if function is None:
@@ -150,7 +152,10 @@ class RunMetrics:
             function.seconds += spent
             function.elements += elements
             function.longest = max(function.longest, mean_s)
-            function.errors += error and not elements
+            if elements:
+                function.failed_elements += kept_errors + error
+            else:
+                function.errors += error
         self._ended += 1
         if self._reported:
             self._due = 0.0  # the task may be shown as running, so report its end soon

@@ -19,6 +19,7 @@ from rustray._base.text import byte_size
 from rustray._base.text.command_line import Parser
 from rustray._base.wire.messages import queries
 from rustray._cluster.deploy import registry
+from rustray._cluster.deploy.local_health import restartable
 from rustray._cluster.deploy.registry import CONNECTION_FILE
 from rustray._runtime.api.explain import Explainer
 from rustray._runtime.api.status import TIMELINE_FILE, query_status, task_events, write
@@ -88,8 +89,8 @@ def add_commands(parser: Parser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Print `rustray.status()`, and what only the registry of this machine knows."""
     with connected(options.name or options.address) as (query, node):
-        status = query_status(query, gateways=True)
         title = registry.cluster_of(node.folder)
+        status = query_status(query, gateways=True, restartable=restartable(title))
         group = registry.clusters().get(title, ())
     name = title if registry.is_name(title) else ""
     token_file = registry.token_file(group) or os.path.join(node.folder, CONNECTION_FILE)

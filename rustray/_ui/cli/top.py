@@ -13,13 +13,16 @@ from select import select
 from typing import TYPE_CHECKING, Any
 
 from rustray._base.text.command_line import Parser
+from rustray._cluster.deploy import registry
 from rustray._ui.cli.common import add_address, connected
 from rustray._ui.dashboard.feed import PANELS, Feed
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
+    from rich.table import Table
 
-SHOWN = ("health", "resources", "gpus", "progress", "workers", "errors")
+SHOWN = ("health", "nodes", "resources", "progress", "workers", "errors")
+NODES_SHOWN = 8
 UPDATE_S = 1.0
 BAR = 20
 """Width of a bar in characters."""
@@ -29,7 +32,7 @@ def add_commands(parser: Parser) -> None:
     top = parser.add_command(
         "top",
         run,
-        "Show the resources, tasks, workers and errors of a cluster, until you press q.",
+        "Show the nodes, resources, tasks, workers and errors of a cluster, until you press q.",
         "If the output is not a terminal, they are printed once. For the stacks of tasks, run: rustray explain",
     )
     add_address(top)
@@ -39,9 +42,9 @@ def run(options: argparse.Namespace) -> int:
     from rich.console import Console
     from rich.live import Live
 
-    feed = Feed(time.time)
     console = Console()
-    with connected(options.address) as (query, _node):
+    with connected(options.address) as (query, node):
+        feed = Feed(time.time, registry.cluster_of(node.folder))
         first = render(feed.fetch(query, SHOWN))
         # Rich would believe FORCE_COLOR, which a Jupyter kernel sets for all its programs.
         if not os.isatty(1):
@@ -68,13 +71,11 @@ def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:
 
     lines: list[RenderableType] = []
     for name, table in tables.items():
-        if name == "gpus" and table["note"]["text"]:
-            continue
         header = Text.assemble((PANELS[name].title, "bold underline"))
         values = table["values"]
         for label, text, details in zip(values["label"], values["text"], values["details"], strict=True):
             header.append(f"  {label} ").append(text, "bold").append(details and f" {details}", "dim")
-        grid = Table.grid(padding=(0, 2))
+        grid = _nodes(table) if name == "nodes" else Table.grid(padding=(0, 2))
         rows = table.get("rows", {"y": ()})
         parts = table.get("parts", {})
         for y in rows["y"]:
@@ -94,6 +95,24 @@ def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:
             grid.add_row(bar.append(" " * (BAR - len(bar))), Text(label), Text(details))
         if alerts := table.get("alerts"):
             for title, text in zip(alerts["title"], alerts["text"], strict=True):
-                lines.append(Text(f"{title} {text}", "bold red"))
+                lines.append(Text(f"{title}. {text}", "bold red"))
         lines += [header, grid, *(Text(note, "dim") for note in table["note"]["text"]), ""]
     return Group(*lines)
+
+
+def _nodes(table: Mapping[str, Any]) -> Table:
+    """Draw the first rows of `node_tables.nodes_table`, which has the nodes in trouble at its top."""
+    from rich.table import Table
+    from rich.text import Text
+
+    headings = table["headings"]
+    nodes = table["nodes"]
+    labels = [f"{label}\n{hint}" for label, hint in zip(headings["label"], headings["hint"], strict=True)]
+    grid = Table("Node", "State", *labels, "", box=None, pad_edge=False, header_style="dim")
+    for row, name in enumerate(nodes["name"][:NODES_SHOWN]):
+        cells = [f"{nodes[key][row]}\n{nodes[f'{key}_details'][row]}".strip() for key in headings["key"]]
+        remark = f"{nodes['reason'][row]} {nodes['job'][row]}".strip()
+        grid.add_row(Text(name), Text(nodes["state"][row], nodes["color"][row]), *cells, Text(remark))
+    if len(nodes["name"]) > NODES_SHOWN:
+        grid.add_row(f"{len(nodes['name']) - NODES_SHOWN} more")
+    return grid

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from rustray._base.errors import SessionError
+from rustray._integrations.ipykernel import kernel_shell
 from rustray._ui.dashboard.feed import PANELS, check_panels
 
 if TYPE_CHECKING:
@@ -29,11 +33,27 @@ def show(*panels: str) -> Dashboard:
         This process is not connected to a cluster, or a required package is missing.
     """
     check_panels(panels)
+    with _loading_note():
+        try:
+            from rustray._ui.dashboard import widget
+        except ImportError as error:
+            raise SessionError(
+                f"The dashboard needs the package {error.name}. "
+                "Run pip install '.[jupyter]' in RustRay's folder, then restart the kernel."
+            ) from error
+        return widget.show(list(dict.fromkeys(panels)))
+
+
+@contextmanager
+def _loading_note() -> Iterator[None]:
+    """Show a note while a kernel creates its first dashboard, because the import of Bokeh takes seconds."""
+    if f"{__name__}.widget" in sys.modules or kernel_shell() is None:
+        yield
+        return
+    from IPython.display import display
+
+    note = display({"text/plain": "Loading the dashboard …"}, raw=True, display_id=True)
     try:
-        from rustray._ui.dashboard import widget
-    except ImportError as error:
-        raise SessionError(
-            f"The dashboard needs the package {error.name}. "
-            "Run pip install '.[jupyter]' in RustRay's folder, then restart the kernel."
-        ) from error
-    return widget.show(list(dict.fromkeys(panels)))
+        yield
+    finally:
+        note.update({"text/plain": ""}, raw=True)

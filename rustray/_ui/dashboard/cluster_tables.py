@@ -1,23 +1,19 @@
-"""The tables of the panels about machines: heads and network, nodes, GPUs, and the object store."""
+"""The tables of the panels about machines: heads and network, GPUs, and the object store."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from heapq import nlargest
 
 from rustray._base.model.rows import (
-    NODE_LEFT,
     HeadRow,
     LinkRow,
-    NodeRow,
-    NodeSample,
     ObjectRow,
     StoreRow,
 )
-from rustray._base.text import byte_size, duration
-from rustray._base.text.colours import BLUE, DASHED, FAILED, GREEN, GREY, ORANGE, PURPLE, SKY, TRACK
-from rustray._storage.durable.notebooks import present_paths
+from rustray._base.text import byte_size, bytes_of, duration
+from rustray._base.text.colours import BLUE, DASHED, FAILED, GREEN, ORANGE, SKY, TRACK
+from rustray._base.text.health import FULL
 from rustray._ui.dashboard.columns import (
     BYTES,
     UNKNOWN,
@@ -28,7 +24,6 @@ from rustray._ui.dashboard.columns import (
     bar_parts,
     byte_rate,
     cluster_columns,
-    columns,
     count_value,
     latest_sample,
     legend,
@@ -36,7 +31,6 @@ from rustray._ui.dashboard.columns import (
     number,
     plot_rows,
     ranked_bars,
-    rate,
     short_node,
     shown_of,
     stacked_bar,
@@ -52,10 +46,9 @@ TITLE_HEIGHT_PX = 22
 
 
 def cluster_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "heads" and "network"."""
-    heads = sorted(answers["heads"], key=lambda row: str(row["address"]))
+    """Return the table of the panel from "report" and "network"."""
+    heads = sorted(answers["report"].heads, key=lambda row: str(row["address"]))
     leader = next((row for row in heads if row["state"] == "leader"), None)
-    unreachable = sum(row["state"] == "unreachable" for row in heads)
     name = answers["names"].node
     links: list[LinkRow] = [
         {**row, "from": name(row["from"]), "to": name(row["to"])} for row in answers["network"]
@@ -74,13 +67,6 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
         ),
         "values": values(
             ("leader", "Leader", (leader["address"] or "built-in") if leader else "none", "", None),
-            (
-                "heads",
-                "Heads",
-                str(len(heads)),
-                f"{unreachable} unreachable" if unreachable else "",
-                len(heads),
-            ),
             (
                 "slowest",
                 "Slowest round trip",
@@ -126,155 +112,11 @@ def _head_details(row: HeadRow) -> str:
     return " · ".join(details)
 
 
-TILES = 120
-GONE_S = 120.0
-"""How long lost and stopped nodes are shown."""
-SILENT_S = 6.0
-"""A node whose latest sample is older than this is not responding."""
-FULL = 0.9
-"""A node counts as nearly full if this part of its memory or of its object store is in use."""
-
-HEALTHY = "healthy"
-BUSY = "busy"
-NEARLY_FULL = "nearly full"
-SILENT = "not responding"
-LOST = "lost"
-STOPPED = "stopped"
-NODE_COLOURS = {HEALTHY: GREEN, BUSY: BLUE, NEARLY_FULL: ORANGE, SILENT: PURPLE, LOST: FAILED, STOPPED: GREY}
-
-METER_LEFT = 0.3
-METER_RIGHT = 0.76
-"""Ends of a meter. A tile is one unit wide."""
-
-
-@dataclass(frozen=True)
-class Tile:
-    """The tile of one node. `cpu` and `memory` are from 0 to 1, or None if they are unknown."""
-
-    name: str
-    state: str
-    text: str
-    cpu: float | None = None
-    memory: float | None = None
-    details: str = ""
-
-
-def node_tiles(answers: Answers, now: float) -> list[Tile]:
-    """Return the state of each node, and of the nodes that have just left."""
-    name = answers["names"].node
-    tiles = [
-        _tile(name(row["name"]), row, answers["node_metrics"].get(row["name"], ()))
-        for row in answers["nodes"]
-        if row["resources"] and row["alive"]
-    ]
-    for gone in answers["gone_nodes"]:
-        if (ago := now - gone["removed"]) < GONE_S:
-            state = STOPPED if gone["cause"] == NODE_LEFT else LOST
-            tiles.append(Tile(name(gone["name"]), state, f"{ago:.0f} s ago", details=gone["cause"]))
-    return tiles
-
-
-def nodes_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "nodes", "node_metrics" and "gone_nodes"."""
-    tiles = node_tiles(answers, now)
-    counts = {state: sum(tile.state == state for tile in tiles) for state in NODE_COLOURS}
-    alive = len(tiles) - counts[LOST] - counts[STOPPED]
-    fullest = max((tile.memory for tile in tiles if tile.memory is not None), default=None)
-    shown = sorted(tiles, key=lambda tile: tile.name)[:TILES]
-    return {
-        "tiles": {
-            "tile": [*range(len(shown))],
-            "x": [0.0 for _tile in shown],
-            "y": [0.0 for _tile in shown],
-            "color": [NODE_COLOURS[tile.state] for tile in shown],
-            "name": [short_node(tile.name, 18) for tile in shown],
-            "state": [tile.state for tile in shown],
-            "cpu": [_percent(tile.cpu) for tile in shown],
-            "memory": [_percent(tile.memory) for tile in shown],
-            "workers": [tile.text for tile in shown],
-            "details": [tile.details for tile in shown],
-        },
-        "meters": columns(
-            ("tile", "left", "right", "y", "color"),
-            (meter for index, tile in enumerate(shown) for meter in _meters(index, tile)),
-        ),
-        "values": values(
-            ("nodes", "Nodes", str(alive), shown_of(len(shown), len(tiles)), alive),
-            ("lost", "Lost", str(counts[LOST]), f"in the last {GONE_S / 60:.0f} min", counts[LOST]),
-            (
-                "memory",
-                "Highest memory use",
-                _percent(fullest) or UNKNOWN,
-                "",
-                None if fullest is None else 100 * fullest,
-            ),
-        ),
-        "legend": legend(
-            (state, color) for state, color in NODE_COLOURS.items() if counts[state] or state == HEALTHY
-        ),
-        "note": note("" if shown else "No nodes yet"),
-    }
-
-
-def _tile(name: str, row: NodeRow, samples: Sequence[NodeSample]) -> Tile:
-    if not samples:
-        return Tile(name, HEALTHY, "starting")
-    latest = samples[-1]
-    memory = latest["memory"] / max(1, latest["memory_total"])
-    state = HEALTHY
-    if row.get("silent_s", 0.0) > SILENT_S:
-        state = SILENT
-    elif memory > FULL or latest["store"] > FULL * max(1, latest["store_capacity"]):
-        state = NEARLY_FULL
-    elif latest["busy"]:
-        state = BUSY
-    details = [
-        f"{latest['cpus']:.0f} cores",
-        f"memory {byte_size(latest['memory'])} of {byte_size(latest['memory_total'])}",
-        f"object store {byte_size(latest['store'])} of {byte_size(latest['store_capacity'])}",
-        f"{rate(latest['tasks_per_s'])} tasks",
-        *(f"GPU {gpu['index']}: {gpu['utilisation']:.0f} %" for gpu in latest["gpus"]),
-    ]
-    workers = f"{latest['busy']:.0f} of {latest['workers']:.0f} workers busy"
-    return Tile(name, state, workers, latest["cpu"] / 100, memory, ", ".join(details))
-
-
-def _percent(share: float | None) -> str:
-    return "" if share is None else f"{100 * share:.0f} %"
-
-
-def _meters(index: int, tile: Tile) -> list[tuple[int, float, float, float, str]]:
-    meters = []
-    for y, share in ((0.44, tile.cpu or 0.0), (0.62, tile.memory or 0.0)):
-        color = ORANGE if share > FULL else BLUE
-        end = METER_LEFT + (METER_RIGHT - METER_LEFT) * min(1.0, share)
-        meters.append((index, METER_LEFT, end, y, color))
-        meters.append((index, end, METER_RIGHT, y, TRACK))
-    return meters
-
-
-def summary_table(answers: Answers, now: float) -> PanelTable:
-    """Return the data of JupyterLab's sidebar from "metrics", "resources" and "jobs"."""
-    samples = cluster_columns(answers["metrics"], now, ("cpu", "memory", "memory_total", "tasks_per_s"))
-    total = answers["resources"].total
-    latest = latest_sample(answers["metrics"])
-    return {
-        "samples": {**samples, "tasks": samples["tasks_per_s"]},
-        "cluster": {
-            "cpus": [total.get("CPU", 0.0)],
-            "gpus": [total.get("GPU", 0.0)],
-            "cores": [latest["cpus"] if latest else 0],
-        },
-        "jobs": {
-            "namespace": present_paths([job["namespace"] for job in answers["jobs"] if job["end"] is None])
-        },
-    }
-
-
 def gpus_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "node_metrics"."""
-    nodes = sorted(answers["node_metrics"].items())
-    gpus = [(answers["names"].node(node), gpu) for node, samples in nodes for gpu in samples[-1]["gpus"]]
+    """Return the table of the panel from the health."""
+    gpus = [
+        (node.name, gpu) for node in answers["health"].nodes if node.sample for gpu in node.sample["gpus"]
+    ]
     rows = []
     for node, gpu in gpus[:GPUS_SHOWN]:
         name = f"{node} GPU {gpu['index']}"
@@ -351,7 +193,7 @@ def store_table(answers: Answers, now: float) -> PanelTable:
             ("spilling", "Spilling", byte_rate(spilling), "", spilling),
             ("restoring", "Restoring", byte_rate(restoring), "", restoring),
             count_value("objects", "Objects", count),
-            count_value("nodes", "Nodes", len(nodes), shown_of(len(fullest), len(nodes))),
+            count_value("stores", "Stores", len(nodes), shown_of(len(fullest), len(nodes))),
         ),
         "legend": legend((IN_MEMORY, SPILLED, FREE, ("spilled, restored", DASHED))),
         "note": note("" if used or spilled or any(history["store"]) else "No objects in shared memory"),
@@ -393,7 +235,4 @@ def _store_bar(row: StoreRow) -> Bar:
 
 def _store_details(row: StoreRow) -> str:
     spilled = f" · {byte_size(row['spilled'])} spilled" if row["spilled"] else ""
-    used = byte_size(row["used"])
-    capacity = byte_size(row["capacity"])
-    unit = f" {capacity.split()[-1]}"  # not repeated, because there is little space
-    return f"{used.removesuffix(unit)} of {capacity}{spilled}"
+    return bytes_of(row["used"], row["capacity"]) + spilled

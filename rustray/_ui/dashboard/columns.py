@@ -8,11 +8,11 @@ panel uses all sources except these:
 "note"     "text": one row that replaces an empty plot
 "set"      {name of a Bokeh model: {property: value}}, for example the height of a plot with one row per worker
 "dots"     marks beside the value "key": "color" and "title"
-"alerts"   banners above all panels: "level", "title" and "text"
+"alerts"   banners above all panels: the fields of `Alert`
 "badge"    "text": one row that appears on the panel's tab
 "spans"    {"hour" or "day": the entries that replace those of the table}. "default_span" has the "name" to show first.
 
-A panel without a plot shows "rows" and "parts" as a list: see `ListRow`.
+A panel without a plot shows "rows" and "parts" as a list: see `ListRow`. `nodes.js` shows nodes and events.
 A click on a row with a "target" shows its details.
 """
 
@@ -50,15 +50,6 @@ def values(*rows: Value) -> Columns:
 def count_value(key: str, label: str, count: float, details: str = "") -> Value:
     """Return a row of "values" that shows a count."""
     return key, label, number(count), details, count
-
-
-def workers_value(sample: Sample | None) -> Value:
-    """Return the count of workers. Every panel takes it from the cluster's latest sample, so all panels agree."""
-    if sample is None:
-        return "workers", "Workers", UNKNOWN, "", None
-    if not sample["workers"]:
-        return "workers", "Workers", "0", "", 0
-    return "workers", "Workers", f"{sample['busy']:.0f} busy", f"of {sample['workers']:.0f}", sample["busy"]
 
 
 def legend(rows: Iterable[tuple[str, str]]) -> Columns:
@@ -133,6 +124,7 @@ class ListRow(NamedTuple):
     time: str
     text: str = ""
     target: str = ""
+    code: str = ""  # appears beside the name
 
 
 def list_sources(rows: Sequence[ListRow]) -> PanelTable:
@@ -208,12 +200,6 @@ def axis(name: str, values: Iterable[float], ends: tuple[float, ...] = COUNTS) -
 
 SPAN_S = 120.0
 """Length of the time axes in seconds."""
-NODE_LINES = 16
-"""How many of the busiest nodes have a line."""
-NODE_POINTS = 60
-"""Maximum number of points of a node's line."""
-
-NODE_COLUMNS = ("cpu", "memory", "store")
 
 
 def three_digits(amount: float) -> float:
@@ -231,24 +217,6 @@ def cluster_columns(samples: Sequence[Sample], now: float, names: Collection[str
         "ago": [round(sample["time"] - now, 2) for sample in samples],
         **{name: [round(numbers(sample)[name], 2) for sample in samples] for name in names},
     }
-
-
-def node_columns(nodes: Mapping[str, Sequence[Sample]], now: float) -> dict[str, list[object]]:
-    """Return one row per node: "name", and lists of points in "ago", "cpu", "memory" and "store".
-
-    A single node has no row, because its line would equal the cluster's.
-    """
-    lines: dict[str, list[object]] = {name: [] for name in ("name", "ago", *NODE_COLUMNS)}
-    if len(nodes) < 2:
-        return lines
-    busiest = sorted(nodes, key=lambda name: -nodes[name][-1]["cpu"] if nodes[name] else 0.0)[:NODE_LINES]
-    for name in sorted(busiest):
-        samples = nodes[name][:: max(1, len(nodes[name]) // NODE_POINTS)]
-        lines["name"].append(short_node(name, 18))
-        lines["ago"].append([round(sample["time"] - now, 1) for sample in samples])
-        for column in NODE_COLUMNS:
-            lines[column].append([three_digits(numbers(sample)[column]) for sample in samples])
-    return lines
 
 
 def latest_sample(samples: Sequence[Sample]) -> Sample | None:

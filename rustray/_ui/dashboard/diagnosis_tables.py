@@ -12,7 +12,7 @@ from rustray._base.model.rows import WorkerLoad
 from rustray._base.text import byte_size, short_duration
 from rustray._base.text.colours import FAILED, GREEN, RUNNING, SUSPENDED, WAITING
 from rustray._base.text.names import Names
-from rustray._base.wire.messages.queries import ListErrors, Querier
+from rustray._base.wire.messages.queries import ListActors, ListErrors, ListWorkerLoads, Querier
 from rustray._runtime.api.explain import Explainer
 from rustray._runtime.api.explanation import Explanation
 from rustray._ui.dashboard import runs
@@ -21,7 +21,6 @@ from rustray._ui.dashboard.columns import (
     ListRow,
     PanelTable,
     count_value,
-    latest_sample,
     legend,
     list_sources,
     note,
@@ -31,8 +30,8 @@ from rustray._ui.dashboard.columns import (
     short_function,
     short_node,
     values,
-    workers_value,
 )
+from rustray._ui.dashboard.node_tables import NODE_TARGET, workers_value
 from rustray._ui.dashboard.overview_tables import RUN_TARGET, end_of
 from rustray._ui.dashboard.readers import Answers
 
@@ -78,23 +77,22 @@ def workers_table(answers: Answers, now: float) -> PanelTable:
     workers = answers["workers"]
     functions = [row for row in answers["peaks"] if not is_internal_code(row["name"])]
     has_nodes = len({worker["node"] for worker in workers}) > 1
-    # Small differences of memory must not move a row that the user wants to click.
-    shown = nlargest(ROWS, workers, key=lambda worker: (worker["memory"] >> 25, bool(worker["function"])))
+    shown = nlargest(ROWS, workers, key=_size_rank)
     peaks = [
         (row["peak_memory"], GREEN, row["name"], byte_size(row["peak_memory"]), "")
         for row in nlargest(ROWS, functions, key=lambda row: row["peak_memory"])
         if row["peak_memory"]
     ]
-    memory = sum(worker["memory"] for worker in workers)
+    memory = sum(worker["memory"] or 0 for worker in workers)
     return {
         **ranked_bars("", [_worker_row(worker, answers["names"], has_nodes) for worker in shown]),
         **ranked_bars("peak_", peaks),
         "values": values(
-            workers_value(latest_sample(answers["metrics"])),
+            workers_value(answers["health"]),
             (
                 "memory",
-                "Memory",
-                byte_size(memory),
+                "Own memory",
+                byte_size(memory) if memory else UNKNOWN,
                 f"the largest {ROWS} workers are shown" if len(workers) > ROWS else "",
                 memory,
             ),
@@ -105,8 +103,13 @@ def workers_table(answers: Answers, now: float) -> PanelTable:
     }
 
 
-def _worker_row(worker: WorkerLoad, names: Names, has_nodes: bool) -> tuple[float, str, str, str, str]:
-    cpu = worker["cpu"]
+def _size_rank(worker: WorkerLoad) -> tuple[int, int]:
+    """Small differences of memory must not move a row that the user wants to click."""
+    return (worker["memory"] or 0) >> 25, bool(worker["function"])
+
+
+def _activity(worker: WorkerLoad, names: Names) -> tuple[str, str]:
+    """Return what a worker does, and the target of a click on it."""
     actor = names.actor(worker["node"], worker["pid"])
     name = actor or worker["function"] or "idle"
     target = worker["actor"]
@@ -115,23 +118,55 @@ def _worker_row(worker: WorkerLoad, names: Names, has_nodes: bool) -> tuple[floa
         name = f"{short_function(function)} for {short_duration(seconds)}"
         if actor:
             name = f"{actor}: {name}"
+    return name, target
+
+
+def _cpu_text(worker: WorkerLoad) -> str:
+    return UNKNOWN if worker["cpu"] is None else f"{worker['cpu']:.0f} %"
+
+
+def _memory_text(worker: WorkerLoad) -> str:
+    return UNKNOWN if worker["memory"] is None else byte_size(worker["memory"])
+
+
+def _worker_row(worker: WorkerLoad, names: Names, has_nodes: bool) -> tuple[float, str, str, str, str]:
+    name, target = _activity(worker, names)
     place = f"{short_node(names.node(worker['node']), 14)} · " if has_nodes else ""
-    share = UNKNOWN if cpu is None else f"{cpu:.0f}"
-    details = f"{byte_size(worker['memory'])} · {share} % CPU · {place}pid {worker['pid']}"
+    details = f"{_memory_text(worker)} · {_cpu_text(worker)} CPU · {place}pid {worker['pid']}"
     if worker["suspended"]:
         colour = SUSPENDED
-    elif (cpu or 0.0) >= COMPUTES_PERCENT:
+    elif (worker["cpu"] or 0.0) >= COMPUTES_PERCENT:
         colour = RUNNING
     else:
         colour = WAITING
-    return worker["memory"], colour, name, details, target
+    return worker["memory"] or 0, colour, name, details, target
+
+
+def _workers_html(query: Querier, node: str) -> str:
+    """Return a table of the workers of one node. The value of a button is the target of its details."""
+    workers = query(ListWorkerLoads(node))
+    if not workers:
+        return "This node has reported no workers."
+    names = Names({}, query(ListActors()))
+    headings = ("Worker", "Process", "CPU", "Own memory", "With shared memory")
+    rows = ["".join(f"<th>{heading}</th>" for heading in headings)]
+    for worker in sorted(workers, key=_size_rank, reverse=True):
+        name, target = map(escape, _activity(worker, names))
+        if target:
+            name = f'<button value="{target}">{name}</button>'
+        cpu = "suspended" if worker["suspended"] else _cpu_text(worker)
+        cells = (name, worker["pid"], cpu, _memory_text(worker), byte_size(worker["resident"]))
+        rows.append("".join(f"<td>{cell}</td>" for cell in cells))
+    return f"<table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table>"
 
 
 def details_html(query: Querier, target: str) -> str:
-    """Return the details for a click. `target` identifies a run, a task, an actor or a group of errors."""
+    """Return the details for a click. `target` identifies a run, a node, a task, an actor or a group of errors."""
     try:
         if target.startswith(RUN_TARGET):
             return runs.details_html(query, target.removeprefix(RUN_TARGET))
+        if target.startswith(NODE_TARGET):
+            return _workers_html(query, target.removeprefix(NODE_TARGET))
         if is_id(target):
             return Explainer(query).of_id(target)._repr_html_()
         groups = [group for group in query(ListErrors()) if group.key == target]

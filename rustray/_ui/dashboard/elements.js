@@ -47,6 +47,27 @@ function showRows(element, rows, makeChild) {
   element.replaceChildren(...rows.map(makeChild));
 }
 
+// Gives the element these children. A child in the right place is not moved, so it keeps the focus.
+function arrange(element, children) {
+  const kept = new Set(children);
+  for (const child of [...element.children]) if (!kept.has(child)) child.remove();
+  children.forEach((child, index) => {
+    const present = element.children[index] ?? null;
+    if (present !== child) element.insertBefore(child, present);
+  });
+}
+
+// Calls `action` after a click or the Enter key.
+function onActivate(element, action) {
+  element.tabIndex = 0;
+  element.onclick = () => {
+    if (getSelection().isCollapsed) action(); // otherwise, the user has just selected text
+  };
+  element.onkeydown = (event) => {
+    if (event.key === "Enter") action();
+  };
+}
+
 function swatch({ color, title = "" }) {
   const element = make("i", { title });
   element.style.background = color;
@@ -80,22 +101,16 @@ class ListRow {
     this.texts = {
       state: make("span", { class: "rustray-state" }),
       name: make("b"),
+      code: make("code"),
       origin: make("small"),
       details: make("span"),
       time: make("small"),
       text: make("div", { class: "rustray-text" }),
     };
-    const { state, name, origin, details, time, text } = this.texts;
+    const { state, name, code, origin, details, time, text } = this.texts;
     this.bar = make("div", { class: "rustray-bar" });
-    this.element = make("div", { class: "rustray-row" }, state, make("span", {}, name, origin), this.bar, details, time, text);
-    if (!onOpen) return;
-    this.element.tabIndex = 0;
-    this.element.onclick = () => {
-      if (getSelection().isCollapsed) onOpen(); // otherwise, the user has just selected text
-    };
-    this.element.onkeydown = (event) => {
-      if (event.key === "Enter") onOpen();
-    };
+    this.element = make("div", { class: "rustray-row" }, state, make("span", {}, name, code, origin), this.bar, details, time, text);
+    if (onOpen) onActivate(this.element, onOpen);
   }
 
   update(row, parts) {
@@ -125,13 +140,8 @@ class List {
       const key = row.target || row.name;
       const shown = earlier.get(key) ?? new ListRow(row.target && (() => this.onOpen(row.target)));
       shown.update(row, parts.filter((part) => part.y === row.y));
-      earlier.delete(key);
       this.rows.set(key, shown);
     }
-    for (const { element } of earlier.values()) element.remove();
-    [...this.rows.values()].forEach(({ element }, index) => {
-      const present = this.element.children[index] ?? null;
-      if (present !== element) this.element.insertBefore(element, present);
-    });
+    arrange(this.element, [...this.rows.values()].map((row) => row.element));
   }
 }

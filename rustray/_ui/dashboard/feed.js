@@ -10,14 +10,14 @@ const OVERVIEW = "overview";
 
 class Panels {
   // `items` come from `rustray._ui.dashboard.plots.items`. If they have tabs, they are the overview.
-  // `options.details(target)` resolves to the HTML for a click.
+  // `options.details(target)` resolves to the HTML for a click. `options.tab` is the first tab to show.
   static async show(Bokeh, items, root, options) {
     const tree = root.getRootNode(); // marimo puts a widget into a shadow tree, where styles of the page do not apply
     if (!tree.querySelector("#rustray-style")) (tree.head ?? tree).append(make("style", { id: "rustray-style" }, STYLE));
     const panels = new Panels(Bokeh, items, options);
     root.replaceChildren(panels.element);
     panels.setState("connecting", "Connecting …");
-    await panels.showTab(OVERVIEW);
+    await panels.showTab(options.tab ?? OVERVIEW);
     return panels;
   }
 
@@ -35,7 +35,9 @@ class Panels {
   }
 
   addTabs(items) {
-    for (const { name, title } of [{ name: OVERVIEW, title: "Overview" }, ...items.filter((item) => item.tabs.includes(item.name))]) {
+    // Each further tab has the name of one of its panels. Ray and Dask lack some panels.
+    for (const name of [OVERVIEW, ...items.filter((item) => item.tabs.includes(item.name)).map((item) => item.name)]) {
+      const title = name[0].toUpperCase() + name.slice(1);
       const tab = make("button", { role: "tab" }, title, make("span", { class: "rustray-badge" }));
       tab.onclick = () => this.showTab(name);
       this.tabs.set(name, tab);
@@ -57,12 +59,10 @@ class Panels {
     this.updateTextColor();
   }
 
-  // An empty panel has no tab, unless the user is looking at it.
   updateTabs() {
     for (const [name, tab] of this.tabs) {
       const panel = this.all.get(name);
       tab.setAttribute("aria-selected", name === this.tab);
-      tab.hidden = Boolean(panel?.isEmpty) && name !== this.tab;
       setText(tab.lastChild, panel?.table?.badge?.text[0] ?? "");
     }
   }
@@ -90,15 +90,14 @@ class Panels {
 
   updateAlerts() {
     const isLive = this.element.dataset.rustrayState === "live";
-    const alerts = isLive ? rowsOf(this.all.get("health")?.table?.alerts) : [];
-    if (this.outage) {
-      if (alerts[0]?.level !== "error") alerts.unshift({ level: "error", title: this.outage.title, text: this.outage.text });
-      alerts[0].canRepair = true;
-    }
-    showRows(this.alerts, alerts, ({ level, title, text, canRepair }) => {
-      const message = make("span", {}, make("b", {}, title), ` ${text}`);
+    const alerts = isLive ? rowsOf(this.all.get("health")?.table?.alerts) : (this.outage?.alerts ?? []);
+    // One button restarts all dead processes.
+    const withButton = this.outage && alerts.find((alert) => alert.can_restart);
+    const rows = alerts.map((alert) => ({ ...alert, hasButton: alert === withButton }));
+    showRows(this.alerts, rows, ({ level, title, text, hasButton }) => {
+      const message = make("span", {}, make("b", {}, `${title}.`), ` ${text}`);
       const alert = make("div", { class: "rustray-alert", role: "alert", "data-level": level }, message);
-      if (canRepair) alert.append(button("Restart now", (event) => this.repair(event.target, message.lastChild)));
+      if (hasButton) alert.append(button("Restart now", (event) => this.repair(event.target, message.lastChild)));
       return alert;
     });
   }
@@ -204,8 +203,7 @@ async function outageOf(cluster, headers) {
   const row = rows.find((row) => encodeURIComponent(row.name) === name);
   if (!row?.down.length) return null;
   return {
-    title: `Cluster '${row.name}'${row.state === "broken" ? " cannot start new work" : ""}: ${row.remark}.`,
-    text: `To repair it, run “rustray start --name ${row.name}”.`,
+    alerts: row.health.alerts,
     repair: () => fetchJson(`${cluster}/repair`, { method: "POST", headers }),
   };
 }

@@ -11,22 +11,21 @@ from threading import Lock
 from typing import Never, cast
 
 from rustray._base.errors import OptionError, UnsupportedError
+from rustray._base.model.health import HealthReport
 from rustray._base.model.option_checks import unknown_name
 from rustray._base.text.colours import Colours
+from rustray._base.text.health import cluster_health
 from rustray._base.text.names import Names
 from rustray._base.wire.messages.queries import (
     ClusterSamples,
-    GetResources,
+    GetHealthReport,
     GetUsageHistory,
     ListActors,
     ListErrors,
     ListFunctionMetrics,
-    ListGoneNodes,
-    ListHeads,
     ListJobs,
     ListLevels,
     ListLinks,
-    ListNodes,
     ListObjects,
     ListRuns,
     ListTaskEvents,
@@ -35,16 +34,16 @@ from rustray._base.wire.messages.queries import (
     Querier,
     Query,
 )
+from rustray._cluster.deploy.local_health import restartable
 from rustray._ui.dashboard.cluster_tables import (
     cluster_table,
     gpus_table,
-    nodes_table,
     store_table,
-    summary_table,
 )
 from rustray._ui.dashboard.columns import SPAN_S, PanelTable
 from rustray._ui.dashboard.diagnosis_tables import errors_table, workers_table
-from rustray._ui.dashboard.overview_tables import health_table, runs_table
+from rustray._ui.dashboard.node_tables import events_table, health_table, nodes_table
+from rustray._ui.dashboard.overview_tables import runs_table
 from rustray._ui.dashboard.readers import (
     AnswerReader,
     Answers,
@@ -54,7 +53,7 @@ from rustray._ui.dashboard.readers import (
     SmoothedHistory,
     TaskTimeline,
 )
-from rustray._ui.dashboard.resource_tables import resources_table
+from rustray._ui.dashboard.resource_tables import resources_table, summary_table
 from rustray._ui.dashboard.task_tables import progress_table, queues_table, tasks_table
 
 QUERIES: dict[str, Callable[..., Query[object]]] = {
@@ -63,12 +62,9 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
     "task_events": ListTaskEvents,
     "function_metrics": ListFunctionMetrics,
     "levels": ListLevels,
-    "nodes": ListNodes,
-    "gone_nodes": ListGoneNodes,
+    "report": GetHealthReport,
     "objects": lambda: ListObjects(complete=False),
-    "heads": ListHeads,
     "network": ListLinks,
-    "resources": GetResources,
     "jobs": ListJobs,
     "history": GetUsageHistory,
     "actors": ListActors,
@@ -79,13 +75,11 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
 }
 """The queries by the names under which panels find their answers."""
 
-EMPTY_ON_ENGINES = ("heads", "actors")
+EMPTY_ON_ENGINES = ("actors",)
 """Ray and Dask cannot answer these queries, and the panels work without them."""
-NODES = ("nodes", "gone_nodes")
-"""The queries for the names of nodes."""
 
 INTERVALS_S = {"history": 5.0, "objects": 2.0, "actors": 2.0} | dict.fromkeys(
-    ("nodes", "gone_nodes", "network", "resources", "jobs", "errors", "workers", "peaks"), 1.0
+    ("network", "jobs", "errors", "workers", "peaks"), 1.0
 )
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""
 
@@ -101,10 +95,16 @@ def new_readers() -> dict[str, AnswerReader[Never]]:
 
 
 class Feed:
-    """The data of one cluster's panels. Thread-safe. `clock` returns seconds since the epoch."""
+    """The data of one cluster's panels. Thread-safe.
 
-    def __init__(self, clock: Callable[[], float]) -> None:
+    `clock` returns seconds since the epoch. `cluster` is the cluster's name on this machine, and `own_node` is the id
+    of the notebook's node.
+    """
+
+    def __init__(self, clock: Callable[[], float], cluster: str = "", own_node: str = "") -> None:
         self._clock = clock
+        self._cluster = cluster
+        self._own_node = own_node
         self._lock = Lock()
         self._readers = new_readers()
         self._queried: dict[str, float] = {}
@@ -116,11 +116,17 @@ class Feed:
         with self._lock:
             names = dict.fromkeys(name for panel in selected.values() for name in panel.queries)
             answers = cast(Answers, {name: self._current(query, name) for name in names})
-            answers["colours"] = self._colours
-            nodes = [*answers.get("nodes", ()), *answers.get("gone_nodes", ())]
-            answers["names"] = Names(nodes, answers.get("actors", ()))
             now = self._clock()
+            self.complete(answers, now)
             return {name: panel.table(answers, now) for name, panel in selected.items()}
+
+    def complete(self, answers: Answers, now: float) -> None:
+        """Add the entries that all panels share."""
+        health = cluster_health(answers.setdefault("report", HealthReport()), now, restartable(self._cluster))
+        answers["health"] = health
+        answers["names"] = Names(health.names, answers.get("actors", ()))
+        answers["colours"] = self._colours
+        answers["own_node"] = self._own_node
 
     def _current(self, query: Querier, name: str) -> object:
         reader = cast(AnswerReader[object], self._readers.setdefault(name, Latest()))
@@ -141,12 +147,14 @@ def empty_table(panel: str) -> PanelTable:
     """Return the table of a panel before the first query."""
     readers = new_readers()
     empty = {name: readers[name].current(0.0) if name in readers else [] for name in PANELS[panel].queries}
-    answers = cast(Answers, empty | {"colours": Colours(), "names": Names()})
+    answers = cast(Answers, empty | {"report": HealthReport()})
+    Feed(lambda: 0.0).complete(answers, 0.0)
     return PANELS[panel].table(answers, 0.0)
 
 
 OVERVIEW = "overview"
 """The name of all panels together, and of their first tab."""
+TABS = (OVERVIEW, "tasks", "errors", "nodes", "cluster")
 
 
 @dataclass(frozen=True)
@@ -154,7 +162,8 @@ class Panel:
     """One panel. `dashboard.plots` draws it.
 
     `table` returns the panel's table for the answers to `queries` and the time in seconds since the epoch.
-    `tabs` are the tabs of the overview that show the panel. A panel without tabs is always visible.
+    `tabs` are the tabs of the overview that show the panel. A panel without tabs appears only by its name.
+    `hint` is a sentence about what to look for.
     """
 
     name: str
@@ -163,61 +172,68 @@ class Panel:
     table: Callable[[Answers, float], PanelTable]
     tabs: tuple[str, ...] = ()
     is_on_engines: bool = True
+    hint: str = ""
 
 
 PANELS = {
     panel.name: panel
     for panel in (
-        Panel("health", "Health", ("heads", "metrics", "node_metrics", *NODES), health_table),
+        Panel("health", "Health", ("report", "metrics"), health_table, tabs=TABS),
         Panel("runs", "Runs", ("runs", "function_metrics", "errors"), runs_table, tabs=(OVERVIEW,)),
         Panel(
             "resources",
             "Resources",
-            ("metrics", "node_metrics", "history", "heads", *NODES),
+            ("report", "metrics", "history"),
             resources_table,
-            tabs=(OVERVIEW, "resources"),
+            tabs=(OVERVIEW, "tasks"),
         ),
         Panel(
             "tasks",
             "Tasks",
-            ("task_events", "function_metrics", "actors", *NODES),
+            ("report", "task_events", "function_metrics", "actors"),
             tasks_table,
-            tabs=(OVERVIEW,),
+            tabs=(OVERVIEW, "tasks"),
         ),
-        Panel("progress", "Progress", ("function_metrics",), progress_table, tabs=("progress",)),
+        Panel("progress", "Progress", ("function_metrics",), progress_table, tabs=("tasks",)),
         Panel("errors", "Errors", ("errors", "runs"), errors_table, tabs=("errors",)),
+        Panel("nodes", "Nodes", ("report", "node_metrics"), nodes_table, tabs=("nodes",)),
+        Panel("events", "Events", ("report",), events_table, tabs=("nodes",), is_on_engines=False),
         Panel(
-            "workers",
-            "Workers",
-            ("workers", "peaks", "metrics", "actors", *NODES),
-            workers_table,
-            tabs=("workers",),
-            is_on_engines=False,
+            "workers", "Workers", ("report", "workers", "peaks", "actors"), workers_table, is_on_engines=False
         ),
-        Panel("gpus", "GPUs", ("node_metrics", *NODES), gpus_table, tabs=("gpus",)),
-        Panel("queues", "Queues", ("metrics", "levels"), queues_table, tabs=("queues",), is_on_engines=False),
-        Panel("nodes", "Nodes", ("node_metrics", *NODES), nodes_table, tabs=("nodes",)),
-        Panel(
-            "store",
-            "Object store",
-            ("metrics", "objects", *NODES),
-            store_table,
-            tabs=("store",),
-            is_on_engines=False,
-        ),
+        Panel("gpus", "GPUs", ("report",), gpus_table),
         Panel(
             "cluster",
-            "Cluster",
-            ("heads", "network", *NODES),
+            "Heads (Raft)",
+            ("report", "network"),
             cluster_table,
             tabs=("cluster",),
             is_on_engines=False,
+            hint="One head should lead, and a follower that stays behind has a slow disk or network.",
+        ),
+        Panel(
+            "queues",
+            "Scheduler",
+            ("metrics", "levels"),
+            queues_table,
+            tabs=("cluster",),
+            is_on_engines=False,
+            hint="Short tasks go first, so slots that stay requested at level 0 mean that even those have to wait.",
+        ),
+        Panel(
+            "store",
+            "Object store",
+            ("report", "metrics", "objects"),
+            store_table,
+            tabs=("cluster",),
+            is_on_engines=False,
+            hint="Steady spilling and restoring means that the objects in use do not fit in memory.",
         ),
     )
 }
+IN_OVERVIEW = [name for name, panel in PANELS.items() if panel.tabs]
 
-
-SUMMARY = Panel("summary", "", ("metrics", "resources", "jobs"), summary_table)
+SUMMARY = Panel("summary", "", ("report", "metrics", "jobs"), summary_table)
 """The data of JupyterLab's sidebar. It has no plot."""
 
 

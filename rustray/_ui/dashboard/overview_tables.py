@@ -1,166 +1,30 @@
-"""The tables at the top of the overview: the health of heads and nodes, and the list of runs."""
+"""The list of runs at the top of the overview."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from rustray._base.metrics.errors import ErrorGroup
-from rustray._base.metrics.usage_history import SPANS
-from rustray._base.model.rows import NODE_LEFT, HeadRow
 from rustray._base.model.runs import Run, RunState, replaced_ids
-from rustray._base.text import counted, short_duration, time_left
-from rustray._base.text.colours import DONE, FAILED, GREEN, OF_RUNS, ORANGE, RUNNING
+from rustray._base.text import short_duration, time_left
+from rustray._base.text.colours import DONE, FAILED, OF_RUNS, RUNNING
 from rustray._runtime.console.bars import task_counts
-from rustray._ui.dashboard.cluster_tables import (
-    BUSY,
-    HEALTHY,
-    LOST,
-    NEARLY_FULL,
-    SILENT,
-    STOPPED,
-    Tile,
-    node_tiles,
-)
 from rustray._ui.dashboard.columns import (
     ListRow,
     PanelTable,
-    Value,
-    columns,
     count_value,
-    latest_sample,
     list_sources,
     note,
     stacked_bar,
     values,
-    workers_value,
 )
 from rustray._ui.dashboard.readers import Answers, ProgressRow
 from rustray._ui.dashboard.runs import summary
 from rustray._ui.dashboard.task_tables import task_bar
 
-NAMES_SHOWN = 3
-DOTS_SHOWN = 16
-DOT_COLOURS = {LOST: FAILED, SILENT: FAILED, NEARLY_FULL: ORANGE, BUSY: GREEN, HEALTHY: GREEN}
 RUNS_SHOWN = 30
 RUN_TARGET = "run:"
 """The target of a click on a run is this prefix and its id."""
-
-
-class Alert(NamedTuple):
-    """A banner above all panels. `level` is "error" or "warning", and `text` names the way out."""
-
-    level: str
-    title: str
-    text: str
-
-
-def health_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "heads", "metrics" and the answers about nodes."""
-    heads = sorted(answers["heads"], key=lambda head: head["address"])
-    tiles = [tile for tile in node_tiles(answers, now) if tile.state != STOPPED]
-    dots = [
-        ("heads", FAILED if _is_down(head) else GREEN, f"{head['address']}: {head['state']}")
-        for head in heads
-    ]
-    worst_first = sorted(tiles, key=lambda tile: list(DOT_COLOURS).index(tile.state))
-    dots += [
-        ("nodes", DOT_COLOURS[tile.state], f"{tile.name}: {tile.state}") for tile in worst_first[:DOTS_SHOWN]
-    ]
-    shown = [
-        _nodes_value(answers, tiles, now),
-        workers_value(latest_sample(answers["metrics"])),
-        _cores_value(answers),
-    ]
-    if heads:  # Ray and Dask have none
-        shown.insert(0, _heads_value(heads))
-    return {
-        "values": values(*shown),
-        "dots": columns(("key", "color", "title"), dots),
-        "alerts": columns(Alert._fields, _head_alerts(heads) + _node_alerts(tiles)),
-        "note": note(""),
-    }
-
-
-def _is_down(head: HeadRow) -> bool:
-    return head["state"] == "unreachable"
-
-
-def _heads_value(heads: Sequence[HeadRow]) -> Value:
-    running = sum(not _is_down(head) for head in heads)
-    spare = _spare_heads(heads)
-    details = f"survives {counted(spare, 'failure')}" if spare > 0 else ""
-    return "heads", "Heads", f"{running} of {len(heads)}", details, running
-
-
-def _spare_heads(heads: Sequence[HeadRow]) -> int:
-    """Return how many further heads can fail before the cluster loses its majority."""
-    return sum(not _is_down(head) for head in heads) - (len(heads) // 2 + 1)
-
-
-def _nodes_value(answers: Answers, tiles: Sequence[Tile], now: float) -> Value:
-    running = [tile.name for tile in tiles if tile.state not in (LOST, SILENT)]
-    lost = [
-        node["removed"]
-        for node in answers["gone_nodes"]
-        if node["cause"] != NODE_LEFT and now - node["removed"] < SPANS["day"].seconds
-    ]
-    details = _listed(running)
-    if lost:
-        details = f"{len(lost)} lost, {short_duration(now - max(lost))} ago"
-    return "nodes", "Nodes", f"{len(running)} of {len(tiles)}", details, len(running)
-
-
-def _cores_value(answers: Answers) -> Value:
-    """The cores of a machine count once, however many CPUs its nodes offer to tasks."""
-    sample = latest_sample(answers["metrics"])
-    cores = sample["cpus"] if sample else 0
-    cpus, gpus = (
-        sum(node["resources"].get(name, 0.0) for node in answers["nodes"] if node["alive"])
-        for name in ("CPU", "GPU")
-    )
-    details = []
-    if cpus != cores:
-        details.append(f"offered as {counted(round(cpus), 'CPU')}")
-    if gpus:
-        details.append(f"and {counted(round(gpus), 'GPU')}")
-    return count_value("cores", "Cores", cores, ", ".join(details))
-
-
-def _head_alerts(heads: Sequence[HeadRow]) -> list[Alert]:
-    down = [head["address"] for head in heads if _is_down(head)]
-    if not down:
-        return []
-    title = f"{len(down)} of {len(heads)} heads {'is' if len(down) == 1 else 'are'} down: {_listed(down)}."
-    risk = "Work continues."
-    if _spare_heads(heads) <= 0:
-        risk = "The cluster stops if another head fails."
-    return [Alert("error", title, f"{risk} To bring it back, repeat its “rustray start” command.")]
-
-
-def _node_alerts(tiles: Sequence[Tile]) -> list[Alert]:
-    kinds = (
-        (
-            LOST,
-            "warning",
-            "Lost",
-            "“rustray status” shows the cause. To replace it, repeat its start command.",
-        ),
-        (SILENT, "error", "Not responding", "Check the machine and its network."),
-        (NEARLY_FULL, "warning", "Memory nearly full", "Tasks may wait, and objects may move to disk."),
-    )
-    alerts = []
-    for state, level, title, text in kinds:
-        if names := [tile.name for tile in tiles if tile.state == state]:
-            alerts.append(Alert(level, f"{title}: node {_listed(names)}.", text))
-    return alerts
-
-
-def _listed(names: Sequence[str]) -> str:
-    text = ", ".join(names[:NAMES_SHOWN])
-    if len(names) > NAMES_SHOWN:
-        text += f" and {len(names) - NAMES_SHOWN} more"
-    return text
 
 
 def runs_table(answers: Answers, now: float) -> PanelTable:
@@ -209,6 +73,7 @@ def _run_row(run: Run, now: float) -> ListRow:
         color=OF_RUNS[run.state],
         name=run.name,
         origin=" · ".join(filter(None, (run.kind, run.notebook))),
+        code=run.first_line,
         bar=stacked_bar(run.total, parts) if run.total else [],
         details=summary(run),
         time=" · ".join(filter(None, times)),

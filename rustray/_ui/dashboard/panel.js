@@ -38,7 +38,7 @@ class Panel {
     this.note = make("div", { class: "rustray-note" });
     this.body = make("div", { class: "rustray-body" });
     this.header = make("header", {}, make("h2", {}, item.title), this.valuesElement);
-    const parts = [this.header, this.body, this.legend, this.note, this.details];
+    const parts = [this.header, make("div", { class: "rustray-hint" }, item.hint), this.body, this.legend, this.note, this.details];
     this.element = make("section", { "data-rustray-panel": item.name }, ...parts);
   }
 
@@ -59,10 +59,9 @@ class Panel {
       this.models.push(...model.document.all_models);
     }
     const tagged = (tag) => this.models.filter((model) => model.tags?.[0]?.[tag]);
-    [this.tilePlot] = tagged("tile");
     [this.stream] = tagged("span");
     this.rowPlots = tagged("rows");
-    if (this.tilePlot || this.rowPlots.length) {
+    if (this.rowPlots.length) {
       this.resizeObserver = new ResizeObserver(() => this.render());
       this.resizeObserver.observe(this.body);
     }
@@ -114,12 +113,16 @@ class Panel {
     const close = button("Close", () => this.details.replaceChildren());
     this.options.onDetails();
     this.details.replaceChildren(close, button("Refresh", () => this.showDetails(target)), text);
-    try {
-      text.innerHTML = await this.options.details(target);
-    } catch (error) {
-      text.textContent = `No details: ${error.message}`;
-    }
+    await this.loadDetails(text, target);
     this.details.scrollIntoView({ block: "nearest" });
+  }
+
+  async loadDetails(element, target) {
+    try {
+      element.innerHTML = await this.options.details(target);
+    } catch (error) {
+      element.textContent = `No details: ${error.message}`;
+    }
   }
 
   setTextColor(color, secondaryColor) {
@@ -130,10 +133,6 @@ class Panel {
       else if (model.type === "Title") model.text_color = secondaryColor;
       else if ("major_label_text_color" in model) model.major_label_text_color = secondaryColor;
     }
-  }
-
-  get isEmpty() {
-    return !this.table || this.table.note.text.length > 0;
   }
 
   update(table) {
@@ -156,6 +155,8 @@ class Panel {
     }
     if (this.stream) this.fitLanes();
     if (this.plots.length) this.setColumns(columns);
+    else if (table.nodes) (this.list ??= new NodeTable(this)).update(table);
+    else if (table.events) showRows(this.body, rowsOf(table.events), eventRow);
     else if (table.rows) (this.list ??= new List(this.body, (target) => this.showDetails(target))).update(table);
   }
 
@@ -201,8 +202,8 @@ class Panel {
   }
 
   setColumns(columns) {
-    const placed = this.tilePlot ? this.placeTiles(columns) : columns;
-    for (const [name, data] of Object.entries(placed)) {
+    if (columns.marks) columns.marks = { ...columns.marks, clock: columns.marks.time.map(clockText) };
+    for (const [name, data] of Object.entries(columns)) {
       for (const source of this.named(name)) source.data = this.shortenNames(name, data);
     }
   }
@@ -213,24 +214,6 @@ class Panel {
     if (!width) return data;
     const fit = (name, row) => shorten(name, width - textWidth(data.details[row]) - 12, Boolean(data.whole_name));
     return { ...data, name: data.name.map(fit) };
-  }
-
-  // Moves the tiles from the origin into a grid with as many columns as fit.
-  placeTiles(columns) {
-    const [minWidth, height] = this.tilePlot.tags[0].tile;
-    const across = Math.max(1, Math.floor(this.body.clientWidth / minWidth));
-    const down = Math.max(1, Math.ceil(columns.tiles.tile.length / across));
-    this.tilePlot.x_range.end = across;
-    this.tilePlot.y_range.start = down;
-    this.tilePlot.height = down * height;
-    const move = (data, name, offset) =>
-      data[name] ? { [name]: data[name].map((value, row) => value + offset(data.tile[row])) } : {};
-    const place = (data) => ({
-      ...data,
-      ...Object.assign({}, ...["x", "left", "right"].map((name) => move(data, name, (tile) => tile % across))),
-      ...move(data, "y", (tile) => Math.floor(tile / across)),
-    });
-    return Object.fromEntries(Object.entries(columns).map(([name, data]) => [name, place(data)]));
   }
 
   remove() {

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Literal, TypeVar
 
 from bokeh.core.properties import value
-from bokeh.core.property.vectorization import Field, Value
+from bokeh.core.property.vectorization import Field
 from bokeh.embed import json_item
 from bokeh.models import (
     BasicTicker,
@@ -35,7 +35,7 @@ from bokeh.settings import settings
 from bokeh.transform import dodge
 
 from rustray._base.text.colours import BLUE, FAILED, GREY, LEVELS, ORANGE, SUSPENDED, TRACK
-from rustray._ui.dashboard.columns import NODE_COLUMNS, SPAN_S, PanelTable
+from rustray._ui.dashboard.columns import SPAN_S, PanelTable
 from rustray._ui.dashboard.feed import PANELS, empty_table
 from rustray._ui.dashboard.readers import STREAM_S
 from rustray._ui.dashboard.resource_tables import BYTE_FORMAT, CHARTS, Chart
@@ -137,6 +137,26 @@ def add_tooltip(
     plot.add_tools(HoverTool(renderers=[renderer], tooltips=list(tooltip), mode=mode))
 
 
+def add_marks(plot: figure, source: Source) -> None:
+    """Mark the events of the cluster with a line, and with a triangle on the time axis that shows their sentences."""
+    plot.extra_y_ranges = {"marks": Range1d(start=0, end=1)}
+    plot.vspan(x="ago", source=source, line_color="color", line_dash=[3, 3])
+    triangles = plot.scatter(
+        "ago",
+        0,
+        source=source,
+        y_range_name="marks",
+        marker="triangle",
+        size=13,
+        fill_color="color",
+        line_color="white",
+        level="overlay",
+    )
+    # The page adds the column "clock".
+    tooltip = '<div style="max-width: 320px; white-space: pre-line"><b>@clock</b><br>@text</div>'
+    plot.add_tools(HoverTool(renderers=[triangles], tooltips=tooltip, attachment="below"))
+
+
 def bar_rows(title: str, name: str, sources: Sources, prefix: str, tooltip: Tooltip = ()) -> figure:
     """Return a plot with one thin horizontal bar per row, a name above it at the left, and details at the right.
 
@@ -176,16 +196,7 @@ def bar_rows(title: str, name: str, sources: Sources, prefix: str, tooltip: Tool
     return plot
 
 
-def add_text(
-    plot: figure,
-    source: Source,
-    column: str | Value[str],
-    x: float | Field,
-    y: Field,
-    align: str,
-    baseline: str = "bottom",
-    px: int = 12,
-) -> None:
+def add_text(plot: figure, source: Source, column: str, x: float, y: Field, align: str) -> None:
     """Add a column of texts in the text colour of the page."""
     text = plot.text(
         x,
@@ -193,9 +204,9 @@ def add_text(
         text=column,
         source=source,
         text_align=align,
-        text_baseline=baseline,
+        text_baseline="bottom",
         text_font=value(FONT),
-        text_font_size=f"{px}px",
+        text_font_size="12px",
         text_color=GREY,
     )
     text.glyph.tags = [TEXT_TAG]
@@ -218,66 +229,6 @@ def cluster_plot(sources: Sources) -> LayoutDOM:
         bar_rows("Slowest connections: round trip", "slowest", sources, "slowest", tooltip),
     )
     return side_by_side(plots, least_px=260, most=2)
-
-
-# Plot of the panel "nodes": a grid of tiles, each one unit wide and high.
-#
-# All tiles are drawn at the origin. The page moves them, because only the page knows how many fit side by side.
-
-TILE_PX = (204, 84)
-"""(minimum width, height) of a tile."""
-
-
-def nodes_plot(sources: Sources) -> LayoutDOM:
-    """Draw the name, state, CPU and memory meters, and workers of each node."""
-    tiles = sources["tiles"]
-    plot = bare_plot(
-        "",
-        name="tiles_plot",
-        height=TILE_PX[1],
-        x_range=Range1d(start=0, end=1),
-        y_range=Range1d(start=1, end=0),
-        tags=[{"tile": TILE_PX}],
-    )
-    top = dodge("y", 0.03)
-    bottom = dodge("y", 0.95)
-    background = plot.quad(
-        left=dodge("x", 0.01),
-        right=dodge("x", 0.985),
-        top=top,
-        bottom=bottom,
-        source=tiles,
-        fill_color="color",
-        fill_alpha=0.14,
-        line_color=None,
-    )
-    plot.quad(
-        left=dodge("x", 0.01), right=dodge("x", 0.03), top=top, bottom=bottom, source=tiles, color="color"
-    )
-    plot.hbar(
-        "y", left="left", right="right", height=0.08, source=sources["meters"], color="color", line_color=None
-    )
-    for column, x, y, align, px in (
-        ("name", 0.06, 0.2, "left", 12),
-        ("state", 0.96, 0.2, "right", 11),
-        ("cpu", 0.96, 0.44, "right", 11),
-        ("memory", 0.96, 0.62, "right", 11),
-        ("workers", 0.06, 0.82, "left", 11),
-        (value("CPU"), 0.06, 0.44, "left", 11),
-        (value("Memory"), 0.06, 0.62, "left", 11),
-    ):
-        add_text(
-            plot,
-            source=tiles,
-            column=column,
-            x=dodge("x", x),
-            y=dodge("y", y),
-            align=align,
-            baseline="middle",
-            px=px,
-        )
-    add_tooltip(plot, background, [("", "@name, @state"), ("", "@workers"), ("", "@details")])
-    return plot
 
 
 def progress_plot(sources: Sources) -> LayoutDOM:
@@ -308,9 +259,6 @@ def resource_chart(chart: Chart, sources: Sources) -> LayoutDOM:
     add_tooltip(
         plot, add_area(plot, samples, chart.column, chart.color), [(chart.label, amount)], mode="vline"
     )
-    if chart.column in NODE_COLUMNS:
-        nodes = plot.multi_line("ago", chart.column, source=sources["nodes"], color=GREY, line_alpha=0.55)
-        add_tooltip(plot, nodes, [("node", "@name")])
     bars = partial(plot.quad, left="left", right="right", bottom=0, source=buckets, line_color=None)
     peaks = bars(top=f"{chart.column}_peak", fill_color=chart.color, fill_alpha=0.35)
     bars(top=chart.column, fill_color=chart.color)
@@ -320,6 +268,7 @@ def resource_chart(chart: Chart, sources: Sources) -> LayoutDOM:
     if chart.key == "tasks":
         plot.varea("ago", y1=0, y2="failed_per_s", source=samples, color=FAILED)
         bars(top="failed_per_s", fill_color=FAILED)
+    add_marks(plot, sources["marks"])
     return plot
 
 
@@ -381,12 +330,15 @@ def tasks_plot(sources: Sources) -> LayoutDOM:
     tooltip = [("", "@function"), ("run time", "@took"), ("outcome", "@outcome"), ("worker", "@lane")]
     add_tooltip(plot, bars, tooltip)
     plot.add_tools(TapTool(renderers=[bars]), BoxZoomTool(dimensions="width"))
+    add_marks(plot, sources["marks"])
     return plot
 
 
 def workers_plot(sources: Sources) -> LayoutDOM:
-    workers = bar_rows("Memory of each worker. Click a task for its details.", "bars", sources, "")
-    return side_by_side([workers, bar_rows("Peak memory by function", "peaks", sources, "peak")], 340, 2)
+    workers = bar_rows("Own memory of each worker. Click a task for its details.", "bars", sources, "")
+    return side_by_side(
+        [workers, bar_rows("Peak by function, with shared memory", "peaks", sources, "peak")], 340, 2
+    )
 
 
 PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
@@ -395,7 +347,6 @@ PLOTS: dict[str, Callable[[Sources], LayoutDOM]] = {
     "workers": workers_plot,
     "gpus": lambda sources: bar_rows("", "bars", sources, ""),
     "queues": queues_plot,
-    "nodes": nodes_plot,
     "store": store_plot,
     "cluster": cluster_plot,
 }
@@ -431,6 +382,7 @@ def items(names: list[str], *, is_overview: bool = False) -> list[dict[str, obje
         {
             "name": name,
             "title": PANELS[name].title,
+            "hint": PANELS[name].hint,
             "tabs": PANELS[name].tabs if is_overview else (),
             "figures": _empty_figures(name),
         }

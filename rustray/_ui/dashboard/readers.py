@@ -12,18 +12,16 @@ from rustray._base.metrics.errors import ErrorGroup
 from rustray._base.metrics.functions import PAUSE_S
 from rustray._base.metrics.task_events import RUNNING, EventPage
 from rustray._base.metrics.usage_history import Buckets
+from rustray._base.model.health import HealthReport
 from rustray._base.model.ids import is_internal_code
 from rustray._base.model.rows import (
     ActorRow,
     ClusterSample,
     FunctionRow,
-    GoneNodeRow,
-    HeadRow,
     JobRow,
     LevelRow,
     LinkRow,
     MapRow,
-    NodeRow,
     NodeSample,
     Sample,
     StoreRow,
@@ -33,17 +31,20 @@ from rustray._base.model.rows import (
 from rustray._base.model.runs import Run
 from rustray._base.text import pace_left
 from rustray._base.text.colours import Colours
+from rustray._base.text.health import ClusterHealth
 from rustray._base.text.names import Names
-from rustray._base.wire.messages.queries import ClusterResources
 
 A_contra = TypeVar("A_contra", contravariant=True)
 
 
 class Answers(TypedDict, total=False):
-    """The current data of the queries in `feed.QUERIES`, and the colours of functions and the names for all panels."""
+    """The current data of the queries in `feed.QUERIES`, and what the feed adds for all panels."""
 
     colours: Colours
     names: Names
+    health: ClusterHealth
+    own_node: str
+    report: HealthReport
     history: Buckets
     actors: list[ActorRow]
     runs: list[Run]
@@ -52,12 +53,8 @@ class Answers(TypedDict, total=False):
     task_events: TaskTimeline
     function_metrics: list[ProgressRow]
     levels: list[LevelRow]
-    nodes: list[NodeRow]
-    gone_nodes: list[GoneNodeRow]
     objects: list[StoreRow]
-    heads: list[HeadRow]
     network: list[LinkRow]
-    resources: ClusterResources
     jobs: list[JobRow]
     errors: list[ErrorGroup]
     workers: list[WorkerLoad]

@@ -7,11 +7,14 @@ from typing import NamedTuple
 
 from rustray._base.metrics.usage_history import SPANS, Bucket, Span, Usage, usage_of
 from rustray._base.model.rows import Sample
-from rustray._base.text import byte_size, counted, rate_text
+from rustray._base.text import byte_size, bytes_of, counted, rate_text
 from rustray._base.text.colours import BLUE, FAILED, GREEN, GREY, OLIVE, ORANGE, PURPLE, SKY, TRACK
+from rustray._base.text.health import ClusterHealth
+from rustray._storage.durable.notebooks import present_paths
 from rustray._ui.dashboard.columns import (
     BYTES,
     COUNTS,
+    SPAN_S,
     UNKNOWN,
     PanelTable,
     Properties,
@@ -21,12 +24,12 @@ from rustray._ui.dashboard.columns import (
     cluster_columns,
     latest_sample,
     legend,
-    node_columns,
     note,
     rate,
     three_digits,
     values,
 )
+from rustray._ui.dashboard.node_tables import SCOPES, event_marks, offered, sidebar_health
 from rustray._ui.dashboard.readers import Answers
 
 Numbers = dict[str, list[float]]
@@ -56,21 +59,20 @@ CHARTS = (
     Chart("memory", "Memory", "memory", GREEN, byte_size, ends=()),
     Chart("tasks", "Tasks", "tasks_per_s", ORANGE, _task_rate, unit="0.[00]a", ends=(*SLOW_RATES, *COUNTS)),
     Chart("store", "Objects", "store", PURPLE, byte_size),
-    Chart("network", "Network", "network", SKY, byte_rate),
-    Chart("disk", "Disk", "disk", OLIVE, byte_rate),
+    Chart("network", "Network of the machines", "network", SKY, byte_rate),
+    Chart("disk", "Disks of the machines", "disk", OLIVE, byte_rate),
 )
 ON_ENGINES = ("cpu", "memory", "tasks")
 """The charts for which both Ray and Dask have numbers."""
 
 
 def resources_table(answers: Answers, now: float) -> PanelTable:
-    """Return the table of the panel from "metrics", "node_metrics" and "history"."""
+    """Return the table of the panel from "metrics" and "history"."""
     samples = answers["metrics"]
     latest = latest_sample(samples)
-    charts = [chart for chart in CHARTS if answers["heads"] or chart.key in ON_ENGINES]
+    health = answers["health"]
+    charts = [_with_scope(chart, health) for chart in CHARTS if not health.engine or chart.key in ON_ENGINES]
     memory_total = latest["memory_total"] if latest else 0.0
-    nodes = {answers["names"].node(node): rows for node, rows in answers["node_metrics"].items()}
-    lines = node_columns(nodes, now)
     recent = _sample_columns(samples, now)
     history = {
         name: [bucket for bucket in buckets if bucket.start > now - SPANS[name].seconds]
@@ -78,18 +80,50 @@ def resources_table(answers: Answers, now: float) -> PanelTable:
     }
     return {
         "samples": recent,
-        "nodes": lines,
+        "marks": event_marks(health, now, SPAN_S),
         "buckets": _bucket_columns([], now, bucket_s=0),
         "values": values(*(_present_value(chart, latest) for chart in charts)),
-        "legend": legend(_node_legend(len(lines["name"]), len(nodes)) + _failure_legend(recent)),
+        "legend": legend(_failure_legend(recent)),
         "note": note("" if samples else "No samples yet"),
         "set": _axes({chart.key: recent[chart.column] for chart in CHARTS}, memory_total),
         "spans": {
             name: _span_table(charts, buckets, SPANS[name], memory_total, now)
+            | {"marks": event_marks(health, now, _recorded_s(buckets, now))}
             for name, buckets in history.items()
         },
         "default_span": {"name": [_span_of_latest_work(samples, history)]},
     }
+
+
+def summary_table(answers: Answers, now: float) -> PanelTable:
+    """Return the data of JupyterLab's sidebar: see `ISummary` in its `feed.ts`."""
+    samples = cluster_columns(answers["metrics"], now, ("cpu", "memory", "memory_total", "tasks_per_s"))
+    cpus = offered(answers["health"], "CPU")
+    texts = {"cpus": counted(cpus, "CPU")}
+    if latest := latest_sample(answers["metrics"]):
+        usage = usage_of(latest)
+        texts |= {chart.key: chart.text(getattr(usage, chart.column)) for chart in CHARTS}
+        texts["memory"] = bytes_of(latest["memory"], latest["memory_total"])
+        if cpus > latest["cpus"] > 0:
+            texts["cpus"] += f" on {counted(round(latest['cpus']), 'core')}"
+    return {
+        "samples": {**samples, "tasks": samples["tasks_per_s"]},
+        "texts": texts,
+        "health": sidebar_health(answers["health"]),
+        "jobs": {
+            "namespace": present_paths([job["namespace"] for job in answers["jobs"] if job["end"] is None])
+        },
+    }
+
+
+def _with_scope(chart: Chart, health: ClusterHealth) -> Chart:
+    if scope := SCOPES[health.engine].get(chart.key):
+        return chart._replace(label=f"{chart.label} {scope}")
+    return chart
+
+
+def _recorded_s(buckets: Sequence[Bucket], now: float) -> float:
+    return now - buckets[0].start if buckets else 0.0
 
 
 def _span_of_latest_work(samples: Sequence[Sample], history: Mapping[str, Sequence[Bucket]]) -> str:
@@ -113,12 +147,9 @@ def _span_table(
     for chart in charts:
         peak = max(peaks[chart.key], default=0.0)
         mean = sum(getattr(bucket.mean, chart.column) * bucket.measured_s for bucket in buckets) / measured_s
-        captions.append(
-            (chart.key, f"{chart.label} peak", chart.text(peak), f"mean {chart.text(mean)}", peak)
-        )
+        captions.append((chart.key, chart.label, chart.text(peak), f"peak, mean {chart.text(mean)}", peak))
     return {
         "samples": _sample_columns([], now),
-        "nodes": node_columns({}, now),
         "buckets": source,
         "values": values(*captions),
         "legend": legend([("mean", GREY), ("peak", TRACK), *_failure_legend(source)]),
@@ -158,12 +189,6 @@ def _axes(shown: Numbers, memory_total: float) -> Properties:
     return properties
 
 
-def _node_legend(lines: int, nodes: int) -> list[tuple[str, str]]:
-    if not lines:
-        return []
-    return [("single nodes" if lines == nodes else f"the {lines} busiest nodes", GREY)]
-
-
 def _failure_legend(source: Numbers) -> list[tuple[str, str]]:
     return [("failed tasks", FAILED)] if any(source["failed_per_s"]) else []
 
@@ -180,7 +205,7 @@ def _present_value(chart: Chart, sample: Sample | None) -> Value:
         "disk": f"{byte_rate(sample['disk_write_per_s'])} written",
     }
     if sample["machine_cpu"]:
-        details["cpu"] += f", machine {sample['machine_cpu']:.0f} %"
+        details["cpu"] += f", all programs {sample['machine_cpu']:.0f} %"
     if sample["spilled"]:
         details["store"] += f", {byte_size(sample['spilled'])} spilled"
     amount = getattr(usage_of(sample), chart.column)

@@ -8,7 +8,7 @@ from html import escape
 
 from rustray._base.model.runs import ID_DIGITS, Failure, Run, RunDetails
 from rustray._base.text import clock, colours, counted, state_and_time, time_left
-from rustray._base.text.usage import usage_text
+from rustray._base.text.usage import usage_lines
 from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier
 from rustray._runtime.console.bars import colour_bar, laid_out, task_counts
 from rustray._storage.durable.runs import StoredRun
@@ -64,9 +64,14 @@ def next_step(stored: StoredRun, is_replaced: bool = False) -> str:
     if run.kind == "map" and run.state != "done" and stored.state.signature and not is_replaced:
         option = "--resume" if stored.state.layout["outputs"] else "resume=True"
         return f"Run it again with {option}."
-    if stored.state.notebook and not is_replaced:
-        return f"To fetch: %rustray get {shlex.quote(run.name)}"
-    return f'To fetch: rustray.runs("{run.id[:ID_DIGITS]}")[0].results'
+    if not run.done:  # only errors are saved
+        return ""
+    # `%rustray get` finds only the runs of its own notebook, and a cell only until a kernel has received it.
+    is_received_cell = run.kind == "cell" and stored.is_received
+    if stored.state.notebook and not (is_replaced or is_received_cell):
+        return f"To fetch in {run.notebook}: %rustray get {shlex.quote(run.name)}"
+    has_variables = run.kind == "cell" and len(stored.state.layout["outputs"]) > 1
+    return f'To fetch: rustray.runs("{run.id[:ID_DIGITS]}")[0].{"variables" if has_variables else "results"}'
 
 
 def dot(run: Run) -> str:
@@ -96,8 +101,7 @@ class RunView:
         failures = self.details.failures
         origin = f" from {run.notebook}" if run.notebook else ""
         sentences = [f"{run.kind.capitalize()}{origin}, started {clock(run.started)}."]
-        if usage := usage_text(run.usage):
-            sentences.append(usage)
+        sentences += usage_lines(run.usage, run.seconds or 0.0)
         if run.error and all(run.error != failure.error for failure in failures):
             sentences.append(run.error)
         sentences += self.details.notes

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
 
-def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> object:
+def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> None:
     name = options.pop("variable")
     arguments = options.pop("arguments", "")
     code, number, _file = read_shell_cell(shell, body)
@@ -83,7 +83,6 @@ def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> obj
             raise error.__cause__ from None
         raise
     shell.user_ns[name] = handle
-    return handle
 
 
 OF_WORKSPACE = "ranks", "num_cpus", "num_gpus", "memory", "resources"
@@ -270,9 +269,8 @@ class CellMagics(Magics):
 
     @cell_magic
     @documented(ACTOR)
-    def actor(self, line: str, cell: str) -> object:
+    def actor(self, line: str, cell: str) -> None:
         with short_errors():
             options = parse_line(ACTOR, line)
-            if options is None:
-                return None
-            return actor_magic(self.shell, cast(CellOptions, options), cell)
+            if options is not None:
+                actor_magic(self.shell, cast(CellOptions, options), cell)

@@ -111,7 +111,10 @@ def run_cell(
     else:
         outputs = cell.wanted
         work = cell.work(f"the cell {name}", WorkspaceCell, block)
-    state = MapState(Layout(name, 1, (), ("value", *outputs), expected=1, kind=PLAIN_CELL), time.time())
+    state = MapState(
+        Layout(name, 1, (), ("value", *outputs), expected=1, kind=PLAIN_CELL, first_line=cell.first_line),
+        time.time(),
+    )
     card = CellCard(state, uuid.uuid4().hex)
     card.has_one_cpu = has_default_cpus and not block and session.backend.is_native
     card.shows_sentences = task_options.cache and not block

@@ -28,7 +28,7 @@ MAX_OPENING = 20
 MAX_WIDTH = 28
 """The width of a column in HTML, in characters. Only the last column may be wider."""
 _COLUMNS = {
-    "name": Column("Name"),
+    "title": Column("Name"),
     "kind": Column("Kind"),
     "notebook": Column("Notebook"),
     "state": Column("State"),
@@ -121,7 +121,15 @@ class RunTable(Table):
         self, runs: list[Run], views: list[RunView], sizes: Mapping[str, int], footer: list[str]
     ) -> None:
         super().__init__(
-            ({**run._asdict(), "summary": summary(run), "size": sizes.get(run.id) or None} for run in runs),
+            (
+                {
+                    **run._asdict(),
+                    "title": _title(run),
+                    "summary": summary(run),
+                    "size": sizes.get(run.id) or None,
+                }
+                for run in runs
+            ),
             _COLUMNS | {"error": Column("Error")},
             if_empty="There are no cells, maps, workspaces or actors yet.",
         )
@@ -161,6 +169,10 @@ class RunTable(Table):
             verb = "cancel" if run.has_elements else "close"
             body += f"<div><small>To {verb} it: <code>%rustray {verb} {id}</code></small></div>"
         return body
+
+
+def _title(run: Run) -> str:
+    return f"{run.name}: {run.first_line}" if run.first_line else run.name
 
 
 def _line(mark: str, cells: list[str], widths: list[int]) -> str:

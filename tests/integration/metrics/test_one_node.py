@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import Any
 import pytest
 
 import rustray
+from rustray._base.system.processes import proportional_memory
 from rustray._base.wire.messages import queries
 from rustray._ui.dashboard import prometheus
 from tests.integration.metrics import work
@@ -202,3 +204,21 @@ def test_prometheus_and_timeline(kept: list[Any], tmp_path: Path) -> None:
     assert {"slow", "bad (failed)", "process_name", "thread_name"} <= names
     events = rustray.timeline()
     assert events is not None and sum(event["name"] == "slow" for event in events) >= work.SLOW
+
+
+def test_a_node_counts_the_failed_elements_of_maps() -> None:
+    def failed() -> float:
+        return sum(sample["failed"] for sample in query(queries.GetHealthReport()).samples.values())
+
+    before = failed()
+    rustray.map(lambda number: 1 / (number % 10), range(1, 501), errors="keep")
+    eventually(lambda: failed() >= before + 50)
+
+
+def test_the_memory_of_a_worker_includes_the_pages_from_its_zygote() -> None:
+    pid = rustray.get(rustray.remote(lambda: os.getpid()).remote())
+
+    def memory() -> int:
+        return sum(row["memory"] or 0 for row in query(queries.ListWorkerLoads()) if row["pid"] == pid)
+
+    eventually(lambda: memory() == pytest.approx(proportional_memory(pid), rel=0.1))

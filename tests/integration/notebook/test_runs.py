@@ -94,11 +94,19 @@ def test_the_map_of_a_killed_script_is_lost(address: str, tmp_path: Path) -> Non
 @pytest.mark.parametrize("options", ["", "--map 'n in range(2)'", "-w measured"])
 def test_a_long_run_shows_what_it_has_used(kernel: Notebook, options: str) -> None:
     line = r"CPU seconds, (\d+ % busy, )?at most \d+ MiB"
-    kernel.run("from rustray._runtime.maps.driver import card\nfrom rustray._ui.notebook import cell_card")
+    kernel.run("from rustray._base.text import usage\nfrom rustray._ui.notebook import cell_card")
     kernel.run("cell_card.CARD_S = 0")
     cell = f"%%remote --name used {options}\ntime.sleep(0.5)"
     assert "CPU seconds" not in kernel.run(cell).card
-    kernel.run("card.USAGE_AFTER_S = 0")
+    assert "CPU seconds" not in kernel.run("%rustray runs used").value
+    kernel.run("usage.USAGE_AFTER_S = 0")
     assert re.search(line, kernel.run(cell).card)
     assert re.search(line, kernel.run("%rustray runs used").value)
     kernel.run("%rustray close measured")
+
+
+def test_a_cell_without_a_name_shows_its_first_line(kernel: Notebook) -> None:
+    kernel.run("%%remote\n\nunnamed = 1\nsecond_line = 2")
+    kernel.run("%%remote --name titled\nwith_name = 1")
+    listed = kernel.run("%rustray runs").value
+    assert re.search(r"cell_\d+: unnamed = 1 ", listed) and "with_name" not in listed

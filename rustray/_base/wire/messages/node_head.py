@@ -6,7 +6,7 @@ from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.task_events import Event, RunningTask
 from rustray._base.model.durable import DurableRecord, Write
 from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber
-from rustray._base.model.rows import GpuRow, Sample, StoreRow, WorkerLoad
+from rustray._base.model.rows import GpuRow, NodeSample, StoreRow, WorkerLoad
 from rustray._base.model.structs import Amount, Count, Id, Int, Number, Struct, Text
 from rustray._base.wire.messages import union_of
 from rustray._base.wire.messages.client_node import NeedLeases
@@ -450,7 +450,7 @@ class UsageSample(Reported):
             raise ValueError(f"Expected {', '.join(sorted(missing))} - at `values`")
 
 
-SAMPLED = frozenset((*Sample.__annotations__, "objects", "ran_per_s", "ran_failed_per_s"))
+SAMPLED = frozenset((*NodeSample.__annotations__, "ran_per_s", "ran_failed_per_s")) - {"gpus"}
 
 
 class TaskReport(Reported):
@@ -476,6 +476,13 @@ class WorkerMemory(Reported):
 
     space: Int
     sizes: dict[LeaseNumber, WorkerSize]
+
+
+class KilledForMemory(Reported):
+    """A worker of `size` bytes was killed because the memory was full. `function` is "" for an actor."""
+
+    function: Text
+    size: Count
 
 
 class Gather(HeadToNode):

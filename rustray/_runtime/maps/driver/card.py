@@ -13,7 +13,7 @@ from typing import Any
 from rustray._base.model.launches import Launch
 from rustray._base.system.modules import imported
 from rustray._base.text import clock, colours, launch_lines, state_and_time
-from rustray._base.text.usage import usage_text
+from rustray._base.text.usage import usage_lines
 from rustray._base.wire.messages.queries import ListLaunches
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.api.progress import EVERY_S, Screen
@@ -29,8 +29,6 @@ log = logging.getLogger(__name__)
 MAX_WATCHED = 200
 """The card lists this many of the files on which saved values depend."""
 MAX_INPUTS_WIDTH = 40
-USAGE_AFTER_S = 60.0
-"""The card shows CPU time and memory after this time. Only a long run is worth tuning the resources of its jobs."""
 
 
 class MapCard:
@@ -75,11 +73,7 @@ class MapCard:
         return f"{self.state.timing()} (as of {clock(time.time())})"
 
     def _usage(self) -> list[str]:
-        """Return the line about CPU time and memory, or no line for a short run."""
-        usage = self.state.report.usage
-        if usage is None or self.state.elapsed_s < USAGE_AFTER_S:
-            return []
-        return list(filter(None, [usage_text(usage)]))
+        return usage_lines(self.state.report.usage, self.state.elapsed_s)
 
     def _starting(self) -> list[str]:
         """Return why the nodes that could run this work have not started, such as Slurm's reason for a pending job."""

@@ -10,7 +10,7 @@ from typing import Any
 
 from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.model.rows import MapRow
-from rustray._runtime.api.progress import Count, seconds_left
+from rustray._runtime.api.progress import Count, PaceClock, seconds_left
 from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
 
 
@@ -99,6 +99,7 @@ class ElementCounter:
         self._reported_retries = 0
         self._started = time.monotonic()
         self._last_piece = self._started
+        self._pace = PaceClock(self._started)
 
     def add_inputs(self, chunk: Chunk) -> None:
         self._inputs += len(chunk.labels)
@@ -127,7 +128,9 @@ class ElementCounter:
             waiting=max(0, count.left - count.running),
             total=total,
             rate=(count.done - self._reused) / seconds,
-            remaining_s=seconds_left(count, seconds, self._reused, now - self._last_piece),
+            remaining_s=seconds_left(
+                count, self._pace.seconds(now, count.running), self._reused, now - self._last_piece
+            ),
         )
         if has_ended:
             progress["cancelled"] = count.left

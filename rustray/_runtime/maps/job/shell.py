@@ -387,5 +387,6 @@ class MapJob:
             report = dataclasses.replace(report, uses_disk=self.saver.end())
         else:
             self.saver.tick()
+            report = dataclasses.replace(report, remaining_s=row.map["remaining_s"])
         self._outbox.notes |= dict.fromkeys(self.saver.notes)
         self._outbox.publish(report)

@@ -214,6 +214,7 @@ class BatchRunner:
         if copy.drawn:
             run.outcome.generator_states = copy.continued_states()
         task.elements = len(run.outcome.values)
+        task.kept_errors = len(run.outcome.errors)
         if self.kind.has_several_tasks:
             self._copies[threading.get_ident()] = loaded
         if error is not None and self.kind.has_several_tasks:

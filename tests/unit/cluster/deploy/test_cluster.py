@@ -21,9 +21,9 @@ HEADS = ["a:1", "a:3", "a:5"]
         (3, 0, 2, 0, ("running", "")),
         (3, 1, 2, 0, ("running", "1 of 3 heads is down")),
         (3, 2, 2, 0, ("broken", "2 of 3 heads are down")),
-        (3, 1, 2, 1, ("running", "1 of 3 heads is down, 1 of 2 nodes is down")),
-        (3, 0, 2, 2, ("broken", "2 of 2 nodes are down")),
-        (1, 0, 1, 1, ("broken", "its node is down")),
+        (3, 1, 2, 1, ("running", "1 of 3 heads is down, HOST #0 is lost")),
+        (3, 0, 2, 2, ("broken", "HOST #0, HOST #1 are lost")),
+        (1, 0, 1, 1, ("broken", "HOST is lost")),
         (1, 0, 0, 0, ("broken", "no nodes on this machine")),
     ],
 )
@@ -32,8 +32,9 @@ def test_health(
 ) -> None:
     known = {"heads": HEADS[:heads]}
     group = [register("head", is_running=number >= killed_heads, **known) for number in range(heads)]
-    group += [register(is_running=number >= killed_nodes, **known) for number in range(nodes)]
-    assert health(group) == expected
+    group += [register(is_running=number >= killed_nodes, number=number, **known) for number in range(nodes)]
+    state, remark = expected
+    assert health(group) == (state, remark.replace("HOST", group[0].hostname.partition(".")[0]))
 
 
 def test_heads_on_other_machines_are_assumed_to_run() -> None:

@@ -14,7 +14,7 @@ from rustray._base.errors.error_packing import pack_error
 from rustray._base.text import rate_text, time_left
 from rustray._base.text.colours import CANCELLED, DONE, FAILED, RUNNING
 from rustray._base.wire.messages.tasks import Printed
-from rustray._runtime.api.progress import Count, TaskCounter, _refs, bar, seconds_left
+from rustray._runtime.api.progress import Count, PaceClock, TaskCounter, _refs, bar, seconds_left
 from rustray._runtime.client.losses import cancelled
 from rustray._runtime.client.records import ERROR, VALUE, Entry, Task, TaskState
 from rustray._runtime.console import bars, output
@@ -31,6 +31,14 @@ def test_the_time_left_comes_from_the_pace() -> None:
     assert seconds_left(count, 8.0, 0) == 12.0
     assert seconds_left(count, 8.0, 1) == 16.0
     assert seconds_left(count, 8.0, 2) is None, "two tasks have no pace yet"
+
+
+def test_the_time_left_follows_a_lost_node_but_not_a_pause_between_tasks() -> None:
+    pace = PaceClock(0.0)
+    for second in range(1, 61):  # two workers finish one task a second each
+        assert pace.seconds(second, running=2 if second % 2 else 0) == second
+    seconds = [pace.seconds(second, running=1) for second in (61, 62, 63)][-1]
+    assert seconds_left(Count(180, 123, 0, 1), seconds, 0) == pytest.approx(57, abs=1)
 
 
 # -- counting ------------------------------------------------------------------------------------------------

@@ -6,12 +6,14 @@ from typing import Any
 
 import pytest
 
+from rustray._base.model.health import HealthReport
 from rustray._base.text import duration
+from rustray._base.text.health import cluster_health
 from rustray._runtime.api.status import cluster_status
-from tests.support.dashboard_rows import GIB, sample
+from tests.support.dashboard_rows import GIB, NOW, node, sample
 
 NODE = {
-    "name": "node-1",
+    **node("node-1"),
     "hostname": "box<1>",
     "number": 1,
     "alive": True,
@@ -22,11 +24,14 @@ WORKERS = [{"leases": 1}, {"leases": 1}]  # one of them is idle
 STORE = {"used": 3 * 2**20, "capacity": GIB}
 
 
+def status_of(nodes: list[Any], samples: list[Any]) -> Any:
+    report = HealthReport(nodes=nodes, samples={"node-1": samples[-1]} if samples else {})
+    return cluster_status(cluster_health(report, NOW), WORKERS, STORE, samples)
+
+
 def test_status_as_text() -> None:
-    text = repr(
-        cluster_status([NODE], WORKERS, STORE, [sample(cpu=1.0), sample(workers=2, busy=1, store=3 * 2**20)])
-    )
-    assert "box<1>    1  alive  2.5 of 4 in use" in text and "node-1" not in text
+    text = repr(status_of([NODE], [sample(cpu=1.0), sample(workers=2, busy=1, store=3 * 2**20)]))
+    assert "box<1>    1  healthy  2.5 of 4 in use" in text and "node-1" not in text
     assert "1 busy of 2" in text
     assert "3 MiB of 1.0 GiB" in text
     assert "62 %" in text
@@ -34,25 +39,25 @@ def test_status_as_text() -> None:
 
 def test_a_slow_map_has_a_rate() -> None:
     samples = [sample(time=float(second), tasks_per_s=float(second % 4 == 1)) for second in range(121)]
-    assert "15/min in the last minute" in repr(cluster_status([NODE], WORKERS, STORE, samples))
+    assert "15/min in the last minute" in repr(status_of([NODE], samples))
 
 
-@pytest.mark.parametrize("nodes", [[], [NODE], [NODE, NODE]])
+@pytest.mark.parametrize("nodes", [[NODE], [NODE, node("node-2")]])
 def test_samples_replace_the_numbers_of_the_queried_node(nodes: list[Any]) -> None:
-    text = repr(cluster_status(nodes, WORKERS, STORE, [sample(workers=9, busy=4, store=7 * 2**20)]))
+    text = repr(status_of(nodes, [sample(workers=9, busy=4, store=7 * 2**20)]))
     assert "4 busy of 9" in text and "7 MiB of 1.0 GiB" in text
 
 
 def test_status_without_a_sample_omits_unknown_numbers() -> None:
-    text = repr(cluster_status([{**NODE, "alive": False}], WORKERS, STORE, []))
-    assert "  lost  " in text
+    text = repr(status_of([{**NODE, "silent_s": 9.0}], []))
+    assert "  silent  " in text
     assert "CPU load" not in text
     assert "Workers       2" in text and "busy" not in text
 
 
 def test_html_status_is_escaped_and_has_a_row_per_node() -> None:
     asked = {**NODE, "name": "node-2", "available": {"CPU": 4.0, "memory": 6.0 * GIB}}
-    html = cluster_status([NODE, asked], WORKERS, STORE, [sample()])._repr_html_()
+    html = status_of([NODE, asked], [sample()])._repr_html_()
     assert "box&lt;1&gt;" in html
     nodes, facts, _end = html.split("</table>")
     assert nodes.count("<tr>") == 3

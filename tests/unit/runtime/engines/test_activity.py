@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from rustray._base.metrics.task_events import FAILED, OK, Event
+from rustray._base.text.health import cluster_health
 from rustray._base.wire.messages import queries
 from rustray._runtime.api.status import cluster_status
 from rustray._runtime.engines.activity import Activity
@@ -27,11 +28,15 @@ def activity() -> Activity:
     return found
 
 
+def report() -> Any:
+    return activity().health_report([NODE | {"usage": activity().usage()["node"]}], "Dask")
+
+
 def test_the_panels_show_tasks_nodes_and_resources() -> None:
     answer = activity().answer
 
     def query(asked: Any) -> Any:
-        result = [NODE] if isinstance(asked, queries.ListNodes) else answer(asked)
+        result = report() if isinstance(asked, queries.GetHealthReport) else answer(asked)
         if result is None:
             raise UnsupportedError(asked.title)
         return result
@@ -39,7 +44,8 @@ def test_the_panels_show_tasks_nodes_and_resources() -> None:
     tables = Feed(lambda: 1000.0).fetch(query, ("health", "resources", "tasks", "progress", "nodes"))
     assert tables["health"]["values"]["text"] == ["1 of 1", "3 busy", "4"]
     assert tables["resources"]["values"]["key"] == ["cpu", "memory", "tasks"]
-    assert tables["nodes"]["tiles"]["workers"] == ["3 of 4 workers busy"]
+    assert tables["nodes"]["nodes"]["workers"] == ["3 of 4"]
+    assert tables["nodes"]["headings"]["key"] == ["cpu", "memory", "workers"]
     assert tables["resources"]["values"]["text"][0] == "75 %"
     assert tables["tasks"]["bars"]["function"].count("load") == 3  # finished, failed and running
     assert len(tables["tasks"]["failures"]["lane"]) == 1
@@ -62,6 +68,6 @@ def test_the_status_of_the_cluster() -> None:
         activity().answer,
         (queries.ListWorkers(), queries.StoreStats(), queries.ClusterSamples(), queries.ListEstimates()),
     )
-    status = cluster_status([NODE], *answers)
+    status = cluster_status(cluster_health(report(), 1000.0), *answers)
     assert (status.busy, status.workers, status.tasks_per_s) == (3.0, 4.0, 0.2)
     assert status.nodes[0].resources == {"CPU": (3.0, 4.0)}

@@ -7,8 +7,6 @@ import sys
 
 import pytest
 
-from rustray._base.model.rows import NODE_LEFT
-from rustray._base.text.cluster import recently_gone
 from rustray._ui.cli import main, shell_parser
 from rustray.errors import OptionError
 from tests.support.registry import register
@@ -39,19 +37,6 @@ def test_a_name_with_or_without_its_option(command: str) -> None:
     assert parser.parse_args([command]).name is None
     assert parser.parse_args([command, "work"]).name == "work"
     assert parser.parse_args([command, "--name", "work"]).name == "work"
-
-
-def test_status_shows_stopped_nodes_for_a_minute_and_dead_ones_longer() -> None:
-    rows = [
-        {"name": name, "removed": 1000.0 - age, "cause": cause}
-        for name, age, cause in (
-            ("left long ago", 61.0, NODE_LEFT),
-            ("left", 59.0, NODE_LEFT),
-            ("died", 369.0, "it was silent for 3 s"),
-            ("died long ago", 901.0, "it was silent for 3 s"),
-        )
-    ]
-    assert [row["name"] for row in recently_gone(rows, 1000.0)] == ["left", "died"]
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux has names of processes")

@@ -37,7 +37,7 @@ class Session:
         self.ended: Exception | None = None
         self.closed = False
         self.has_own_server = False
-        self.info: dict[str, Any] = {"folder": "/a/folder"}
+        self.info: dict[str, Any] = {"folder": "/a/folder", "node": "node-1"}
         self.on_end: list[Callable[[], None]] = []
         self.requests = SimpleNamespace(query=self.query)
 

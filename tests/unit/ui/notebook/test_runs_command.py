@@ -68,7 +68,7 @@ def test_thousands_of_runs_do_not_fill_the_notebook(shows_all: bool):
     ],
 )
 def test_a_saved_run_names_its_next_step(state, outputs, notebook, is_replaced, expected):
-    run = RUN._replace(kind="map", state=state)
+    run = RUN._replace(kind="map", state=state, done=1)
     saved = SavedState(
         run,
         RunDetails(),
@@ -81,3 +81,16 @@ def test_a_saved_run_names_its_next_step(state, outputs, notebook, is_replaced, 
     stored = StoredRun(RunFolder(""), saved, size=1, is_received=True)
     assert expected in next_step(stored, is_replaced)
     assert not next_step(stored._replace(size=0))
+
+
+def test_a_cell_names_only_a_way_to_fetch_that_works():
+    def step(done, is_received):
+        run = RUN._replace(kind="cell", state="done" if done else "failed", done=done)
+        saved = SavedState(
+            run, RunDetails(), Process.current(), {"outputs": ["value", "model"]}, "DONE", "id"
+        )
+        return next_step(StoredRun(RunFolder(""), saved, size=1, is_received=is_received))
+
+    assert step(done=1, is_received=False) == f"To fetch in {RUN.notebook}: %rustray get fit"
+    assert step(done=1, is_received=True) == 'To fetch: rustray.runs("aaaaaa")[0].variables'
+    assert step(done=0, is_received=False) == ""
