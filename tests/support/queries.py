@@ -7,6 +7,7 @@ from rustray._ui.dashboard.feed import QUERIES
 
 _NAMES: dict[object, str] = {
     **{kind: name for name, kind in QUERIES.items()},
+    queries.NodeSamples: "node_metrics",
     queries.ListNodes: "nodes",
     queries.ListGoneNodes: "gone_nodes",
     queries.ListHeads: "heads",

@@ -315,7 +315,7 @@ def _node_alerts(nodes: Sequence[NodeHealth], restartable: Restartable) -> list[
         elif all(LABEL in node.row["labels"] for node in lost):
             advice = "The launcher starts new nodes when they are needed."
         else:
-            advice = "A new node on the same machine replaces a lost one."
+            advice = "Check the machine, and start a new node on it."
         alerts.append(Alert("error", _title(lost), advice, can_restart=bool(local)))
     warnings = {
         NodeState.SILENT: "Check the machine and its network.",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection
+from typing import cast
 
 from rustray._base.model.health import NOT_RESTARTABLE, HealthReport, Restartable
 from rustray._base.model.rows import GoneNodeRow, HeadRow, NodeIdentity, NodeRow
@@ -42,7 +43,8 @@ def local_health(group: Collection[Process], cluster: str = "") -> ClusterHealth
             joined=process.started,
         )
         if node["alive"]:
-            nodes.append(NodeRow(**node, resources={}, available={}, leases=0, draining=False, silent_s=0.0))
+            unknown = {"resources": {}, "available": {}, "leases": 0, "draining": False, "silent_s": 0.0}
+            nodes.append(cast(NodeRow, {**node, **unknown}))
         else:
             gone.append(GoneNodeRow(**node, removed=now, cause=""))
     return cluster_health(HealthReport(heads, nodes, gone), now, restartable(cluster))

@@ -75,6 +75,10 @@ class StoredSample(NamedTuple):
     values: array[float]
     gpus: list[GpuRow]
 
+    @property
+    def time(self) -> float:
+        return self.values[0]
+
     def row(self) -> NodeSample:
         return cast(NodeSample, dict(zip(NODE_COLUMNS, self.values, strict=True), gpus=self.gpus))
 
@@ -145,12 +149,17 @@ class Samples:
         newer = itertools.takewhile(lambda sample: sample["time"] > time, reversed(self._cluster))
         return list(newer)[::-1]
 
-    def of_nodes(self, time: float) -> dict[str, list[NodeSample]]:
-        """Return the samples of each node that are newer than `time`, by its name."""
+    def of_nodes(self, time: float, step_s: float = 0.0) -> dict[str, list[NodeSample]]:
+        """Return the samples of each node that are newer than `time` and at least `step_s` apart, by its name."""
         answer = {}
         for node, samples in self._nodes.items():
-            rows = (sample.row() for sample in reversed(samples))
-            answer[node] = list(itertools.takewhile(lambda row: row["time"] > time, rows))[::-1]
+            rows: list[NodeSample] = []
+            for sample in reversed(samples):
+                if sample.time <= time:
+                    break
+                if not rows or abs(rows[-1]["time"] - sample.time) >= step_s:
+                    rows.append(sample.row())
+            answer[node] = rows[::-1]
         return answer
 
     def latest_of_nodes(self) -> dict[str, NodeSample]:

@@ -42,7 +42,7 @@ from rustray._ui.dashboard.cluster_tables import (
 )
 from rustray._ui.dashboard.columns import SPAN_S, PanelTable
 from rustray._ui.dashboard.diagnosis_tables import errors_table, workers_table
-from rustray._ui.dashboard.node_tables import events_table, health_table, nodes_table
+from rustray._ui.dashboard.node_tables import POINT_S, events_table, health_table, nodes_table
 from rustray._ui.dashboard.overview_tables import runs_table
 from rustray._ui.dashboard.readers import (
     AnswerReader,
@@ -58,7 +58,7 @@ from rustray._ui.dashboard.task_tables import progress_table, queues_table, task
 
 QUERIES: dict[str, Callable[..., Query[object]]] = {
     "metrics": ClusterSamples,
-    "node_metrics": NodeSamples,
+    "node_metrics": lambda since: NodeSamples(since, POINT_S),
     "task_events": ListTaskEvents,
     "function_metrics": ListFunctionMetrics,
     "levels": ListLevels,
@@ -78,7 +78,7 @@ QUERIES: dict[str, Callable[..., Query[object]]] = {
 EMPTY_ON_ENGINES = ("actors",)
 """Ray and Dask cannot answer these queries, and the panels work without them."""
 
-INTERVALS_S = {"history": 5.0, "objects": 2.0, "actors": 2.0} | dict.fromkeys(
+INTERVALS_S = {"history": 5.0, "node_metrics": 2.0, "objects": 2.0, "actors": 2.0} | dict.fromkeys(
     ("network", "jobs", "errors", "workers", "peaks"), 1.0
 )
 """Minimum time between two runs of a query whose answer is expensive or changes slowly. Others run at each update."""

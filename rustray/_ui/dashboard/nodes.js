@@ -10,6 +10,10 @@ function clockText(time) {
   return `${date.toLocaleDateString("en", { month: "short", day: "numeric" })} ${clock}`;
 }
 
+function wrapAtCommas(text) {
+  return text.replace(/([^,]) /g, "$1\u00a0");
+}
+
 function eventRow(event) {
   return make("div", { class: "rustray-event" }, make("small", {}, clockText(event.time)), swatch(event), make("span", {}, event.text));
 }
@@ -22,6 +26,7 @@ class Sparkline {
   }
 
   update(points) {
+    if (points === this.line.getAttribute("points")) return;
     const xs = points.split(" ").map((point) => parseInt(point));
     this.line.setAttribute("points", points);
     this.area.setAttribute("points", points && `${xs[0]},0 ${points} ${xs.at(-1)},0`);
@@ -74,7 +79,7 @@ class NodeRow {
   }
 
   update(node) {
-    for (const [column, element] of Object.entries(this.texts)) setText(element, node[column]);
+    for (const [column, element] of Object.entries(this.texts)) setText(element, column === "job" ? wrapAtCommas(node.job) : node[column]);
     for (const [key, plot] of Object.entries(this.plots)) plot.update(node[`${key}_plot`]);
     setText(this.since, node.since === null ? "" : `since ${clockText(node.since)}`);
     this.own.hidden = !node.is_own;

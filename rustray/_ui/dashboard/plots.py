@@ -139,13 +139,11 @@ def add_tooltip(
 
 def add_marks(plot: figure, source: Source) -> None:
     """Mark the events of the cluster with a line, and with a triangle on the time axis that shows their sentences."""
-    plot.extra_y_ranges = {"marks": Range1d(start=0, end=1)}
     plot.vspan(x="ago", source=source, line_color="color", line_dash=[3, 3])
     triangles = plot.scatter(
         "ago",
         0,
         source=source,
-        y_range_name="marks",
         marker="triangle",
         size=13,
         fill_color="color",
@@ -153,7 +151,7 @@ def add_marks(plot: figure, source: Source) -> None:
         level="overlay",
     )
     # The page adds the column "clock".
-    tooltip = '<div style="max-width: 320px; white-space: pre-line"><b>@clock</b><br>@text</div>'
+    tooltip = '<div style="max-width: 320px; color: #222; white-space: pre-line"><b>@clock</b><br>@text</div>'
     plot.add_tools(HoverTool(renderers=[triangles], tooltips=tooltip, attachment="below"))
 
 

@@ -67,7 +67,7 @@ def test_a_kill_by_the_kernel_counts_like_our_own(
     guard = memory.MemoryGuard(
         Mock(),
         Mock(drivers=list),
-        Mock(by_key={b"f": SimpleNamespace(spec={"retriable": True})}),
+        Mock(by_key={b"f": SimpleNamespace(spec={"name": "fit", "retriable": True})}),
         Mock(workers={}, spare_workers=lambda _now: []),
         Mock(here={worker.client: WorkerLease(worker, 9, b"f") for worker in (killed, other)}),
         int,
@@ -78,6 +78,7 @@ def test_a_kill_by_the_kernel_counts_like_our_own(
     guard.tick()
     guard.on_exited(killed, -signal.SIGKILL)
     assert killed.exit_reason(-signal.SIGKILL)[0] == kind
+    assert reports.count(memory.KilledForMemory("fit", 2 * GIB)) == kills
     assert reports[-1].sizes[1].size == (3 if kind == "oom" else 2) * GIB
     first, killed.termination, killed.task_since = reports[-1].sizes[1].size, None, time.monotonic()
     guard.on_exited(killed, -signal.SIGKILL)

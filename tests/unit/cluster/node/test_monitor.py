@@ -12,6 +12,7 @@ from rustray._cluster.node.monitor import SAMPLE_S, Monitor
 
 def test_the_last_report_of_a_worker_does_not_wait_for_an_idle_sample() -> None:
     node = mock.Mock(task_metrics=MetricsCollector(mock.Mock(workers={})), leases=mock.Mock(are_active=False))
+    node.store.spill_folder = "/"
     monitor = Monitor(node)
     with mock.patch.object(monitor, "_sample") as sample:
         monitor.tick(0.0)
