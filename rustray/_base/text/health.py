@@ -160,7 +160,7 @@ def cluster_health(
     # A node that has gone for good does not make its successor on the same host need a number.
     names = _names([*report.nodes, *report.gone]) | _names([*report.nodes, *lost])
     killed_at = {event.subject: event.time for event in report.events if event.kind == "memory"}
-    nodes = [_lost_node(row, names[row["name"]], now) for row in lost]
+    nodes = [_lost_node(row, names, now) for row in lost]
     nodes += [
         _member(row, names[row["name"]], report, killed_at.get(row["name"]), now) for row in report.nodes
     ]
@@ -235,13 +235,13 @@ def _worst_first(node: NodeHealth) -> tuple[int, int, str]:
     return list(NodeState).index(node.state), len(node.name), node.name
 
 
-def _lost_node(row: GoneNodeRow, name: str, now: float) -> NodeHealth:
+def _lost_node(row: GoneNodeRow, names: Mapping[str, str], now: float) -> NodeHealth:
     reason = f"Lost {_age(row['removed'], now)} ago."
     if row["cause"]:
-        reason += f" Cause: {row['cause']}."
+        reason += f" Cause: {_with_names(row['cause'], names)}."
     launcher, _, job_id = row["labels"].get(LABEL, "").partition("-")
     job = f"job {job_id}" if launcher == "slurm" else ""
-    return NodeHealth(row, name, NodeState.LOST, reason, since=row["removed"], job=job)
+    return NodeHealth(row, names[row["name"]], NodeState.LOST, reason, since=row["removed"], job=job)
 
 
 def _member(row: NodeRow, name: str, report: HealthReport, killed_at: float | None, now: float) -> NodeHealth:
@@ -343,9 +343,13 @@ _EVENT_TEXTS: dict[EventKind, str] = {
 
 def _described(event: ClusterEvent, names: Mapping[str, str]) -> DescribedEvent:
     name = names.get(event.subject, event.subject)
-    return DescribedEvent(
-        event.time, event.kind, _EVENT_TEXTS[event.kind].format(name=name, detail=event.detail)
-    )
+    detail = _with_names(event.detail, names) if event.kind == "lost" else event.detail
+    return DescribedEvent(event.time, event.kind, _EVENT_TEXTS[event.kind].format(name=name, detail=detail))
+
+
+def _with_names(cause: str, names: Mapping[str, str]) -> str:
+    """The cause of a loss may contain the id of a node that could not be reached."""
+    return " ".join(names.get(word, word) for word in cause.split(" "))
 
 
 def listed(names: Sequence[str]) -> str:

@@ -25,10 +25,9 @@ from rustray._base.wire.messages.node_head import KilledForMemory, LinkUsage, Ta
 from rustray._cluster.head.commits import Part, Shared
 from rustray._cluster.scheduler.status import LeaseTotals
 
+_OF_JOBS = ("cpus", "memory", "memory_total")
+"""All nodes on one machine measure the same values, unless they are in different Slurm jobs."""
 _OF_MACHINES = (
-    "cpus",
-    "memory",
-    "memory_total",
     "disk_read_per_s",
     "disk_write_per_s",
     "net_in_per_s",
@@ -51,6 +50,7 @@ NODE_COLUMNS = (
     "time",
     "cpu",
     "machine_cpu",
+    *_OF_JOBS,
     *_OF_MACHINES,
     *_OF_NODES,
     "suspended",
@@ -129,14 +129,16 @@ class Samples:
     def _cluster_sample(self, time: float, leases: LeaseTotals) -> ClusterSample:
         nodes = sorted(self._latest.values(), key=lambda node: node.values["time"])
         machines = {node.machine: node.values for node in nodes}.values()
+        jobs = {(node.machine, node.slurm_job): node.values for node in nodes}.values()
         total = {name: sum(node.values[name] for node in nodes) for name in _OF_NODES}
         total |= {name: sum(machine[name] for machine in machines) for name in _OF_MACHINES}
+        total |= {name: sum(job[name] for job in jobs) for name in _OF_JOBS}
         for name in _OF_DRIVERS:
             total[name] += sum(gateway.values[name] for gateway in self._gateways.values())
         total["time"] = time
         cpus = max(1, total["cpus"])
         total["cpu"] = min(100.0, sum(node.values["cpu"] * node.values["cpus"] for node in nodes) / cpus)
-        total["machine_cpu"] = sum(machine["machine_cpu"] * machine["cpus"] for machine in machines) / cpus
+        total["machine_cpu"] = sum(job["machine_cpu"] * job["cpus"] for job in jobs) / cpus
         return cast(ClusterSample, {**total, **leases})
 
     def forget(self, node: str) -> None:

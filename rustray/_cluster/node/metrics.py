@@ -109,6 +109,9 @@ class MetricsCollector:
         """
         outcome = CANCELLED if kind in STOPPED else FAILED
         for start, node, pid, function, task in self.running_on(client):
+            if outcome == FAILED and not is_internal_code(function):
+                self.ran += 1
+                self.errors += 1
             self._events.append(
                 Event(
                     start,

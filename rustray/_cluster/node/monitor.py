@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import psutil
 
 from rustray._base.model.rows import GpuRow
+from rustray._base.system import batch_jobs
 from rustray._base.system.gpus import nvml
 from rustray._base.system.limits import usable_cpus
 from rustray._base.system.processes import cpu_use, this_machine
@@ -130,7 +131,9 @@ class Monitor:
             "failed": metrics.errors,
             "disk_free": self._disk_free,
         }
-        node.head(UsageSample(self._id, values, self._gpus.rows, self._link_rows(now)))
+        node.head(
+            UsageSample(self._id, values, self._gpus.rows, self._link_rows(now), batch_jobs.slurm_job())
+        )
         if not node.outage.lasts and (message := metrics.take()) is not None:
             node.head(message)
 

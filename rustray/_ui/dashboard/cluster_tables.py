@@ -16,7 +16,6 @@ from rustray._base.text.colours import BLUE, DASHED, FAILED, GREEN, ORANGE, SKY,
 from rustray._base.text.health import FULL
 from rustray._ui.dashboard.columns import (
     BYTES,
-    UNKNOWN,
     Bar,
     PanelTable,
     axis,
@@ -67,13 +66,6 @@ def cluster_table(answers: Answers, now: float) -> PanelTable:
         ),
         "values": values(
             ("leader", "Leader", (leader["address"] or "built-in") if leader else "none", "", None),
-            (
-                "slowest",
-                "Slowest round trip",
-                duration(times[0]) if slowest else UNKNOWN,
-                "",
-                times[0] * 1e3 if slowest else None,
-            ),
             ("sent", "Traffic between nodes", byte_rate(traffic), "", traffic),
         ),
         "legend": legend(HEAD_COLOURS.items()),

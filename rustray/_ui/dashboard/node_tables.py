@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, cast
 
 from rustray._base.model.health import EventKind
@@ -187,7 +187,7 @@ def nodes_table(answers: Answers, now: float) -> PanelTable:
     for measure in MEASURES:
         texts = (measure.cell(node.sample) if node.sample else (UNKNOWN, "") for node in nodes)
         cells |= columns((measure.key, f"{measure.key}_details"), texts)
-    plots = (_plots(answers["node_metrics"].get(node.row["name"], ()), now) for node in nodes)
+    plots = (_plots(answers["node_metrics"].get(node.row["name"], ())) for node in nodes)
     in_trouble = sum(node.state not in (NodeState.HEALTHY, NodeState.DRAINING) for node in nodes)
     return {
         "headings": columns(
@@ -218,12 +218,12 @@ def _target(node: NodeHealth, health: ClusterHealth) -> str:
     return NODE_TARGET + node.row["name"] if has_workers else ""
 
 
-def _plots(samples: Iterable[NodeSample], now: float) -> tuple[str, str]:
+def _plots(samples: Sequence[NodeSample]) -> tuple[str, str]:
     """Return the points of CPU and memory as SVG has them: "x,y x,y". Both coordinates are from 0 to 100."""
     cpu = []
     memory = []
     for sample in {sample["time"] // POINT_S: sample for sample in samples}.values():
-        x = round(100 + 100 * (sample["time"] - now) / SPAN_S)
+        x = round(100 + 100 * (sample["time"] - samples[-1]["time"]) / SPAN_S)
         cpu.append(f"{x},{round(sample['cpu'])}")
         if sample["memory_total"]:
             memory.append(f"{x},{round(100 * sample['memory'] / sample['memory_total'])}")

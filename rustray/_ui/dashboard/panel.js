@@ -147,7 +147,7 @@ class Panel {
     const table = this.charts.size ? this.showSpan() : this.table;
     const { values, dots, legend, note, set, ...columns } = table;
     this.setValues(rowsOf(values), rowsOf(dots));
-    showRows(this.legend, rowsOf(legend), (row) => make("span", {}, swatch(row), row.label));
+    showRows(this.legend, rowsOf(legend), (row) => make("span", { "data-label": row.label }, swatch(row), row.label));
     setText(this.note, note.text[0] ?? "");
     this.element.toggleAttribute("data-rustray-empty", note.text.length > 0);
     for (const [name, properties] of Object.entries(set ?? {})) {

@@ -299,6 +299,7 @@ def tasks_plot(sources: Sources) -> LayoutDOM:
         sizing_mode="stretch_both",
         x_range=Range1d(start=-STREAM_S, end=0),
         y_range=FactorRange(name="lanes"),
+        min_border_top=4,
         min_border_right=16,
     )
     show_axes(plot)

@@ -444,6 +444,7 @@ class UsageSample(Reported):
     values: dict[str, Int | Number]
     gpus: list[GpuRow]
     links: list[LinkUsage]
+    slurm_job: Text = ""
 
     def __post_init__(self) -> None:
         if missing := SAMPLED - self.values.keys():

@@ -119,7 +119,7 @@ class ElementCounter:
         now = time.monotonic()
         total = max(self._inputs, self._total or 0)
         count = Count(total, self._done, self._failed, running.total())
-        seconds = now - self._started + 1e-6
+        seconds = (now - self._started if has_ended else self._pace.seconds(now, count.running)) + 1e-6
         progress = MapRow(
             done=count.done,
             failed=count.failed,
@@ -128,9 +128,7 @@ class ElementCounter:
             waiting=max(0, count.left - count.running),
             total=total,
             rate=(count.done - self._reused) / seconds,
-            remaining_s=seconds_left(
-                count, self._pace.seconds(now, count.running), self._reused, now - self._last_piece
-            ),
+            remaining_s=seconds_left(count, seconds, self._reused, now - self._last_piece),
         )
         if has_ended:
             progress["cancelled"] = count.left

@@ -209,3 +209,20 @@ def test_a_complete_list_of_objects_waits_for_a_slow_node(end: str) -> None:
         assert "n2 did not answer" in str(unpack_error(answer.error))
     else:
         assert [row["node"] for row in answer.value] == (["n1", "n2"] if end == "answers" else ["n1"])
+
+
+def test_slurm_jobs_on_one_machine_have_their_own_memory_and_share_its_network() -> None:
+    metrics = Samples()
+    for job in "aba":
+        message = sample(1.0, net_in_per_s=5.0)
+        message.slurm_job = job
+        metrics.add(job, message, lambda: SCHEDULED)
+    total = metrics.since(0.0)[-1]
+    assert (total["cpus"], total["memory_total"], total["net_in_per_s"]) == (4, 2 * GIB, 5.0)
+
+
+def test_samples_for_a_small_plot_are_thinned_from_the_newest() -> None:
+    metrics = Samples()
+    for time in range(1, 12):
+        metrics.add("a", sample(time), lambda: SCHEDULED)
+    assert [row["time"] for row in metrics.of_nodes(0.0, step_s=4)["a"]] == [3, 7, 11]

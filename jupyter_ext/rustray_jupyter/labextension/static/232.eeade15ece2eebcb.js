@@ -220,10 +220,14 @@
   line-height: 1;
 }
 
+.rr-Card-row + .rr-Card-size {
+  margin-top: 8px;
+}
+
 .rr-Card-panels {
   display: flex;
   flex-wrap: wrap;
-  gap: 2px 10px;
+  gap: 2px 7px;
   margin-top: 8px;
 }
 
@@ -243,7 +247,7 @@
 
 .rr-Sparkline {
   display: grid;
-  grid-template-columns: 44px 1fr 76px;
+  grid-template-columns: 44px 1fr 92px;
   align-items: center;
   gap: 6px;
   margin-top: 4px;
