@@ -129,7 +129,10 @@ class Samples:
     def _cluster_sample(self, time: float, leases: LeaseTotals) -> ClusterSample:
         nodes = sorted(self._latest.values(), key=lambda node: node.values["time"])
         machines = {node.machine: node.values for node in nodes}.values()
-        jobs = {(node.machine, node.slurm_job): node.values for node in nodes}.values()
+        # A node outside Slurm measures its whole machine, including the jobs on it.
+        whole = {node.machine for node in nodes if not node.slurm_job}
+        counted = [node for node in nodes if not node.slurm_job or node.machine not in whole]
+        jobs = {(node.machine, node.slurm_job): node.values for node in counted}.values()
         total = {name: sum(node.values[name] for node in nodes) for name in _OF_NODES}
         total |= {name: sum(machine[name] for machine in machines) for name in _OF_MACHINES}
         total |= {name: sum(job[name] for job in jobs) for name in _OF_JOBS}

@@ -19,7 +19,6 @@ from rustray._ui.dashboard.feed import PANELS, Feed
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
-    from rich.table import Table
 
 SHOWN = ("health", "nodes", "resources", "progress", "workers", "errors")
 NODES_SHOWN = 8
@@ -75,7 +74,7 @@ def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:
         values = table["values"]
         for label, text, details in zip(values["label"], values["text"], values["details"], strict=True):
             header.append(f"  {label} ").append(text, "bold").append(details and f" {details}", "dim")
-        grid = _nodes(table) if name == "nodes" else Table.grid(padding=(0, 2))
+        grid = Table.grid(padding=(0, 2))
         rows = table.get("rows", {"y": ()})
         parts = table.get("parts", {})
         for y in rows["y"]:
@@ -96,23 +95,33 @@ def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:
         if alerts := table.get("alerts"):
             for title, text in zip(alerts["title"], alerts["text"], strict=True):
                 lines.append(Text(f"{title}. {text}", "bold red"))
-        lines += [header, grid, *(Text(note, "dim") for note in table["note"]["text"]), ""]
+        lines += [
+            header,
+            _nodes(table) if name == "nodes" else grid,
+            *(Text(note, "dim") for note in table["note"]["text"]),
+            "",
+        ]
     return Group(*lines)
 
 
-def _nodes(table: Mapping[str, Any]) -> Table:
+def _nodes(table: Mapping[str, Any]) -> RenderableType:
     """Draw the first rows of `node_tables.nodes_table`, which has the nodes in trouble at its top."""
+    from rich.console import Group
     from rich.table import Table
     from rich.text import Text
 
     headings = table["headings"]
     nodes = table["nodes"]
     labels = [f"{label}\n{hint}" for label, hint in zip(headings["label"], headings["hint"], strict=True)]
-    grid = Table("Node", "State", *labels, "", box=None, pad_edge=False, header_style="dim")
+    grid = Table(
+        "Node", "State", *labels, box=None, collapse_padding=True, pad_edge=False, header_style="dim"
+    )
+    remarks = []
     for row, name in enumerate(nodes["name"][:NODES_SHOWN]):
         cells = [f"{nodes[key][row]}\n{nodes[f'{key}_details'][row]}".strip() for key in headings["key"]]
-        remark = f"{nodes['reason'][row]} {nodes['job'][row]}".strip()
-        grid.add_row(Text(name), Text(nodes["state"][row], nodes["color"][row]), *cells, Text(remark))
+        grid.add_row(Text(name), Text(nodes["state"][row], nodes["color"][row]), *cells)
+        if nodes["reason"][row]:
+            remarks.append(Text(f"{name}: {nodes['reason'][row]}"))
     if len(nodes["name"]) > NODES_SHOWN:
-        grid.add_row(f"{len(nodes['name']) - NODES_SHOWN} more")
-    return grid
+        remarks.append(Text("To list all nodes: rustray status", "dim"))
+    return Group(grid, *remarks)

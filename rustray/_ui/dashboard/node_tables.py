@@ -42,7 +42,7 @@ EVENT_COLOURS: dict[EventKind, str] = {
 """From the most to the least important."""
 NODE_TARGET = "node:"
 """The target of a click on a node is this prefix and its id."""
-DOTS_SHOWN = 8
+DOTS_SHOWN = 6
 POINT_S = 4
 """The small plots have one point for this time."""
 MARKS = 50
