@@ -71,8 +71,8 @@ def test_the_dashboard_shows_nodes_resources_and_tasks(notebook: Notebook) -> No
     assert not shown.error and not shown.text["stderr"]
     assert notebook.run("list(panels.widget.tables)").value == "['nodes', 'resources', 'tasks']"
     assert "'brief'" in (notebook.run("set(panels.widget.tables['tasks']['bars']['function'])").value or "")
-    workers = notebook.run("panels.widget.tables['nodes']['tiles']['workers']").value
-    assert "workers busy" in (workers or "")
+    workers = notebook.run("panels.widget.tables['nodes']['nodes']['workers']").value
+    assert " of " in (workers or "")
 
 
 def test_the_overview_shows_a_run_that_nobody_has_watched(notebook: Notebook) -> None:

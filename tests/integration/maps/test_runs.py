@@ -141,7 +141,11 @@ def burn(seconds):
 
 
 @pytest.mark.linux
-def test_a_run_is_saved_with_its_cpu_time_and_the_input_that_needs_the_most_memory():
+def test_a_run_is_saved_with_its_cpu_time_and_the_input_that_needs_the_most_memory(
+    monkeypatch: pytest.MonkeyPatch,
+):
+    monkeypatch.setattr("rustray._base.text.usage.USAGE_AFTER_S", 0)
+
     def analyse(path):
         burn(0.05)
         if path.stem == "large":

@@ -469,7 +469,8 @@ def test_the_class_of_a_cell_becomes_an_actor(notebook: Notebook) -> None:
         "        self.n, self.step = n, step\n    def add(self):\n        self.n += self.step\n        return self.n"
     )
     notebook.run("start = 5")
-    assert notebook.run(source).error == ""
+    shown = notebook.run(source)
+    assert not shown.error and not shown.value
     assert notebook.run("rustray.get(counter.add.remote())").value == "7"
     assert notebook.run(source).error == ""
     assert notebook.run("rustray.get(counter.add.remote())").value == "7"

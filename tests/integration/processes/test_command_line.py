@@ -180,7 +180,7 @@ class TestCommandLine:
         with Cluster(heads=3, nodes=2, num_cpus=1) as cluster:
             nodes = json.loads(rustray_command("status", "--json", "--address", cluster.address))["nodes"]
             (number,) = (node["number"] for node in nodes if node["name"] == cluster.nodes[1].name)
-            lost = f"ago: node no. {number} "
+            lost = f"#{number} is lost"
             cluster.kill_node(cluster.nodes[1])
             leader = cluster.leader
             followers = [head for head in cluster.heads if head is not leader]
