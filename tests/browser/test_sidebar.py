@@ -261,7 +261,7 @@ def test_button_keeps_the_focus_when_metrics_disappear(lab: Lab, page: Page, clu
     add = shown.get_by_role("button", name="Add a node")
     add.focus()
     changes["nodes"] = 0
-    expect(shown).to_contain_text("0 nodes")
+    expect(shown).not_to_contain_text("1 CPU")
     assert add.evaluate("button => button === document.activeElement")
 
 

@@ -90,11 +90,11 @@ def complaint(message: ConsoleMessage) -> list[str]:
 
 def test_dashboards_survive_a_reload_and_leave_a_picture(lab: Lab, page: Page, cluster: Cluster) -> None:
     fillers = [f"for line in range(30): print({n}, line)" for n in range(2)]
-    write_notebook(lab.notebooks / "saved.ipynb", DASHBOARD, *fillers, "%rustray dashboard nodes")
+    write_notebook(lab.notebooks / "saved.ipynb", DASHBOARD, *fillers, "%rustray dashboard cluster")
     page.goto(lab.page("saved", "saved.ipynb"))
     kernel_is_ready(page)
     run_command(page, "notebook:run-all-cells")
-    last = cell_with(page, "dashboard nodes")
+    last = cell_with(page, "dashboard cluster")
     expect(last.locator(".jp-InputPrompt")).to_contain_text("[4]")
     scroll_to_end(page)
     expect(last.locator("[data-rustray-state=live]")).to_be_visible()

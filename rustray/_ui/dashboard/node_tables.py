@@ -255,9 +255,9 @@ def event_marks(health: ClusterHealth, end: float, seconds: float) -> Columns:
     rows = []
     for group in groups:
         group.sort(key=lambda event: list(EVENT_COLOURS).index(event.kind))
-        sentences = [event.text for event in group[:SENTENCES_OF_MARK]]
-        if len(group) > SENTENCES_OF_MARK:
-            sentences.append(f"The Nodes tab lists {len(group) - SENTENCES_OF_MARK} more.")
+        sentences = list(dict.fromkeys(event.text for event in group))
+        if len(sentences) > SENTENCES_OF_MARK:
+            sentences[SENTENCES_OF_MARK:] = ["The Nodes tab lists more."]
         first = group[0]
         rows.append((first.time, round(first.time - end, 1), EVENT_COLOURS[first.kind], "\n".join(sentences)))
     return columns(("time", "ago", "color", "text"), rows)

@@ -125,4 +125,4 @@ def test_close_events_share_a_mark_with_the_worst_first() -> None:
     events.append(ClusterEvent(NOW - 9.5, "lost", "b", "no message"))
     marks: Any = event_marks(cluster_health(HealthReport(events=events), NOW), end=NOW, seconds=60)
     assert marks["ago"] == [-30, -9.5]
-    assert marks["text"][1].startswith("b was lost") and marks["text"][1].endswith("6 more.")
+    assert marks["text"][1] == "b was lost: no message.\na joined the cluster."
