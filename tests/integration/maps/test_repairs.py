@@ -13,6 +13,7 @@ import pytest
 
 import rustray
 from rustray._runtime.client.session import current
+from rustray._runtime.maps.driver.run import MapRun
 from rustray.errors import ResumeError
 from tests.unit.runtime.cache.programs import run
 
@@ -138,6 +139,21 @@ def test_a_file_that_has_lost_its_rows() -> None:
         sweep("6 // add(x)", setup=setup)
     os.remove("table.csv")
     assert "have appended, is missing" in notes(sweep("6 // add(x)", setup=setup, resume="force"))
+
+
+def test_new_inputs_at_the_start_of_a_long_list_wait_for_the_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    setup = APPEND.format("table.csv")
+    sweep("6 // add(x)", setup=setup)
+    Path("table.csv").write_text("")
+    # Each input is a chunk, and has time to run before the next one is read. Its row would hide the loss.
+    monkeypatch.setattr("rustray._runtime.maps.driver.reuse.MAX_CHUNK", 1)
+    receive = MapRun.receive
+    monkeypatch.setattr(MapRun, "receive", lambda self, _timeout: receive(self, 0.1))
+    inputs = [1000, 2000, 3000, 1, 2]
+    with pytest.raises(ResumeError, match="is shorter"):
+        sweep("6 // add(x)", inputs, setup=setup)
+    assert Path("table.csv").read_text() == ""
+    assert sweep("-1", inputs, resume="force") == [-1, -1, -1, 6, 3]
 
 
 def test_the_cache_only_names_such_a_file() -> None:

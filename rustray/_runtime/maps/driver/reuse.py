@@ -334,6 +334,11 @@ class Reuse:
     def _given_name(self, shown: object) -> bytes:
         return input_id(self._fingerprint().key_of_value(shown).name)
 
+    @property
+    def has_earlier_values(self) -> bool:
+        """Whether `resume` has found saved values. Only then can `chunk` raise ResumeError."""
+        return self._runs.has_earlier
+
     def chunk(self, indices: range, read: InputChunk) -> Chunk:
         """Return the chunk for the next inputs, with the values that are known. Raises ResumeError."""
         inputs = self._add_inputs(indices, read)

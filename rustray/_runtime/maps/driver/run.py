@@ -414,6 +414,7 @@ class MapRun(MapReader):
         # The encoded inputs of unfinished elements for which the results have only a description. A failure needs them.
         self._large: dict[int, object] = {}
         self._input_bytes = 0.0
+        self._unsent: list[Chunk] = []
 
     def _title_of_code(self, work: Work) -> str:
         return "variables of the cell" if work.cell else f"function {self.state.layout.name}"
@@ -628,7 +629,12 @@ class MapRun(MapReader):
             self._inputs = None
             if not inputs.count:
                 state.notes[Advice(NO_INPUTS)] = None
-        self._owner.add(chunk)
+        self._unsent.append(chunk)
+        # A ResumeError must come before anything runs. Only an iterator cannot wait, because it may have no end.
+        may_be_refused = self._reuse is not None and self._reuse.has_earlier_values
+        if chunk.is_last or inputs.total is None or not may_be_refused:
+            while self._unsent:
+                self._owner.add(self._unsent.pop(0))
         return not chunk.is_last
 
     def _split(self, taken: PackedSnapshot) -> SeededSnapshot:
@@ -698,6 +704,7 @@ class MapRun(MapReader):
             # Free the inputs and the variables, because a traceback may keep this object alive.
             self._inputs = self._added = self._reuse = None
             self._large = {}
+            self._unsent = []
             self._splitter.end()
             self._conclude(problem)
 

@@ -119,9 +119,7 @@ class RunSaver:
         self._stage = Stage.OPEN
         self._copies = Copies.NONE
         self._exhausted: Collection[str] | None = None  # the runs whose values it has all taken over
-        self._refused: dict[
-            RunFolder, set[bytes]
-        ] = {}  # the inputs of the attempts that this run may dismiss
+        self._refused: dict[RunFolder, set[bytes]] = {}  # the attempts that it may dismiss, with their inputs
         self._previous: StoredRun | None = None  # the attempt before this one, once the job has ended
 
     @property
