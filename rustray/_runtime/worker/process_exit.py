@@ -46,10 +46,8 @@ def finish_pool_process() -> None:
     if multiprocessing.active_children():
         _end_executors()  # the finalizers would close their queues, and then wait for their processes forever
     run_finalizers()  # one of them may stop a thread
-    _end_executors()
-    for thread in threading.enumerate():
-        if not thread.daemon and thread is not threading.main_thread():
-            thread.join()
+    # Before it joins the threads, this marks the main thread as ended. Some threads run until then.
+    threading._shutdown()  # type: ignore[attr-defined]
     atexit._run_exitfuncs()
 
 

@@ -311,6 +311,15 @@ class TestExitFunctions:
             executor.submit(int)
         assert (tmp_path / "events").read_text().split() == ["start", "start", "thread", "atexit"]
 
+    def test_a_thread_may_wait_for_the_main_thread(self, tmp_path):
+        def save_at_the_end():
+            threading.main_thread().join(timeout=30)
+            (tmp_path / "is_alive").write_text(str(threading.main_thread().is_alive()))
+
+        with Executor(1, initializer=lambda: threading.Thread(target=save_at_the_end).start()) as executor:
+            executor.submit(int)
+        assert (tmp_path / "is_alive").read_text() == "False"
+
     def test_a_process_ends_although_joblib_keeps_its_children(self):
         joblib = pytest.importorskip("joblib")
         with Executor(1, initializer=int) as executor:
