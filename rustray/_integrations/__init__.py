@@ -59,6 +59,11 @@ def class_name(kind: type) -> str:
     return f"{kind.__module__}.{kind.__name__}"
 
 
+def package_of(code: object) -> str:
+    """Return the top-level package of a class or a function."""
+    return str(getattr(code, "__module__", "")).partition(".")[0]
+
+
 def pickles_like(kind: type, base: type) -> bool:
     """Return whether a subclass has left all pickle methods of `base` as they are."""
     methods = "__reduce_ex__", "__reduce__", "__getstate__", "__setstate__"

@@ -1,18 +1,107 @@
-"""pandas: maps and cells use the options of the program, and the groups of a table are inputs of maps."""
+"""pandas: copy-on-write survives a pickle, maps and cells use the driver's options, and groups are inputs of maps.
+
+A derived table shares arrays with its source. All blocks and indexes that use one array have the same `BlockValuesRefs`,
+and a write copies the array if that record has another user. pandas' own pickle keeps the shared arrays but drops the
+record, so a write to one table would change the other. Our pickle contains the record.
+"""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import pandas
+from pandas._libs import internals
+from pandas.core.internals.blocks import Block
+from pandas.core.internals.managers import SingleBlockManager
 
-from rustray._integrations import Settings, SettingsAccess
+from rustray._integrations import Reduced, Reducer, Settings, SettingsAccess
 from rustray.stable import stable_name
 
 _config = pandas._config.config
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    if not hasattr(internals, "BlockValuesRefs"):  # before pandas 2
+        return None
+    if kind is internals.BlockValuesRefs:
+        return _reduce_refs
+    if kind is SingleBlockManager:
+        return _reduce_series_manager
+    if _uses_array(kind):
+        return _reduce_with_refs
+    return None
+
+
+def _uses_array(kind: type) -> bool:
+    # A range is pickled without an array, and the levels of a MultiIndex are indexes themselves.
+    return issubclass(kind, (Block, pandas.Index)) and not issubclass(kind, (pandas.RangeIndex, pandas.MultiIndex))
+
+
+def _reduce_refs(_refs: object) -> Reduced:
+    """The record arrives empty, and each of its users in the same pickle adds itself."""
+    return _new_refs, ()
+
+
+@stable_name("pandas_refs")
+def _new_refs() -> object:
+    return internals.BlockValuesRefs()
+
+
+def _reduce_with_refs(user: Any) -> Reduced:
+    reduced = user.__reduce_ex__(5)
+    create, arguments, *state = reduced
+    if any(part is not None for part in state):  # a subclass with a pickle of its own
+        return reduced
+    refs = user.refs if isinstance(user, Block) else user._references
+    return create, arguments, refs, None, None, _set_refs
+
+
+@stable_name("set_pandas_refs")
+def _set_refs(user: Any, refs: Any) -> None:
+    if isinstance(user, Block):
+        user.refs = refs
+        refs.add_reference(user)
+    else:
+        user._references = refs
+        refs.add_index_reference(user)
+
+
+def _reduce_series_manager(manager: Any) -> Reduced:
+    """pandas pickles the array of a Series without its block."""
+    return _series_manager, (manager.blocks[0], manager.axes[0])
+
+
+@stable_name("pandas_series_manager")
+def _series_manager(block: object, index: object) -> object:
+    return SingleBlockManager(block, index)
+
+
+def reduce_apart(value: Any, existing: Collection[int]) -> Reduced | None:
+    """Reduce a block or an index with a copy of its array, if the pickle would only refer to that array.
+
+    `existing` has the ids of the objects that the receiver already has. Its tables may use such an array too, and
+    their record is not in the pickle. Return None for all other values.
+    """
+    if not _uses_array(type(value)):
+        return None
+    has_copy_on_write = pandas.__version__ >= "3" or pandas.options.mode.copy_on_write is True
+    array = value.values if isinstance(value, Block) else value._data
+    if has_copy_on_write and _contains_any(array, existing):
+        return value.copy(deep=True).__reduce_ex__(5)
+    return None
+
+
+def _contains_any(array: Any, ids: Collection[int]) -> bool:
+    """Return whether an array has one of the ids, or an array inside it has, such as its mask."""
+    if id(array) in ids:
+        return True
+    if not isinstance(array, pandas.api.extensions.ExtensionArray):
+        return False
+    inner = getattr(array, "_ndarray", None), *vars(array).values()
+    return any(_contains_any(part, ids) for part in inner)
 
 
 def _defaults() -> Settings:

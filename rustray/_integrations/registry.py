@@ -10,11 +10,11 @@
 
 from __future__ import annotations
 
+import copyreg
 import importlib
-from collections.abc import Iterator
 from types import ModuleType
 
-from rustray._integrations import Reducer
+from rustray._integrations import Reducer, package_of
 
 WITH_REDUCERS = frozenset(
     {
@@ -32,8 +32,9 @@ WITH_REDUCERS = frozenset(
             "lmfit",
             "loguru",
             "numpy",
+            "pandas",
         ),
-        *("pint", "polars", "pyarrow", "rdkit", "scipy", "sqlalchemy", "sympy", "torch", "traitlets"),
+        *("pint", "polars", "pyarrow", "rdkit", "scipy", "spacy", "sqlalchemy", "sympy", "torch", "traitlets"),
     }
 )
 """The packages of the classes. A file is also asked about subclasses from other packages."""
@@ -87,12 +88,18 @@ def integration_name(module: str) -> str:
 
 
 def find_reducer(kind: type) -> Reducer | None:
-    """Return the reducer for instances of a class, or None if the class's own `__reduce__` is used."""
+    """Return the reducer for instances of a class, or None if the class's own `__reduce__` is used.
+
+    A reducer from `copyreg.pickle` takes precedence over ours, unless the library of the class has registered it.
+    """
+    registered: Reducer | None = copyreg.dispatch_table.get(kind)
+    if registered is not None and package_of(registered) != package_of(kind):
+        return registered
     for package in _packages(kind.__mro__[:-1], WITH_REDUCERS):
         reducer: Reducer | None = integration(package).find_reducer(kind)
         if reducer is not None:
             return reducer
-    return None
+    return registered
 
 
 def check_class(cls: type) -> None:
@@ -101,8 +108,10 @@ def check_class(cls: type) -> None:
         integration(package).check_class(cls)
 
 
-def _packages(classes: tuple[type, ...], listed: frozenset[str]) -> Iterator[str]:
+def _packages(classes: tuple[type, ...], listed: frozenset[str]) -> list[str]:
+    packages = []
     for cls in classes:
         package = str(cls.__module__).partition(".")[0]
-        if package in listed:
-            yield package
+        if package in listed and package not in packages:
+            packages.append(package)
+    return packages

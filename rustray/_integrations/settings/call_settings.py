@@ -67,6 +67,17 @@ def _sklearn(sklearn: ModuleType) -> Access:
     return Access(sklearn._config._global_config, sklearn.get_config, sklearn.set_config, sklearn.get_config)
 
 
+def _sys(_module: ModuleType) -> Access:
+    default = 1000
+    return Access(
+        {"recursionlimit": default},
+        # With a lower limit, the worker's own code could fail.
+        lambda: {"recursionlimit": max(default, sys.getrecursionlimit())},
+        lambda recursionlimit: sys.setrecursionlimit(recursionlimit),
+        sys.getrecursionlimit,
+    )
+
+
 def _torch(torch: ModuleType) -> Access:
     defaults = {"dtype": "float32", "deterministic": 0, "matmul": "highest"}
 
@@ -171,6 +182,7 @@ LIBRARIES: dict[str, Callable[[ModuleType], Access]] = {
     "mpmath": _mpmath,
     "numpy": _numpy,
     "sklearn": _sklearn,
+    "sys": _sys,
     "torch": _torch,
 }
 OF_THREAD = frozenset({"decimal", "numpy", "sklearn"})
@@ -223,8 +235,6 @@ def watch() -> SettingsCheck:
     marks = [library.mark for library in libraries if library]
     if len(marks) < len(libraries):
         return EXPIRED  # an import may end without another new module
-    if not marks:
-        return count, tuple, ()
     # Iterators call the marks in about half the time that a Python function needs.
     mark = marks[0] if len(marks) == 1 else partial(next, zip(*map(_results, marks), strict=False))
     return count, mark, mark()

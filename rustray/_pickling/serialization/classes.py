@@ -30,6 +30,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from rustray._base.system.modules import imported
 from rustray._integrations import Reduced
 from rustray._integrations.cloudpickle import (
     by_identity,
@@ -237,6 +238,8 @@ def reduce_class(cls: type, complete: bool) -> Reduced:
     else:
         make = _make_class
         arguments = _class_arguments(cls)
+        if (equinox := imported("equinox")) is not None and getattr(equinox, "Module", None) in cls.__mro__:
+            make, arguments = integration("equinox").with_fields(cls, make, arguments)
     return _find_or_make, (identity, make, arguments), _Copy(revision, versions, state), None, None, _update
 
 

@@ -42,7 +42,7 @@ MAX_NAME = 1000
 """A string input up to this length is its own `Key.name`. A small array is hashed directly, up to this many numbers."""
 RECORD_FORMAT = 4
 """Increase it between releases if cached pickles no longer load, for example after a class has moved."""
-_WITHOUT_EFFECT = frozenset({"logging", "warnings"})
+_WITHOUT_EFFECT = frozenset({"logging", "sys", "warnings"})
 """Imports change these settings, and values do not depend on them."""
 _WITHOUT_DEFAULTS = frozenset({"altair", "bokeh.io.state", "plotly.io", "rdkit.Chem", "xarray"})
 """These settings count only for code that uses the library, because they appear with its import."""

@@ -5,15 +5,16 @@ from __future__ import annotations
 import io
 import os
 import pickle
-import sys
 from collections.abc import Collection, Mapping, Sequence
 from contextvars import ContextVar
 from types import FunctionType
 from typing import Any
 
 from rustray._base.errors import ObjectLostError
-from rustray._integrations import class_name
+from rustray._integrations import class_name, package_of
 from rustray._integrations.devices import is_on_gpu
+from rustray._integrations.registry import integration
+from rustray._integrations.streams import standard_name
 from rustray._pickling.serialization import classes, writable
 from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.hooks import collecting
@@ -62,7 +63,7 @@ class _Pickler(ByValuePickler):
             return classes.reduce_class(value, complete=True)
         if value is os.environ:
             return getattr, (os, "environ")
-        if kind is io.TextIOWrapper and value not in (sys.stdout, sys.stderr):
+        if kind is io.TextIOWrapper and standard_name(value) is None:
             raise TypeError("it contains a file")  # cloudpickle would read it into a StringIO
         if class_name(kind) == "tempfile.TemporaryDirectory":
             raise TypeError("it contains a temporary directory, which is deleted after the cell")
@@ -92,6 +93,12 @@ class _ReferringPickler(_Pickler):
         if id(value) not in self.candidates:
             return None
         return self.numbers.setdefault(id(value), len(self.numbers))
+
+    def reducer_override(self, value: Any) -> object:
+        if package_of(type(value)) == "pandas":
+            if (apart := integration("pandas").reduce_apart(value, self.candidates)) is not None:
+                return apart
+        return super().reducer_override(value)
 
 
 class Writer:
