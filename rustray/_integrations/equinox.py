@@ -22,7 +22,9 @@ def with_fields(cls: Any, make: Make, arguments: tuple[object, ...]) -> tuple[Ma
 
 
 @stable_name("equinox_class")
-def _make_class(make: Make, arguments: tuple[Any, ...], is_static: dict[str, bool], has_own_init: bool) -> type:
+def _make_class(
+    make: Make, arguments: tuple[Any, ...], is_static: dict[str, bool], has_own_init: bool
+) -> type:
     metaclass, name, bases, namespace = arguments
     namespace = namespace | {"__annotations__": dict.fromkeys(is_static, object)}
     for field, static in is_static.items():

@@ -37,7 +37,9 @@ def find_reducer(kind: type) -> Reducer | None:
 
 def _uses_array(kind: type) -> bool:
     # A range is pickled without an array, and the levels of a MultiIndex are indexes themselves.
-    return issubclass(kind, (Block, pandas.Index)) and not issubclass(kind, (pandas.RangeIndex, pandas.MultiIndex))
+    return issubclass(kind, (Block, pandas.Index)) and not issubclass(
+        kind, (pandas.RangeIndex, pandas.MultiIndex)
+    )
 
 
 def _reduce_refs(_refs: object) -> Reduced:

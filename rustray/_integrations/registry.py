@@ -34,7 +34,18 @@ WITH_REDUCERS = frozenset(
             "numpy",
             "pandas",
         ),
-        *("pint", "polars", "pyarrow", "rdkit", "scipy", "spacy", "sqlalchemy", "sympy", "torch", "traitlets"),
+        *(
+            "pint",
+            "polars",
+            "pyarrow",
+            "rdkit",
+            "scipy",
+            "spacy",
+            "sqlalchemy",
+            "sympy",
+            "torch",
+            "traitlets",
+        ),
     }
 )
 """The packages of the classes. A file is also asked about subclasses from other packages."""

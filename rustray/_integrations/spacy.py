@@ -16,7 +16,9 @@ def find_reducer(kind: type) -> Reducer | None:
 
 
 def _reduce_vocab(vocab: Vocab) -> Reduced:
-    getters = [(1 << bit, getter) for bit, getter in (vocab.lex_attr_getters or {}).items() if bit < _FLAG_BITS]
+    getters = [
+        (1 << bit, getter) for bit, getter in (vocab.lex_attr_getters or {}).items() if bit < _FLAG_BITS
+    ]
     edited = {}
     for word in vocab:
         text = word.text

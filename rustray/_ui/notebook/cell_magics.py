@@ -39,7 +39,7 @@ from rustray._ui.notebook.map_cell import (
 )
 from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, named_cells
 from rustray._ui.notebook.plain_cell import run_cell
-from rustray._ui.notebook.process_state import note_mlflow_run
+from rustray._ui.notebook.process_state import note_mlflow_run, note_pyro_parameters
 from rustray._ui.notebook.setup_cell import run_setup_cell
 from rustray._ui.notebook.variables.arrival import fetch_needed
 from rustray._ui.notebook.variables.waiting import waiting_table
@@ -132,6 +132,8 @@ def _run(
     is_repeat = options.pop("is_repeat", False)
     session = notebook_session()
     note_mlflow_run(code, shell.user_ns)
+    if prepared is None:
+        note_pyro_parameters(code, shell.user_ns, name)
     if loops:
         fetch_for_loops(shell, loops)
         own = element_variables(code.source, {name for loop in loops for name in loop.names})

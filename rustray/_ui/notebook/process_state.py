@@ -5,9 +5,11 @@ from __future__ import annotations
 from types import FunctionType, ModuleType
 
 from rustray._base.advice import advise
+from rustray._integrations import package_of, pyro
 from rustray._integrations.mlflow import active_run_name
 from rustray._pickling.serialization.global_names import imported_modules
 from rustray._runtime.cells.variables.sharing import with_globals
+from rustray._runtime.client.session import current
 from rustray._ui.notebook.cell_source import CellCode
 
 
@@ -19,6 +21,16 @@ def note_mlflow_run(code: CellCode, space: dict[str, object]) -> None:
             f"The notebook's MLflow run {name!r} is not active on the cluster, so this cell does not log to it. "
             "Start the run in the cell: with mlflow.start_run():"
         )
+
+
+def note_pyro_parameters(code: CellCode, space: dict[str, object], cell: str) -> None:
+    """The cell would begin with other parameters than the notebook has."""
+    if not pyro.parameters():
+        return
+    values = with_globals(code.reads, space).values()
+    of_objects = {package_of(base) for value in values for base in type(value).__mro__}
+    if "pyro" in of_objects | _used_packages(code, space):
+        current().output.take(None, pyro.store_note(cell))
 
 
 def _used_packages(code: CellCode, space: dict[str, object]) -> set[str]:

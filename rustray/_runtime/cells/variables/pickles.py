@@ -11,14 +11,20 @@ from types import FunctionType
 from typing import Any
 
 from rustray._base.errors import ObjectLostError
-from rustray._integrations import class_name, package_of
-from rustray._integrations.devices import is_on_gpu
+from rustray._integrations import Reducer, class_name, package_of
+from rustray._integrations.devices import is_on_gpu, may_be_on_gpu
 from rustray._integrations.registry import integration
 from rustray._integrations.streams import standard_name
 from rustray._pickling.serialization import classes, writable
 from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.hooks import collecting
-from rustray._pickling.serialization.pickler import ByValuePickler, NumberedUnpickler, OnArrival
+from rustray._pickling.serialization.local import origins
+from rustray._pickling.serialization.pickler import (
+    ByValuePickler,
+    NumberedUnpickler,
+    OnArrival,
+    remember_reducer,
+)
 from rustray._pickling.serialization.random_generators import GeneratorSearch
 from rustray._runtime.cells.variables.buffers import Sources, join
 from rustray._runtime.cells.variables.parts import Part, Place, find, place_of
@@ -53,6 +59,7 @@ class _Pickler(ByValuePickler):
         self.classes: list[type] = []
         self.is_on_gpu = False
         self.generators = GeneratorSearch()
+        self._ordinary: dict[type, Reducer] = {}
 
     def reducer_override(self, value: Any) -> object:
         kind = type(value)
@@ -65,6 +72,8 @@ class _Pickler(ByValuePickler):
             return getattr, (os, "environ")
         if kind is io.TextIOWrapper and standard_name(value) is None:
             raise TypeError("it contains a file")  # cloudpickle would read it into a StringIO
+        if kind in self._ordinary and id(value) not in origins.nodes:
+            return self._ordinary[kind](value)
         if class_name(kind) == "tempfile.TemporaryDirectory":
             raise TypeError("it contains a temporary directory, which is deleted after the cell")
         if is_on_gpu(value):
@@ -72,7 +81,10 @@ class _Pickler(ByValuePickler):
                 raise OnGpu
             self.is_on_gpu = True
         self.generators.visit(value)
-        return super().reducer_override(value)
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented and not (may_be_on_gpu(kind) or self.generators.has_parameters(kind)):
+            remember_reducer(kind, self._ordinary)
+        return reduced
 
     def _add_globals(self, function: FunctionType, sent: dict[str, object]) -> None:
         if function.__globals__ is self._space:
