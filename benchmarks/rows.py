@@ -18,6 +18,7 @@ SIDES = {
     "gather": "`asyncio.gather`",
     "processes": "100 worker processes",
     "kernel": "a local cell",
+    "pickle": "a round trip of `pickle`",
     "numbers": "a map of numbers",
     "memory": "`joblib.Memory`",
     "map": "`rustray.map`",
@@ -29,6 +30,7 @@ PROGRAMS = {
     "waiting": "waiting_map",
     "cell": "remote_cell",
     "table": "table_day",
+    "variables": "large_variables",
     "on_dask": "engines dask",
     "on_threads": "engines threads",
     "on_ray": "engines ray",
@@ -75,6 +77,7 @@ class Row:
 
 FILE_NAMES = "The table is sent to the cluster, and each string may name a file or an environment variable."
 FORKS = "`Pool` only forks the program."
+COMPARED = "The worker also searches the variable for changes, and the idle cluster counts for two seconds."
 EACH_MAP = "Each map sends the current variables and settings."
 INHERITS = "RustRay sends the variable. `Pool` inherits it, and sees no later change."
 COMPARES = "Each call looks for changes. Ray keeps the first value."
@@ -199,6 +202,12 @@ SECTIONS = {
             reason="The same copy, and the page faults of each new mapping."),
         Row("table_day_memory", "the most memory between these cells", "MiB", "table", "kernel",
             reason="The workers keep some freed memory."),
+        Row("cell_strings", "the CPU time of a cell that reads 300,000 Python strings", "s", "variables", "pickle",
+            reason=COMPARED),
+        Row("cell_dicts", "the CPU time of a cell that reads 100,000 dicts", "s", "variables", "pickle",
+            reason=COMPARED),
+        Row("cell_instances", "the CPU time of a cell that reads 50,000 instances", "s", "variables", "pickle",
+            reason=COMPARED),
     ],
     "The cost of a task": [
         Row("first_result", "from `import` to the first result", "s", "tasks", ALL, in_readme=True, reason=FORKS),

@@ -1,6 +1,6 @@
 """pandas: copy-on-write survives a pickle, maps and cells use the driver's options, and groups are inputs of maps.
 
-A derived table shares arrays with its source. All blocks and indexes that use one array have the same `BlockValuesRefs`,
+A derived table shares arrays with its source. All blocks and indexes of one array have the same `BlockValuesRefs`,
 and a write copies the array if that record has another user. pandas' own pickle keeps the shared arrays but drops the
 record, so a write to one table would change the other. Our pickle contains the record.
 """

@@ -18,34 +18,9 @@ from rustray._integrations import Reducer, package_of
 
 WITH_REDUCERS = frozenset(
     {
-        *(
-            "accelerate",
-            "anndata",
-            "astropy",
-            "bokeh",
-            "cvxpy",
-            "h5py",
-            "holoviews",
-            "ipywidgets",
-            "jaxlib",
-            "keras",
-            "lmfit",
-            "loguru",
-            "numpy",
-            "pandas",
-        ),
-        *(
-            "pint",
-            "polars",
-            "pyarrow",
-            "rdkit",
-            "scipy",
-            "spacy",
-            "sqlalchemy",
-            "sympy",
-            "torch",
-            "traitlets",
-        ),
+        *("accelerate", "anndata", "astropy", "bokeh", "cvxpy", "h5py", "holoviews", "ipywidgets", "jaxlib"),
+        *("keras", "lmfit", "loguru", "numpy", "pandas", "pint", "polars", "pyarrow", "rdkit", "scipy"),
+        *("spacy", "sqlalchemy", "sympy", "torch", "tqdm", "traitlets"),
     }
 )
 """The packages of the classes. A file is also asked about subclasses from other packages."""

@@ -107,6 +107,31 @@ def test_an_mlflow_run_of_the_notebook_is_named(notebook: Notebook, folder: Path
     assert run(notebook, "set(mlflow.search_runs().status)").value == "{'FINISHED'}"
 
 
+SVI = """%reset -f
+import pyro, torch
+def model():
+    pyro.sample("seen", pyro.distributions.Normal(pyro.param("mean", torch.tensor(0.0)), 1), obs=torch.tensor(3.0))
+def train():
+    pyro.infer.SVI(model, lambda: None, pyro.optim.SGD({"lr": 0.1}), pyro.infer.Trace_ELBO()).step()
+"""
+
+
+def test_the_parameter_store_of_pyro_is_named(notebook: Notebook) -> None:
+    if importlib.util.find_spec("pyro") is None:
+        pytest.skip("pyro is not installed")
+    run(notebook, SVI)
+    (line,) = notes(run(notebook, "%%remote\ntrain()"))
+    assert "Pyro" in line and "workspace" in line
+    try:
+        run(notebook, "train()")
+        assert notes(run(notebook, "%%remote\n1 + 1")) == []
+        assert notes(run(notebook, "%%remote\ntrain()")) == [line]
+        assert notes(run(notebook, "%%remote\nlist(pyro.get_param_store().keys())")) == [line]
+        assert notes(run(notebook, "%%remote -w pyro\nmodel()")) == []
+    finally:
+        notebook.run("pyro.clear_param_store()\n%rustray close pyro")
+
+
 SEARCH = """%%remote
 import numpy as np
 from sklearn.callback import ProgressBar

@@ -200,7 +200,7 @@ def test_a_line_names_the_holders_of_an_old_object(cells: Cells) -> None:
         FRAME + "import numpy as np\ntables, other, x = {'all': [df]}, [1], np.zeros(4)\nhead = x[:2]\ndf"
     )
     assert cells.note("%%remote\ndf['b'] = 1").endswith("is still in `tables`.\n")
-    assert cells.note("%%remote\nx[0] = 1").endswith("is still in `head`.\n")
+    assert "its memory with `head`." in cells.note("%%remote\nx[0] = 1")
 
 
 def test_a_failed_or_stopped_cell_moves_a_generator_on(cells: Cells) -> None:

@@ -34,6 +34,7 @@ from rustray._runtime.cells.variables.records import (
     WaitingSummary,
 )
 from rustray._runtime.cells.variables.sharing import shared_parts
+from rustray._runtime.cells.variables.views import ArrayWatch
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import Item, live_part
 from rustray.stable import stable_name
@@ -81,6 +82,7 @@ class Packer:
             and not _is_module(value)
             and name not in only_edited
         }
+        self._arrays = ArrayWatch(self._before)
         self._process = ProcessWatch(self._before, space.get("get_ipython"))
         self._writer = Writer(space)
         self._returned = Returned(received=set(self._before))
@@ -111,6 +113,7 @@ class Packer:
         if self._rules.only is not None:  # nothing was hashed, so they count as changed
             returned.changed |= after.keys() - rebound
         returned.in_place = returned.changed - rebound - returned.deleted
+        returned.kept_arrays = self._arrays.kept(returned.changed)
         imports = self._pack_imports(after)
 
         # The notebook's modules, classes and imported objects are never replaced by copies. A note names their changes.

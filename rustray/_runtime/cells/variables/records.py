@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-from rustray._runtime.cells.variables.parts import Place
+from rustray._runtime.cells.variables.parts import Path, Place
 from rustray._runtime.cells.variables.random_states import States
 from rustray._runtime.cells.variables.sharing import SharedPart
 from rustray._runtime.maps.kinds import REUSED_BUFFERS
@@ -218,6 +218,8 @@ class Returned:
         The variables whose old object was changed, or may have been changed by an assignment.
     in_place
         The variables of `changed` that still have their old object.
+    kept_arrays
+        The arrays in the `changed` variables that the cell has not replaced. It may have written to them.
     value_name
         A variable that has the same object as the value of the cell, or "".
     settings
@@ -230,6 +232,7 @@ class Returned:
     received: set[str] = field(default_factory=set)
     changed: set[str] = field(default_factory=set)
     in_place: set[str] = field(default_factory=set)
+    kept_arrays: frozenset[Path] = frozenset()
     value_name: str = ""
     random_states: States = field(default_factory=dict)
     settings: dict[str, bytes] = field(default_factory=dict)

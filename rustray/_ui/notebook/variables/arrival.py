@@ -21,16 +21,16 @@ from rustray._base.errors.error_packing import unpack_error
 from rustray._base.model.atoms import ATOMS
 from rustray._base.system import limits
 from rustray._base.text import byte_size
-from rustray._integrations import class_name
 from rustray._integrations.settings.cell_settings import receive_changes
 from rustray._pickling.serialization import classes
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.buffers import Sources
-from rustray._runtime.cells.variables.parts import MAX_PARTS, NEAR_PARTS, parts_of
+from rustray._runtime.cells.variables.parts import MAX_PARTS, NEAR_PARTS, Path, parts_of
 from rustray._runtime.cells.variables.random_states import write_states
 from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, WaitingSummary
 from rustray._runtime.cells.variables.sharing import report_separation
+from rustray._runtime.cells.variables.views import separated_views
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import decode, encode
@@ -163,7 +163,7 @@ def receive(
     leaving |= {name for group in groups if not group.is_stored for name in group.summary.names} & waiting
     write_states(returned.random_states)
     receive_changes(returned.settings)
-    _update(shell, values, groups, returned.deleted.difference(conflicts), returned.changed)
+    _update(shell, values, groups, returned.deleted.difference(conflicts), returned)
     _report(sentences + _waiting_sentences([group.summary for group in groups], fixed, leaving, space))
     if interrupt is not None:
         raise interrupt
@@ -289,14 +289,14 @@ def _update(
     values: dict[str, object],
     groups: Sequence[WaitingGroup],
     deleted: Collection[str],
-    changed: set[str],
+    returned: Returned,
 ) -> None:
     space = shell.user_ns
     table = waiting_table(space)
     new = values | {
         name: group.originals for group in groups if group.is_newest for name in group.summary.names
     }
-    replaced = {name: space[name] for name in sorted(changed) if name in new and name in space}
+    replaced = {name: space[name] for name in sorted(returned.changed) if name in new and name in space}
     space.update(values)
     for name in deleted:
         space.pop(name, None)
@@ -306,38 +306,42 @@ def _update(
     if replaced:
         # Of a waiting value, only the parts that it shares with the notebook are known.
         waiting = {name: group.originals for name, group in table.newest().items()}
-        _report(_holder_sentences(replaced, new, user_variables(shell) | waiting))
+        _report(_holder_sentences(replaced, new, user_variables(shell) | waiting, returned.kept_arrays))
 
 
 def _holder_sentences(
-    replaced: dict[str, object], values: dict[str, object], variables: dict[str, object]
+    replaced: dict[str, object],
+    values: dict[str, object],
+    variables: dict[str, object],
+    kept_arrays: Collection[Path],
 ) -> list[str]:
     """Name the variables that would have seen a change, if the cell had run in the notebook."""
     others = {
-        name: _memory_of({name: value}, NEAR_PARTS)
+        name: value
         for name, value in variables.items()
         if type(value) not in ATOMS and name not in values and name != CELLS and not name.startswith("__")
     }
-    still_used = _memory_of(values, MAX_PARTS)
+    parts = {name: parts_of({name: value}, NEAR_PARTS).keys() for name, value in others.items()}
+    still_used = parts_of(values, MAX_PARTS).keys()
+    separated = separated_views(replaced, {name: values[name] for name in replaced}, others, kept_arrays)
     sentences = []
+    has_views = False
     for name, old in replaced.items():
-        outdated = _memory_of({name: old}, MAX_PARTS, have_changed=True) - still_used
-        if holders := [other for other, ids in others.items() if not ids.isdisjoint(outdated)]:
+        outdated = parts_of({name: old}, MAX_PARTS, have_changed=True).keys() - still_used
+        if holders := [other for other, ids in parts.items() if not ids.isdisjoint(outdated)]:
             sentences.append(
                 f"`{name}` is now a copy. The old object, or a part of it, is still in {_listed(holders)}."
             )
+        if views := [other for other in separated.get(name, ()) if other not in holders]:
+            sentences.append(
+                f"`{name}` is now a copy, and no longer shares its memory with {_listed(views)}."
+            )
+            has_views = True
+    if has_views:
+        sentences.append(
+            "The cell's own numbers may differ from a local run, so create the view in the cell."
+        )
     return sentences
-
-
-def _memory_of(variables: dict[str, object], limit: int, *, have_changed: bool = False) -> set[int]:
-    """Return the ids of the parts of variables. A view of a NumPy array counts as that array."""
-    ids = set()
-    for part in parts_of(variables, limit, have_changed=have_changed).values():
-        value: Any = part.value
-        if class_name(type(value)) == "numpy.ndarray" and type(value.base) is type(value):
-            value = value.base
-        ids.add(id(value))
-    return ids
 
 
 def _waiting_sentences(

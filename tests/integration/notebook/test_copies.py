@@ -1,0 +1,144 @@
+"""After a remote cell, what was apart is still apart. What was together is kept, or a line names it."""
+
+from __future__ import annotations
+
+import importlib.util
+import random
+import re
+from inspect import getsource
+
+import pytest
+
+from tests.support.notebook import Notebook
+from tests.support.tables import contents, load, random_step
+
+
+def run(notebook: Notebook, cell: str) -> str | None:
+    """Run a cell that must neither raise nor print a note."""
+    shown = notebook.run(cell)
+    assert shown.error + shown.text["stderr"] == "", cell
+    return shown.value
+
+
+TABLES = f"%reset -f\nimport pandas as pd\nfrom typing import Any\n{getsource(load)}{getsource(contents)}"
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_random_cells_give_the_tables_of_a_plain_kernel(notebook: Notebook, seed: int) -> None:
+    rng = random.Random(seed)
+    cells = ["\n".join(random_step(rng) for _step in range(3)) for _cell in range(12)]
+
+    def states(magics: list[str]) -> list[str | None]:
+        run(notebook, TABLES + "a = load()\nb, c, s = a.assign(), a[:], a['text']")
+        found = []
+        for cell in cells:
+            run(notebook, rng.choice(magics) + cell)
+            found.append(run(notebook, "contents(a, b, c, s)"))
+        return found
+
+    assert states(["", "%%remote\n", "%%remote\n"]) == states([""])
+
+
+def test_an_unchanged_table_stays_and_two_names_stay_one_table(notebook: Notebook) -> None:
+    run(notebook, TABLES + "raw = first = load()")
+    run(notebook, "%%remote\nclean = same = raw.assign(tax=1)")
+    assert run(notebook, "raw is first, clean is same") == "(True, True)"
+
+
+@pytest.mark.parametrize("derived", ["raw['text']", "pd.Index(raw['text'])"])
+def test_a_returned_table_is_apart_from_an_unchanged_one(notebook: Notebook, derived: str) -> None:
+    run(notebook, TABLES + "raw = load()\nlabels = raw['text'].array")
+    run(notebook, f"%%remote\ninputs = [labels]\nbefore = {derived}")
+    run(notebook, "raw.loc[0, 'text'] = 'new'")
+    assert run(notebook, "before[0], inputs[0] is labels") == "('a', True)"
+
+
+def test_tables_of_tasks_maps_and_the_cache_stay_apart(notebook: Notebook) -> None:
+    run(
+        notebook,
+        TABLES
+        + """import rustray
+def derive(raw): return raw, raw.assign()
+def are_apart(pair):
+    pair[1].loc[0, 'day'] = None
+    return pair[0].equals(load())
+def task(function, value): return rustray.get(rustray.remote(function).remote(value))
+def cached(function, value): return rustray.map(function, [value], cache=True)[0]""",
+    )
+    for call in ("task", "cached", "cached"):
+        shown = notebook.run(f"are_apart({call}(derive, load())), {call}(are_apart, derive(load()))")
+        assert shown.value == "(True, True)", shown.error
+
+
+def named_views(notebook: Notebook, cell: str) -> list[str]:
+    shown = notebook.run("%%remote\n" + cell)
+    assert not shown.error, shown.error
+    line = shown.text["stderr"]
+    assert not line or line.endswith("may differ from a local run, so create the view in the cell.\n")
+    return re.findall(r"`(\w+)`", line)
+
+
+INNER = "inner = grid[1:-1, 1:-1]"
+RAIN = "import xarray\nds = xarray.Dataset({'rain': ('day', np.zeros(3))})\nrain = ds['rain']"
+
+
+@pytest.mark.parametrize(
+    ("before", "cell", "named"),
+    [
+        (INNER, "inner += 1", ["inner", "grid"]),
+        (INNER, "grid[0] = 1\ninner[:] = grid[:-2, 1:-1]", ["grid", "inner"]),
+        (INNER, INNER + "\ninner += 1", []),
+        (INNER, "grid = grid + inner.sum()", []),
+        ("state = {'top': grid[0]}", "state['top'] += 1", ["state", "grid"]),
+        ("state = {'top': grid[0]}", "state['top'] = state['top'] + 1", []),
+        ("state = {'top': grid[0]}", "state['sum'] = state['top'].sum()", []),
+        ("even, odd = grid[:, ::2], grid[:, 1::2]\ndel grid", "even += odd + 1", []),
+        ("fields = [grid]", "grid += len(fields)", []),
+        (RAIN, "rain[0] += 1", ["rain", "ds"]),
+        (RAIN, "ds['rain'][0] += 1", ["ds", "rain"]),
+        (RAIN, "rain[0] += len(ds)", []),
+        (RAIN, "ds['rain'] = rain + 1", []),
+    ],
+)
+def test_a_line_names_views_once(notebook: Notebook, before: str, cell: str, named: list[str]) -> None:
+    run(notebook, f"%reset -f\nimport numpy as np\ngrid = np.zeros((4, 4))\n{before}")
+    assert named_views(notebook, cell) == named
+    assert named_views(notebook, cell) == []
+
+
+@pytest.mark.slow
+def test_a_line_names_views_of_tensors(notebook: Notebook) -> None:
+    if importlib.util.find_spec("torch") is None:
+        pytest.skip("torch is not installed")
+    run(notebook, "%reset -f\nimport torch\ngrid = torch.zeros(4, 4)\nleft, right = grid[:, 0], grid[:, 1]")
+    run(notebook, "others = grid.to_sparse(), torch.empty(0), grid.to('meta'), torch.nn.LazyLinear(1)")
+    assert named_views(notebook, "left += 1") == ["left", "grid"]
+    run(notebook, "grid.resize_(100);")
+
+
+def test_the_standard_streams_travel_by_name(notebook: Notebook) -> None:
+    run(notebook, "%reset -f\nimport sys\nstreams = [sys.stdout]")
+    shown = notebook.run("%%remote\nprint('step', file=streams[0])\nstreams += sys.stderr, sys.__stdout__")
+    assert shown.text["stdout"] == "step\n", shown.error
+    assert run(notebook, "streams == [sys.stdout, sys.stderr, sys.__stdout__]") == "True"
+
+
+def test_a_progress_bar_does_not_hold_back_other_variables(notebook: Notebook) -> None:
+    shown = notebook.run("%%remote\nfrom tqdm import tqdm\nbar = tqdm(range(2))\nsteps = list(bar)")
+    assert "rustray:" not in shown.text["stderr"]
+    assert run(notebook, "steps") == "[0, 1]"
+
+
+def test_the_recursion_limit_travels(notebook: Notebook) -> None:
+    run(
+        notebook,
+        "import rustray, sys\nlimit = sys.getrecursionlimit()\ndef depth(n): return n and 1 + depth(n - 1)",
+    )
+    try:
+        run(notebook, "%%remote\nsys.setrecursionlimit(6000)")
+        assert run(notebook, "depth(5000)") == run(notebook, "%%remote\ndepth(5000)") == "5000"
+        assert run(notebook, "rustray.map(depth, [5000])[0]") == "5000"
+        assert run(notebook, "rustray.get(rustray.remote(depth).remote(5000))") == "5000"
+    finally:
+        notebook.run("sys.setrecursionlimit(limit)")
+    assert run(notebook, "%%remote\nsys.getrecursionlimit() == limit") == "True"
