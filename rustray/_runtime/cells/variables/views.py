@@ -12,9 +12,10 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
+from rustray._integrations import class_name
 from rustray._integrations.array_memory import arrays_of, have_other_items, memory_of, share_memory
 from rustray._pickling.serialization.hooks import writable_map
-from rustray._runtime.cells.variables.parts import NEAR_PARTS, Path, parts_of
+from rustray._runtime.cells.variables.parts import NEAR_PARTS, Part, Path, parts_of
 
 
 def _arrays_in(variables: Mapping[str, object]) -> dict[Path, Any]:
@@ -25,6 +26,13 @@ def _arrays_in(variables: Mapping[str, object]) -> dict[Path, Any]:
             for key, array in arrays_of(part.value).items():
                 arrays[(*part.path, *key)] = array
     return {path: array for path, array in arrays.items() if ATOMS.issuperset(map(type, path))}
+
+
+def is_inner_view(part: Part) -> bool:
+    """Return whether this is a view inside a variable, such as the training data of a model. Only its writes matter."""
+    array: Any = part.value
+    is_view = class_name(type(array)) == "numpy.ndarray" and type(array.base) is type(array)
+    return is_view and len(part.path) > 1
 
 
 class ArrayWatch:

@@ -30,7 +30,7 @@ from rustray._runtime.cells.variables.parts import MAX_PARTS, NEAR_PARTS, Path, 
 from rustray._runtime.cells.variables.random_states import write_states
 from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, WaitingSummary
 from rustray._runtime.cells.variables.sharing import report_separation
-from rustray._runtime.cells.variables.views import separated_views
+from rustray._runtime.cells.variables.views import is_inner_view, separated_views
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import decode, encode
@@ -327,7 +327,8 @@ def _holder_sentences(
     sentences = []
     has_views = False
     for name, old in replaced.items():
-        outdated = parts_of({name: old}, MAX_PARTS, have_changed=True).keys() - still_used
+        old_parts = parts_of({name: old}, MAX_PARTS, have_changed=True)
+        outdated = {key for key, part in old_parts.items() if not is_inner_view(part)} - still_used
         if holders := [other for other, ids in parts.items() if not ids.isdisjoint(outdated)]:
             sentences.append(
                 f"`{name}` is now a copy. The old object, or a part of it, is still in {_listed(holders)}."
