@@ -1,6 +1,6 @@
 """Measures the CPU time of a remote cell that only reads a variable with many Python objects.
 
-    python -m benchmarks.large_variables --pairs 3
+    python benchmarks/large_variables.py --pairs 3
 
 The rival is `pickle.loads(pickle.dumps(large))` in the kernel, which any worker process costs. RustRay's side counts
 all processes, also during the next two seconds, in which the worker cleans up.
@@ -12,8 +12,7 @@ import argparse
 import time
 
 from jupyter_client.manager import start_new_kernel
-
-from benchmarks.table_day import SETTLE_S, run, usage
+from table_day import SETTLE_S, run, usage
 
 PREPARE = """%load_ext rustray
 import dataclasses, gc, pickle, pandas as pd

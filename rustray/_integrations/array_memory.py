@@ -63,7 +63,7 @@ def share_memory(first: Any, second: Any) -> bool:
     import numpy as np
 
     try:
-        return bool(np.shares_memory(first, second, MAX_WORK))
+        return bool(np.shares_memory(first, second, MAX_WORK))  # type: ignore[arg-type, unused-ignore]
     except RuntimeError:  # NumPy's TooHardError: their ranges overlap
         return True
 
