@@ -94,7 +94,7 @@ RAIN = "import xarray\nds = xarray.Dataset({'rain': ('day', np.zeros(3))})\nrain
         ("state = {'top': grid[0]}", "state['sum'] = state['top'].sum()", []),
         ("even, odd = grid[:, ::2], grid[:, 1::2]\ndel grid", "even += odd + 1", []),
         ("train, test = grid[:2], grid[2:]\nmodel = [train]", "model[0] = test", []),
-        ("top = grid[0]\nstate = [top]", "state[0] += 1", ["state", "grid", "top"]),
+        ("top = grid[0]\nstate = [top]", "state[0] += 1", ["state", "grid", "top", "grid"]),
         ("fields = [grid]", "grid += len(fields)", []),
         (RAIN, "rain[0] += 1", ["rain", "ds"]),
         (RAIN, "ds['rain'][0] += 1", ["ds", "rain"]),
