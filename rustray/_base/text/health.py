@@ -193,7 +193,8 @@ def _unreplaced(report: HealthReport, now: float) -> list[GoneNodeRow]:
         joins.setdefault(_origin(row), []).append(row["joined"])
     lost = []
     for gone in sorted(report.gone, key=lambda row: row["removed"]):
-        if gone["cause"] == NODE_LEFT:
+        # No node could replace one of unknown origin. RustRay 0.4 did not store the hosts.
+        if gone["cause"] == NODE_LEFT or not _origin(gone):
             continue
         later = joins[_origin(gone)]
         while later and later[-1] <= max(gone["removed"], gone["joined"]):
@@ -236,7 +237,8 @@ def _worst_first(node: NodeHealth) -> tuple[int, int, str]:
 
 
 def _lost_node(row: GoneNodeRow, names: Mapping[str, str], now: float) -> NodeHealth:
-    reason = f"Lost {_age(row['removed'], now)} ago."
+    # Errors and logs name a node by its id.
+    reason = f"{row['name']} was lost {_age(row['removed'], now)} ago."
     if row["cause"]:
         reason += f" Cause: {_with_names(row['cause'], names)}."
     launcher, _, job_id = row["labels"].get(LABEL, "").partition("-")
@@ -333,18 +335,20 @@ def _title(nodes: Sequence[NodeHealth]) -> str:
 
 
 _EVENT_TEXTS: dict[EventKind, str] = {
-    "lost": "{name} was lost: {detail}.",
+    "lost": "{name_and_id} was lost: {detail}.",
     "memory": "{name} ran out of memory, and {detail} was killed.",
     "leader": "The head {name} became the leader.",
-    "left": "{name} left the cluster.",
+    "left": "{name_and_id} left the cluster.",
     "joined": "{name} joined the cluster.",
 }
 
 
 def _described(event: ClusterEvent, names: Mapping[str, str]) -> DescribedEvent:
     name = names.get(event.subject, event.subject)
+    name_and_id = name if name == event.subject else f"{name} ({event.subject})"
     detail = _with_names(event.detail, names) if event.kind == "lost" else event.detail
-    return DescribedEvent(event.time, event.kind, _EVENT_TEXTS[event.kind].format(name=name, detail=detail))
+    text = _EVENT_TEXTS[event.kind].format(name=name, name_and_id=name_and_id, detail=detail)
+    return DescribedEvent(event.time, event.kind, text)
 
 
 def _with_names(cause: str, names: Mapping[str, str]) -> str:

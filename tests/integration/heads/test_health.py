@@ -25,9 +25,11 @@ def test_a_new_leader_knows_the_lost_node_until_it_is_restarted() -> None:
                 ]
 
             nodes = [process for process in cluster.processes if process.role == "node"]
-            os.kill(next(node.pid for node in nodes if node.folder != contact.folder), signal.SIGKILL)
+            killed = next(node for node in nodes if node.folder != contact.folder)
+            os.kill(killed.pid, signal.SIGKILL)
             (name,) = eventually(lost)
             assert cluster.remark == f"{name} is lost"
+            assert f"{killed.name} was lost" in repr(cluster.status())  # as in the errors of its programs
 
             leader = eventually(
                 lambda: next((process for process in cluster.processes if process.leads), None)

@@ -63,10 +63,10 @@ def test_all_surfaces_agree_after_each_event(monkeypatch: pytest.MonkeyPatch) ->
     assert after(2) == {}
     events = cluster_health(query(queries.GetHealthReport()), bench.now).events
     assert [event.text for event in events[:5]] == [
-        "vm #4 was lost: no connection.",
-        "vm #3 left the cluster.",
+        "vm #4 (c) was lost: no connection.",
+        "vm #3 (b) left the cluster.",
         "vm #4 joined the cluster.",
-        "vm #2 was lost: no message.",
+        "vm #2 (a) was lost: no message.",
         "vm #3 ran out of memory, and a worker of fit with 1.0 GiB was killed.",
     ]
 
@@ -91,6 +91,11 @@ def test_a_later_node_of_the_same_host_or_launcher_replaces_one_lost_node(
     gone = [lost("a", hostname="lab"), lost("b", hostname="lab"), lost("c", labels={"launcher": "gpu"})]
     health = cluster_health(HealthReport(nodes=[node("new", **successor)], gone=gone), NOW)
     assert {shown.row["name"] for shown in health.nodes if shown.state == "lost"} == set(still_lost)
+
+
+def test_a_node_that_was_stored_without_its_host_has_no_banner() -> None:
+    report = HealthReport(nodes=[node("new", joined=NOW)], gone=[lost("old", hostname="")])
+    assert not cluster_health(report, NOW).alerts
 
 
 def test_a_banner_names_a_command_only_if_it_restarts_the_node() -> None:
