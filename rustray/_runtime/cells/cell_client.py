@@ -95,11 +95,6 @@ class CellClient:
 
         return self._outputs.call(write, lambda: self.server.run_cell.remote(request, chunk, timeout))
 
-    def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
-        """Start a background cell, and return the refs of its results."""
-        refs: list[ObjectRef] = result_of(self.server.submit.remote(request, chunk, timeout))
-        return refs
-
     def follow(self, run_id: str, name: str, state: MapState | None) -> ObjectRef:
         """Show the output of a submitted cell in the current notebook cell. With `state`, lines name their inputs.
 
@@ -115,11 +110,6 @@ class CellClient:
     def report_runs(self) -> None:
         """Wait until the head has the present state of all cells."""
         core.get(self.server.report_runs.remote(), timeout=ANSWER_S)
-
-    def results(self, run_id: str) -> list[ObjectRef]:
-        """Return the refs of a cell, or [] if they are no longer available."""
-        refs: list[ObjectRef] = core.get(self.server.results.remote(run_id), timeout=ANSWER_S)
-        return refs
 
     def log_of_cell(self, run_id: str) -> TaskLog:
         """Return the output of a cell, or the last part of a long output."""

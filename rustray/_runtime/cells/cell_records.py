@@ -41,10 +41,6 @@ class CellState(NamedTuple):
         The name that the user sees.
     started, ended
         In seconds since the epoch. `ended` is None while the cell runs.
-    wanted
-        The names of its results after the value. For a map, these are the variables of `-o`.
-    mapped
-        Whether it is a map of the user, and not a cell without `--map`.
     has_results
         Whether the cell server still has its results.
     """
@@ -54,8 +50,6 @@ class CellState(NamedTuple):
     status: Status
     started: float
     ended: float | None
-    wanted: tuple[str, ...]
-    mapped: bool
     has_results: bool
 
 
@@ -161,15 +155,12 @@ class RunRecord:
         self._flush_scheduled = False
 
     def state(self) -> CellState:
-        layout = self.job.layout
         return CellState(
             run_id=self.id,
-            name=layout.name,
+            name=self.job.layout.name,
             status=Status.RUNNING if self.ended_at is None else self.job.state.status,
             started=self._started,
             ended=self.ended_at,
-            wanted=layout.outputs[1:],
-            mapped=layout.kind.shows_elements,
             has_results=self.has_results,
         )
 

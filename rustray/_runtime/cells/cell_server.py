@@ -43,7 +43,6 @@ from rustray._runtime.cells.cell_records import (
     is_connected,
 )
 from rustray._runtime.cells.server_values import without_large_values
-from rustray._runtime.cells.variables.records import BACKGROUND
 from rustray._runtime.client import clock
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import ObjectRef, is_ready, task_of
@@ -53,6 +52,7 @@ from rustray._runtime.console.wait_warnings import WaitWarnings
 from rustray._runtime.maps.history.loading import load_run
 from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.job.shell import MapJob
+from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import (
     Chunk,
     Item,
@@ -89,10 +89,10 @@ _TRIMMED = Delivery.HELD, Delivery.SEEN
 
 
 class CellEnd(NamedTuple):
-    """The last report of a cell, and the results of its task. Each result is an `Item` or a ref."""
+    """The last report of a cell, and its results if its task has ended."""
 
     report: Report
-    results: list[object]
+    results: CellResults | None = None
 
 
 def _caller() -> object:
@@ -132,14 +132,17 @@ class CellServer:
         """Run a cell without `--map`, and wait for its end. `chunk` has its only element."""
         record = await self._open_cell(request, chunk, timeout)
         if record is None:
-            return CellEnd(Report(Status.STOPPED), [])
+            return CellEnd(Report(Status.STOPPED))
         with record.followed():
             await record.ended.wait()
         # Dask cannot stop a running task, and the kernel must not wait for its results.
-        results: list[object] = [item_or_ref(ref) for ref in record.job.refs if is_ready(ref)]
+        refs = record.job.refs
+        results = None
+        if refs and all(map(is_ready, refs)):
+            results = CellResults.from_list(list(map(item_or_ref, refs)))
         return CellEnd(record.job.report(0, 0.0), results)
 
-    async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> list[ObjectRef]:
+    async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> CellResults:
         """Start a background cell, and return the refs of its results."""
         # Ranks must have this cell before the kernel prepares the next one. So it must not wait for connections.
         if request.ranks is not None:
@@ -277,7 +280,7 @@ class CellServer:
         job = self._job(run_id)
         record = self._cells[run_id]
         # The variables of a background cell stay until `delivered`, because they do not arrive by themselves.
-        if record.ended.is_set() and BACKGROUND not in job.layout.outputs:
+        if record.ended.is_set() and not job.layout.is_background_cell:
             record.advance(Handover.ATTACH)
         else:
             record.advance(Handover.TAKE_OVER)
@@ -325,16 +328,17 @@ class CellServer:
         """Wait until the head has the present state of all cells."""
         await self._loop.run_in_executor(self._threads, self._session.runs.flush)
 
-    async def results(self, run_id: str) -> list[ObjectRef]:
-        """Return the refs of a cell without `--map`, or [] if they are no longer available."""
+    async def results(self, run_id: str) -> CellResults | None:
+        """Return the refs of a cell without `--map`, or None if they are no longer available."""
         record = self._cells.get(run_id)
         if record is None:
-            return []
+            return None
         if isinstance(record.job, MapJob):
             await self._loop.run_in_executor(self._threads, record.job.has_started.wait)
         if refs := record.job.refs:
             record.number = ids.number_of(refs[0].binary())
-        return refs
+            return CellResults.from_list(refs)
+        return None
 
     async def in_store(self, function: Callable[[RunStore], object]) -> object:
         """Call a function with the saved runs of this machine."""

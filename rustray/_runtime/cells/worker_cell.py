@@ -25,15 +25,16 @@ from rustray._integrations.settings.cell_settings import recording_changes
 from rustray._integrations.worker_setup import import_ipython
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cache.events import unobserved
-from rustray._runtime.cells.variables import pickles
+from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.cells.variables.cacheable import HIDE_VALUE, refusal_of_value
 from rustray._runtime.cells.variables.packing import Packer
-from rustray._runtime.cells.variables.random_states import STATES_NAME, continued, state_hashes
-from rustray._runtime.cells.variables.records import IMPORTED_NAME, ReturnRules
-from rustray._runtime.cells.variables.sharing import SHARED_NAME, report_separation
+from rustray._runtime.cells.variables.random_states import States, continued, state_hashes
+from rustray._runtime.cells.variables.records import Returned
+from rustray._runtime.cells.variables.sharing import report_separation
 from rustray._runtime.cells.workspace_value import Output, format_value
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.client.records import Running
+from rustray._runtime.maps.kinds import CellCall
 from rustray._runtime.maps.records import CellReport, decode, encode
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.process_state import after_task
@@ -41,8 +42,7 @@ from rustray._runtime.worker.process_state import after_task
 VALUE_NAME = "__cell_value__"
 ELEMENTS_NAME = "__cell_elements__"
 FINISHED_NAME = "__cell_finished__"
-GLOBALS_NAME = "__cell_globals__"
-"""The variable with a function. The cell uses the global variables of this function."""
+"""The variables that `cell_tree` adds to the code of a cell."""
 CARRIED = (
     "The cell reads `{0}` before it assigns it, but elements run in parallel and cannot pass a variable on. Make each "
     "element's part the value of the cell, and combine the parts afterwards, for example with sum(). For a value of "
@@ -50,88 +50,62 @@ CARRIED = (
 )
 
 
-class ReturningCell:
+class ReturningCell(CellCall):
     """A cell without `--map` and `-w`, as the worker runs it. It returns its variables also after an error or a stop.
 
-    The worker creates it from the variables of the snapshot, and calls it like the function of a map with one element.
-
-    Parameters
-    ----------
-    wanted
-        The names of the option `-o`.
-    waited_for
-        Whether the notebook waits for the cell. Then the cell continues the notebook's random numbers and settings.
-        A value that contains only parts of figures becomes None, because the worker has shown these figures.
-
-    Attributes
-    ----------
-    results
-        The results of the task, by their positions: the value, the `Returned`, the stored bundles, the large buffers.
-    cache_report
-        None, unless the cell has `--cache` and has succeeded.
+    The worker calls it like the function of a map with one element.
     """
 
-    def __init__(
-        self,
-        source: str,
-        file: str,
-        wanted: Sequence[str],
-        waited_for: bool,
-        rules: ReturnRules,
-        variables: dict[str, Any],
-    ) -> None:
-        self._source = source
-        self._file = file
-        self._wanted = wanted
-        self._waited_for = waited_for
-        self._rules = rules
-        self._variables = variables
+    def __init__(self, cell: CellInput) -> None:
+        assert cell.rules is not None
+        self._cell = cell
+        self._rules = cell.rules
+        self._code = compiled(cell.source, cell.file)
         self._waiting_inputs: set[str] = set()
-        self.results: dict[int, object] = {}
-        self.cache_report: CellReport | None = None
         # In the notebook, these imports would have no effect. So they must come before the notebook's settings.
-        for module in variables.pop(IMPORTED_NAME, ()):
+        for module in cell.imported:
             with contextlib.suppress(Exception):  # the cell reports it at the line of the import
                 importlib.import_module(module)
 
     def __call__(self, _element: object) -> tuple[str, ...]:
         """Run the cell. Return the names of its variables, so that its card need not download their values."""
-        random_states: dict[str, bytes] = {}
+        cell = self._cell
+        random_states: States = {}
         settings: dict[str, bytes] = {}
         is_cached = self._rules.cache is not None
         with self._namespace() as space:
-            prepare_globals(self._source, self._file, space)
-            first_states = space.pop(STATES_NAME, {})
+            prepare_globals(cell)
             with unobserved():  # the reducer of a value may look at files
                 packer = Packer(space, self._rules, self._waiting_inputs)
             known_classes = set(by_identity) if is_cached else set()
             with contextlib.ExitStack() as stack:
-                if self._waited_for:  # otherwise the notebook continues with its own state meanwhile
-                    random_states = stack.enter_context(continued(first_states, is_cached=is_cached))
+                if cell.is_blocking:  # otherwise the notebook continues with its own state meanwhile
+                    random_states = stack.enter_context(continued(cell.random_states, is_cached=is_cached))
                     settings = stack.enter_context(recording_changes())
                 error = self._execute(space)
             value = space.get(VALUE_NAME)
-            if show_figures(value) and self._waited_for:
-                value = None
+            if show_figures(value) and cell.is_blocking:
+                value = None  # the worker has shown its figures
             with unobserved():
-                returned, further = packer.pack(value)
+                results = packer.pack(value)
             refusal = packer.refusal
             del packer  # the traceback of a failed cell keeps this frame
+            returned: Returned = results.returned
             returned.random_states = random_states
             returned.settings = settings
-            self.results = dict(enumerate([returned, *further], 2))
+            self.results = results.to_list()
             if error is not None:
                 try:
                     raise error
                 finally:
-                    del error, returned, further  # the frame and the error would form a cycle
+                    del error, returned, results  # the frame and the error would form a cycle
             with unobserved():
                 result, refusal_of_result = self._pickled_or_shown(value)
-            self.results = {1: result, **self.results}
+            self.results = results._replace(value=result).to_list()
             if is_cached:
                 self.cache_report = CellReport(
                     refusal=_refusal_after_stop() or refusal or refusal_of_result,
-                    global_generators=state_hashes(first_states, random_states),
+                    global_generators=state_hashes(cell.random_states, random_states),
                     own_classes=[identity.encode() for identity in set(by_identity) - known_classes],
                 )
         return returned.names()
@@ -158,10 +132,10 @@ class ReturningCell:
         assert task is not None
         try:
             try:
-                execute(compiled(self._source, self._file), space)
+                execute(self._code, space)
             finally:
                 task.is_packing = True
-            space |= _wanted(self._wanted, space)
+            space |= _wanted(self._cell.wanted, space)
         except SystemExit:  # the worker ends
             raise
         except BaseException as error:
@@ -174,24 +148,18 @@ class ReturningCell:
     @contextlib.contextmanager
     def _namespace(self) -> Iterator[dict[str, Any]]:
         """Provide the global variables of the cell, and clean them up afterwards."""
-        variables = self._variables
+        variables = self._cell.variables
         if (task := running.get()) is not None:
-            task.input = input_text(
-                (), {name: value for name, value in variables.items() if _is_data(name, value)}
-            )
-        space = getattr(variables.get(GLOBALS_NAME), "__globals__", {})
+            task.input = input_text((), {name: value for name, value in variables.items() if _is_data(value)})
+        space = self._cell.space
         # Classes of the notebook stay in this process, and their methods use `space`. Later tasks must not see what the
         # cell assigns. Functions in the result need the assigned values until the result is pickled.
         before = space.copy()
         after_task.append(lambda: space.update(before))
-        used = space.keys() | _names_in_functions(compiled(self._source, self._file))
+        used = space.keys() | _names_in_functions(self._code)
         space.update(variables)
-        space.pop(GLOBALS_NAME, None)
-        waiting_inputs = pickles.load_waiting(space, space)
-        self._waiting_inputs = set(waiting_inputs)
-        space |= waiting_inputs
-        del waiting_inputs
-        report_separation(space.pop(SHARED_NAME, ()), space)
+        self._waiting_inputs = self._cell.load_waiting(space)
+        report_separation(self._cell.shared, space)
 
         def drop_unused() -> None:
             # Functions keep `space` until the next garbage collection, and these values may be large.
@@ -219,35 +187,25 @@ def _refusal_after_stop() -> str:
     return ""
 
 
-def _is_data(name: str, value: object) -> bool:
-    return not (name.startswith("__") or callable(value) or type(value) is ModuleType)
+def _is_data(value: object) -> bool:
+    return not (callable(value) or type(value) is ModuleType)
 
 
 class MappedCell:
     """A cell with `--map`, as the worker runs it: one call for each element. These share the notebook's variables.
 
-    `own` names the cell's own variables. Each element begins without them, so none can read the value of another.
+    Each element begins without the cell's own variables, so none can read the value of another.
     """
 
-    def __init__(
-        self,
-        source: str,
-        file: str,
-        wanted: Sequence[str],
-        target: str,
-        own: frozenset[str],
-        variables: dict[str, Any],
-    ) -> None:
-        self._file = file
-        self._wanted = wanted
-        self._code = compiled(source, file, target)
-        self._space: dict[str, object] = variables[GLOBALS_NAME].__globals__
+    def __init__(self, cell: CellInput) -> None:
+        self._wanted = cell.wanted
+        self._code = compiled(cell.source, cell.file, cell.target)
+        self._space = cell.space
         # The worker searches `variables` for changes, so the values from the cluster belong there too.
-        variables |= pickles.load_waiting(variables, self._space)
-        self._space |= variables
-        del self._space[GLOBALS_NAME]
-        prepare_globals(source, file, self._space)
-        self._own = own | {VALUE_NAME, ELEMENTS_NAME, FINISHED_NAME}
+        cell.load_waiting(cell.variables)
+        self._space |= cell.variables
+        prepare_globals(cell)
+        self._own = cell.own | {VALUE_NAME, ELEMENTS_NAME, FINISHED_NAME}
         self._drop_own()  # functions of the notebook bring the global variables that they read
 
     def _drop_own(self) -> None:
@@ -290,16 +248,17 @@ def _names_in_functions(code: CodeType) -> set[str]:
     return {name for part in inner for name in (*part.co_names, *_names_in_functions(part))}
 
 
-def prepare_globals(source: str, file: str, space: dict[str, object]) -> None:
+def prepare_globals(cell: CellInput) -> None:
+    source = cell.source
     # Tracebacks are converted to text on the worker, and need the source lines there.
-    linecache.cache[file] = (len(source), None, source.splitlines(keepends=True), file)
-    space |= {"__name__": "__main__", "__builtins__": builtins}
+    linecache.cache[cell.file] = (len(source), None, source.splitlines(keepends=True), cell.file)
+    cell.space |= {"__name__": "__main__", "__builtins__": builtins}
     if "get_ipython()" in source:
         import_ipython()  # the worker then imports its file for IPython
 
         from rustray._integrations.ipython import CellShell
 
-        space["get_ipython"] = CellShell(space).get_ipython
+        cell.space["get_ipython"] = CellShell(cell.space).get_ipython
 
 
 def execute(code: CodeType, space: dict[str, object], local: Mapping[str, object] | None = None) -> None:

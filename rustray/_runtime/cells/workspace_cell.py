@@ -6,23 +6,21 @@ import builtins
 import dis
 import importlib
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from types import ModuleType
-from typing import Any
 
 from rustray._base import patches
 from rustray._integrations.autoreload import autoreloaded
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.copies import workspace_globals
-from rustray._runtime.cells.variables import pickles
+from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.cells.variables.digests import digest
-from rustray._runtime.cells.variables.sharing import SHARED_NAME, report_separation
+from rustray._runtime.cells.variables.sharing import report_separation
 from rustray._runtime.cells.worker_cell import VALUE_NAME, compiled, execute, prepare_globals, show_figures
 from rustray._runtime.cells.workspace_value import display_shell, pack_value
+from rustray._runtime.maps.kinds import FAILED, CellCall
 from rustray._runtime.workspaces import rank
 
-AUTORELOAD_NAME = "__cell_autoreload__"
-"""The variable with the modules to reload if their files have changed, because the notebook has `%autoreload`."""
 SHELL_NAME = "__cell_shell__"
 CHANGED = (
     "rustray: This cell has changed its copy of the notebook's `{0}`. The next cell gets a new copy, without the "
@@ -30,38 +28,27 @@ CHANGED = (
 )
 
 
-class WorkspaceCell:
+class WorkspaceCell(CellCall):
     """A cell with `-w`, as one rank runs it. The variables that it assigns stay in the workspace.
 
-    `wanted` are the names of the option `-o`, and `waited_for` is whether the notebook waits for the cell.
-
-    Attributes
-    ----------
-    results
-        The value and the `wanted` variables, by their positions among the results of the task.
+    The job reads its results as `RankResults`, and joins them with those of the other ranks.
     """
 
-    def __init__(
-        self, source: str, file: str, wanted: Sequence[str], waited_for: bool, variables: dict[str, Any]
-    ) -> None:
-        self._autoreloaded = variables.pop(AUTORELOAD_NAME, ())
-        variables |= pickles.load_waiting(variables, workspace_globals)
-        self._shared = variables.pop(SHARED_NAME, ())
-        rank.borrow(variables)
-        prepare_globals(source, file, workspace_globals)
-        if "get_ipython()" in source:  # all cells share one shell, which keeps its extensions
+    def __init__(self, cell: CellInput) -> None:
+        cell.load_waiting(cell.variables)
+        rank.borrow(cell.variables)
+        prepare_globals(cell)
+        if "get_ipython()" in cell.source:  # all cells share one shell, which keeps its extensions
             shell = workspace_globals.setdefault(SHELL_NAME, workspace_globals["get_ipython"]())
             workspace_globals["get_ipython"] = shell.get_ipython
         # As in a kernel. SymPy's `init_printing` finds the formatters in this way.
         if not hasattr(builtins, "get_ipython"):
             patches.replace(builtins, "get_ipython", display_shell)
-        self._code = compiled(source, file)
-        self._wanted = wanted
-        self._waited_for = waited_for
-        self.results: dict[int, object] = {}
+        self._code = compiled(cell.source, cell.file)
+        self._cell = cell
 
     def __call__(self, _element: object) -> None:
-        report_separation(self._shared, workspace_globals)
+        report_separation(self._cell.shared, workspace_globals)
         # Changes inside a module stay in the workspace.
         digests = {
             name: digest(value) for name, value in rank.borrowed.items() if not isinstance(value, ModuleType)
@@ -73,12 +60,12 @@ class WorkspaceCell:
             rank.run_user_code(self._execute, local)
         finally:
             # A failed cell also returns its variables.
-            self.results = {
-                at: workspace_globals.get(name, rank.UNASSIGNED) for at, name in enumerate(self._wanted, 2)
-            }
+            variables = [workspace_globals.get(name, rank.UNASSIGNED) for name in self._cell.wanted]
+            self.results = [FAILED, *variables]
+            del variables  # the traceback of a failed cell keeps this frame
             value = workspace_globals.pop(VALUE_NAME, rank.UNASSIGNED)
             is_drawing = show_figures(value)
-        self.results = {1: self._result(value, is_drawing), **self.results}
+        self.results = [self._result(value, is_drawing), *self.results[1:]]
         if value is not None and value is not rank.UNASSIGNED:
             vars(builtins)["_"] = value  # as at Python's prompt
         own = rank.own_names()
@@ -87,7 +74,7 @@ class WorkspaceCell:
                 print(CHANGED.format(name), file=sys.stderr)
 
     def _execute(self, local: Mapping[str, object]) -> None:
-        names = set(self._autoreloaded)
+        names = set(self._cell.autoreloaded)
         if SHELL_NAME in workspace_globals:
             names.update(autoreloaded(workspace_globals[SHELL_NAME], list(modules.recorded)))
         for module in modules.all_local():
@@ -100,9 +87,9 @@ class WorkspaceCell:
 
     def _result(self, value: object, is_drawing: bool) -> object:
         # A variable of `-o` that no rank has gets the value. Then it must be the real value, or an error.
-        may_be_assigned = any(name not in workspace_globals for name in self._wanted)
+        may_be_assigned = any(name not in workspace_globals for name in self._cell.wanted)
         if value is None or value is rank.UNASSIGNED or may_be_assigned:
             return value
-        if self._waited_for and is_drawing:
+        if self._cell.is_blocking and is_drawing:
             return None
-        return pack_value(value, is_shown=self._waited_for)
+        return pack_value(value, is_shown=self._cell.is_blocking)

@@ -4,16 +4,75 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 if TYPE_CHECKING:
     from rustray._runtime.client.cancellation import Stopped
     from rustray._runtime.client.objects import ObjectRef
     from rustray._runtime.maps.records import CellReport
 
-REUSED_BUFFERS = "<reused>"
-"""The name of the cell result that lists, as `StoredPart`s, the buffers that the object store already had. A saved run
-contains their bytes instead."""
+REUSED = 0
+"""The number of the first source in `CellResults.buffers`. It lists, as `StoredPart`s, the buffers that the object
+store already had. A saved run contains their bytes instead."""
+FAILED = object()
+"""In the worker, the value of a cell that has failed. This result gets the error of the task."""
+
+
+class CellResults(NamedTuple):
+    """The results of a plain cell, a cached cell or a cell in a workspace. Only this class knows their order.
+
+    In the worker, each result is a value. Elsewhere it is a ref or an `Item`, and in a saved run also a packed error.
+    Saved runs and the cache store the results in this order, so it must not change.
+
+    Attributes
+    ----------
+    value
+        The last expression, or the error of the cell.
+    returned
+        The variables for the notebook. `Returned.of` reads them.
+    waiting
+        The list of the bundles that wait on the cluster.
+    buffers
+        The sources of the large buffers of all bundles: see `cells.variables.buffers`.
+    """
+
+    value: Any
+    returned: Any
+    waiting: Any
+    buffers: Sequence[Any] = ()
+
+    @classmethod
+    def from_list(cls, results: Sequence[object]) -> CellResults:
+        value, returned, waiting, *buffers = results
+        return cls(value, returned, waiting, buffers)
+
+    def to_list(self) -> list[Any]:
+        return [self.value, self.returned, self.waiting, *self.buffers]
+
+    @staticmethod
+    def length(sources: int) -> int:
+        return 3 + sources
+
+
+def source_count(is_native: bool) -> int:
+    """Return the length of `CellResults.buffers`. A task must know its number of results in advance."""
+    # An engine copies all results anyway, and each further one costs time there.
+    return 17 if is_native else 2
+
+
+class CellCall:
+    """The base of the classes that run a plain cell in a worker. The call sets these attributes.
+
+    Attributes
+    ----------
+    results
+        The results of the task after its outcome.
+    cache_report
+        None, unless the cell has `--cache` and has succeeded.
+    """
+
+    results: Sequence[object] = ()
+    cache_report: CellReport | None = None
 
 
 @dataclass(frozen=True)
@@ -30,17 +89,17 @@ class MapKind:
     has_several_tasks: ClassVar[bool] = True
     """Whether further tasks may follow. Then workers keep the variables, and a failed `per_worker` stops the run."""
 
-    def result_count(self, outputs: Sequence[str]) -> int:
-        """Return the number of results of a task. `outputs` are the names of the results of a cell."""
+    def result_count(self, is_native: bool) -> int:
+        """Return the number of results of a task."""
         return 2
 
-    def further_results(self, call: object, has_failed: bool) -> dict[int, object]:
+    def further_results(self, call: Any, has_failed: bool) -> dict[int, object]:
         """Return the results after the outcome, by position. A missing result gets the error of the task."""
         if has_failed:
             return {}
         return {1: None}
 
-    def cell_report(self, call: object) -> CellReport | None:
+    def cell_report(self, call: Any) -> CellReport | None:
         """Return the worker's report for the cache, which only a plain cell has."""
         return None
 
@@ -62,17 +121,18 @@ class PlainCellKind(MapKind):
     is_saved = False
     has_several_tasks = False
 
-    def result_count(self, outputs: Sequence[str]) -> int:
-        return 1 + len(outputs)
+    def result_count(self, is_native: bool) -> int:
+        return 1 + CellResults.length(source_count(is_native))
 
-    def further_results(self, call: object, has_failed: bool) -> dict[int, object]:
-        # Remove the attribute, because the frames of a failure keep `call` alive, and would keep the results too.
-        results: dict[int, object] = vars(call).pop("results")
+    def further_results(self, call: CellCall, has_failed: bool) -> dict[int, object]:
+        results = {
+            position: result for position, result in enumerate(call.results, 1) if result is not FAILED
+        }
+        call.results = ()  # the frames of a failure keep `call` alive
         return results
 
-    def cell_report(self, call: object) -> CellReport | None:
-        report: CellReport | None = vars(call).get("cache_report")
-        return report
+    def cell_report(self, call: CellCall) -> CellReport | None:
+        return call.cache_report
 
     def user_refs(self, refs: list[ObjectRef]) -> list[ObjectRef]:
         return refs[1:]

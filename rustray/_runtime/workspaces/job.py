@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 from rustray._base.errors import ActorDiedError, OptionError, TaskCancelledError
 from rustray._base.errors.error_packing import pack_system_error, read_summary
@@ -38,6 +39,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate
 from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.history.saver import RunSaver
+from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import (
     Chunk,
     Elements,
@@ -95,6 +97,14 @@ def _is_unassigned(ref: ObjectRef) -> bool:
     return isinstance(item, Item) and item.pickle == serialization.serialize(UNASSIGNED).pickle
 
 
+class RankResults(NamedTuple):
+    """The results of one rank's call. `variables` has a ref for each name of `-o`."""
+
+    outcome: ObjectRef[Outcome]
+    value: ObjectRef
+    variables: list[ObjectRef]
+
+
 class Repeats:
     """Hides the output that another rank has already shown. A rank may still repeat its own lines."""
 
@@ -130,11 +140,12 @@ class RanksJob:
         self._on_end = on_end
         self._repeats = Repeats()
         self._tasks: list[Task] = []  # only those of running ranks are certain to exist
-        self._results: list[list[ObjectRef]] = []  # for each rank: its `Outcome`, the value, the variables
+        self._results: list[RankResults] = []
         self._ended: list[int] = []  # ranks, in the order of their ends
         self._stop_as: Status | None = None
         self._stops = 0
         self._changed = threading.Condition()
+        self._wanted = request.layout.outputs[1:]
         self.layout = request.layout
         self.labels: list[Sequence[object] | Rows] = [[None]]
         self.refs: list[ObjectRef] = []
@@ -156,18 +167,21 @@ class RanksJob:
                     output=partial(self._on_output, rank),
                     observer=request.observer,
                 )
-                refs = session.tasks.submit(
+                outcome, value, *variables = session.tasks.submit(
                     actor._channel,
                     template,
                     (request.code, request.process_context.settings, elements, None),
                     {},
                 )
-                self._results.append(refs)
-                self._tasks.append(task_of(refs[1]))  # type: ignore[arg-type]
-                when_ready(refs[1], partial(self._on_ended, rank))
+                self._results.append(RankResults(outcome, value, variables))
+                self._tasks.append(task_of(value))  # type: ignore[arg-type]
+                when_ready(value, partial(self._on_ended, rank))
             # These are further results of the first rank's call. So `explain` and `cancel` find a task for them.
-            number = number_of(self._results[0][0].binary())
-            ids = (make_object_id(session.client, number, at) for at in range(count, 2 * count - 1))
+            number = number_of(self._results[0].value.binary())
+            ids = (
+                make_object_id(session.client, number, count + at)
+                for at in range(CellResults.length(sources=0))
+            )
             self.refs = [session.objects.new_ref(Entry(id, owned=True, task=self._tasks[0])) for id in ids]
             self._tracker.count(done=0, failed=0, running=1)
             self._tracker.begin()
@@ -248,7 +262,7 @@ class RanksJob:
         return {rank: task for rank, task in enumerate(self._tasks) if rank not in self._ended}
 
     def _errors(self) -> dict[int, bytes]:
-        return {rank: error for rank in self._ended.copy() if (error := error_of(self._results[rank][1]))}
+        return {rank: error for rank in self._ended.copy() if (error := error_of(self._results[rank].value))}
 
     def _run(self) -> None:
         began = time.monotonic()
@@ -267,11 +281,15 @@ class RanksJob:
         stopped = self._stop_ranks(is_patient=error is None and self._stop_as is Status.STOPPED)
         if error is None and (stopped.killed or self._errors()):
             error = pack_system_error(TaskCancelledError.of(self.layout.name))
+        variables = self._variables()
+        if error is None and (missing := " ".join(name for name in self._wanted if name not in variables)):
+            error = pack_system_error(
+                OptionError(f"%%remote -o {missing}: the cell has not assigned {missing}.")
+            )
         report = Report(Status.DONE, [self._piece(error, time.monotonic() - began)], stopped=stopped)
         if error is not None and read_summary(error).cancelled:
             report = Report(self._stop_as or Status.STOPPED, stopped=stopped)
-        for position, entry in enumerate(entries_of(self.refs), 1):
-            self._settle(entry, position, error)
+        self._set_results(variables, error)
         for outcome in self._outcomes():
             if outcome.usage is not None:
                 self._tracker.add_usage(outcome.usage, source=lambda: "")
@@ -363,28 +381,39 @@ class RanksJob:
 
     def _outcomes(self) -> list[Outcome]:
         """Return the outcomes of the ranks that have answered."""
-        return [decode(refs[0]) for refs in self._results if is_inline(refs[0])]
+        return [decode(rank.outcome) for rank in self._results if is_inline(rank.outcome)]
 
     def _piece(self, error: bytes | None, seconds: float) -> Piece:
         drawn = [number for outcome in self._outcomes() for number in outcome.drawn.get(0, ())]
         errors = {0: error} if error else {}
-        return Piece([0], Outcome([None], array("d", [seconds]), errors, drawn={0: drawn}), 0, errors)
+        return Piece([0], Outcome([self._wanted], array("d", [seconds]), errors, drawn={0: drawn}), 0, errors)
 
-    def _settle(self, entry: Entry, position: int, error: bytes | None) -> None:
-        """Give one result the values of all ranks. They are not unpickled here, and large ones are not copied."""
-        objects = self._session.objects
-        refs = [results[position] for results in self._results]
-        is_variable = position > 1
-        if is_variable and all(map(_is_unassigned, refs)):
-            # As in other cells, the variable gets the value of the cell.
-            refs = [results[1] for results in self._results]
+    def _variables(self) -> dict[str, Item]:
+        """Return the variables of `-o` that have a value. A failed cell may have only some of them."""
+        variables = {}
+        for position, name in enumerate(self._wanted):
+            refs = [rank.variables[position] for rank in self._results]
             if all(map(_is_unassigned, refs)):
-                name = self.layout.outputs[position - 1]
-                missing = OptionError(f"%%remote -o {name}: the cell has not assigned {name}.")
-                return objects.settle(entry, ERROR, pack_system_error(missing))
-        if any(error_of(ref) or not is_ready(ref) for ref in refs):
-            return objects.settle(entry, ERROR, error)
+                # As in other cells, the variable gets the value of the cell.
+                refs = [rank.value for rank in self._results]
+            has_failed = any(error_of(ref) or not is_ready(ref) for ref in refs)
+            if not (has_failed or all(map(_is_unassigned, refs))):
+                variables[name] = Item(*serialization.serialize(self._joined(refs)))
+        return variables
+
+    def _joined(self, refs: list[ObjectRef]) -> object:
+        """Return what arrives as the values of all ranks. They are not unpickled here, and large ones not copied."""
         values = [None if _is_unassigned(ref) else OnArrival(decode, item_or_ref(ref)) for ref in refs]
-        packed = serialization.serialize(values if self._ranks.gives_lists else values[0], "the result")
-        objects.set_contents(entry, self._session.sharing.share(packed.refs))
-        objects.settle(entry, VALUE, inline(packed))
+        return values if self._ranks.gives_lists else values[0]
+
+    def _set_results(self, variables: dict[str, Item], error: bytes | None) -> None:
+        objects = self._session.objects
+        value = error or self._joined([rank.value for rank in self._results])
+        results = CellResults(value, returned=variables, waiting=[])
+        for entry, result in zip(entries_of(self.refs), results.to_list(), strict=True):
+            if isinstance(result, bytes):
+                objects.settle(entry, ERROR, error)
+            else:
+                packed = serialization.serialize(result)
+                objects.set_contents(entry, self._session.sharing.share(packed.refs))
+                objects.settle(entry, VALUE, inline(packed))

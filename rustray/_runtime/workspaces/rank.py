@@ -25,6 +25,7 @@ from rustray._pickling import serialization
 from rustray._pickling.serialization import Packed, modules
 from rustray._pickling.serialization.copies import keep_changes, workspace_globals
 from rustray._pickling.serialization.global_names import global_names
+from rustray._runtime.maps.kinds import CellCall
 from rustray._runtime.worker.channel import running
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
 from rustray.util import get_node_ip_address
@@ -176,13 +177,12 @@ def run_user_code(function: Callable[..., object], *arguments: object) -> object
         ) from error
 
 
-class FunctionInWorkspace:
-    """The `maps.worker.shared.Build` of `Workspace.run`. `results` has the further results of its task."""
+class FunctionInWorkspace(CellCall):
+    """The `maps.worker.shared.Build` of `Workspace.run`."""
 
     def __init__(self, function: Callable[[dict[str, Any]], object]) -> None:
         borrow({})
         self._function = function
-        self.results: dict[int, object] = {}
 
     def __call__(self, _element: object) -> None:
-        self.results[1] = run_user_code(self._function, workspace_globals)
+        self.results = [run_user_code(self._function, workspace_globals)]

@@ -50,7 +50,7 @@ from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.driver.inputs import Inputs
 from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.run import MapRun, Work
-from rustray._runtime.maps.kinds import PLAIN_CELL
+from rustray._runtime.maps.kinds import PLAIN_CELL, CellResults
 from rustray._runtime.maps.records import Layout, MapRequest, Ranks
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import RanksJob, stop_patiently
@@ -160,7 +160,8 @@ class Workspace:
 
         class Job(RanksJob):
             def drop_results(self) -> None:
-                refs.extend(self.refs)
+                if self.refs:
+                    refs.append(CellResults.from_list(self.refs).value)
 
             def stop(self) -> Stopped:
                 return stop_patiently(super().stop, wait=lambda: self.report(0, timeout=None))

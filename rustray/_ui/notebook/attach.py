@@ -6,9 +6,9 @@ import contextlib
 import dataclasses
 import threading
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rustray import clusters
 from rustray._base.errors import RustRayError
@@ -25,7 +25,7 @@ from rustray._runtime.cells.cell_client import (
 )
 from rustray._runtime.cells.cell_records import CellState
 from rustray._runtime.cells.map_owner import ServerOwner, saved_runs_of
-from rustray._runtime.cells.variables.records import BACKGROUND, RETURNED
+from rustray._runtime.cells.variables.records import Returned
 from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id
 from rustray._runtime.client.program_identity import PROCESS_ID
 from rustray._runtime.maps.driver.card import MapCard
@@ -45,15 +45,13 @@ from rustray._ui.notebook.variables.waiting import waiting_table
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-    from rustray._runtime.client.objects import ObjectRef
-
 
 class AttachedCell(NamedTuple):
-    state: CellState
+    """`value` is the ref of a cell's value, the results of a map, or None if it is lost. A map has no `background`."""
+
     card: MapCard
-    results: Sequence[ObjectRef | MapResults[object]]
-    """The cell's value, then its further results. [] if they are lost."""
-    release: Callable[[], None]
+    value: object = None
+    background: BackgroundCell | None = None
 
 
 class Attached(dict[str, Any]):
@@ -64,7 +62,7 @@ class Attached(dict[str, Any]):
     """
 
     def __init__(self, found: dict[str, AttachedCell], others: Sequence[str] = (), hint: str = "") -> None:
-        super().__init__({name: cell.results[0] for name, cell in found.items() if cell.results})
+        super().__init__({name: cell.value for name, cell in found.items() if cell.value is not None})
         self._cells = found
         self._others = others
         self._hint = hint
@@ -76,7 +74,7 @@ class Attached(dict[str, Any]):
         """
         chosen = {}
         for label, cell in self._cells.items():
-            own_names = {label, *cell.state.wanted, *background_names(cell.card.state, ())}
+            own_names = {label, *cell.card.state.layout.outputs[1:], *background_names(cell.card.state, ())}
             if label not in without and not (names and own_names.isdisjoint(names)):
                 chosen[label] = cell
         return Attached(chosen)
@@ -130,8 +128,11 @@ def attach() -> Attached:
     attached = {name: _attached(*item, name) for name, item in zip(names, found, strict=True)}
     if (shell := kernel_shell()) is not None:
         named_cells(shell.user_ns).update(Attached(attached))
-        for label, cell in reversed(attached.items()):
-            _bind_variables(shell, label, cell)
+        for cell in reversed(attached.values()):
+            if cell.background is not None:
+                _bind_cell(shell, cell.background)
+            elif cell.value is not None:
+                _bind_map(shell, cell.card.state)
     if found or not notebook_session().backend.is_native:
         return Attached(attached)
     return Attached({}, _other_clusters(), adoption_hint("cells of earlier kernels", _has_cells))
@@ -162,65 +163,45 @@ def _has_cells(notebook: str) -> bool:
     return bool(has_cell_server or saved or find_remaining_server(notebook))
 
 
-def _bind_variables(shell: InteractiveShell, label: str, cell: AttachedCell) -> None:
-    """Assign the variables of a cell that the notebook does not have, as soon as the cell has ended."""
-    refs = cast("Sequence[ObjectRef]", cell.results)
+def _bind_map(shell: InteractiveShell, state: MapState) -> None:
+    for column, name in enumerate(state.layout.outputs[1:], 1):
+        shell.user_ns.setdefault(name, MapResults(state, column))
+
+
+def _bind_cell(shell: InteractiveShell, cell: BackgroundCell) -> None:
+    """Assign the variables that the notebook does not have: at the end of the cell, or with `-b` in `%rustray get`."""
     table = waiting_table(shell.user_ns)
-    if BACKGROUND in cell.state.wanted:
-        if cell.results:
-            waiting = BackgroundCell(label, cell.card.state, refs, cell.release, assigned=set(table.groups()))
-            waiting.on_removed = cast(CellCard, cell.card).forget_variables
-            table.add_background(waiting)
-            if waiting.state.is_success and not waiting.names():
-                cell.release()
-        return
-    threads = []
-    if RETURNED in cell.state.wanted:
-        if cell.results:
-            arguments = shell, cell.state.name, *cell.results[1:]
-            threads.append(threading.Thread(target=_bind_returned, args=arguments, daemon=True))
+    if cell.state.layout.is_background_cell:
+        cell.assigned = set(table.groups())
+        table.add_background(cell)
+        if cell.state.is_success and not cell.names():
+            cell.release()
+    elif cell.state.has_ended:
+        _bind_returned(shell, cell)
     else:
-        for variable, ref in zip(cell.state.wanted, cell.results[1:], strict=False):
-            if shell.user_ns.setdefault(variable, ref) is ref and not cell.state.mapped:
-                threads.append(
-                    threading.Thread(target=_bind_value, args=(shell.user_ns, variable), daemon=True)
-                )
-    for thread in threads:
-        thread.start()
-        if cell.state.ended is not None:
-            thread.join()  # so that the next notebook cell finds the value
-    if refs and cell.state.ended is None and not cell.state.mapped:
-        table.add_background(BackgroundCell(label, cell.card.state, refs[:1], arrivals=threads))
+        cell.arrival = threading.Thread(target=_bind_returned, args=(shell, cell), daemon=True)
+        cell.arrival.start()
+        table.add_background(cell)
 
 
-def _bind_returned(shell: InteractiveShell, cell: str, returned: ObjectRef, *results: ObjectRef) -> None:
+def _bind_returned(shell: InteractiveShell, cell: BackgroundCell) -> None:
     with contextlib.suppress(RustRayError):  # the card shows the error of the cell
+        returned = Returned.of(core.get(cell.results.returned))
         # This kernel has its own settings, random numbers and variables.
-        variables = dataclasses.replace(core.get(returned), random_states={}, settings={})
+        returned = dataclasses.replace(returned, random_states={}, settings={})
         conflicts = {*shell.user_ns, *waiting_table(shell.user_ns).groups()}
-        arrival.receive(shell, cell, variables, results, conflicts)
-
-
-def _bind_value(variables: dict[str, Any], name: str) -> None:
-    """Replace the ref in a variable by its value, unless the notebook assigns the variable in the meantime.
-
-    If the task has failed, the variable keeps the ref.
-    """
-    ref = variables[name]
-    with contextlib.suppress(RustRayError):
-        value = core.get(ref)
-        if variables.get(name) is ref:
-            variables[name] = value
+        arrival.receive(shell, cell.name, returned, cell.results, conflicts)
 
 
 def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     """Follow the cell or the map of an earlier kernel."""
     layout, chunks = result_of(client.server.take_over.remote(cell.run_id))
     state = MapState(layout, cell.started, cell.ended)
-    state.keeps_stored = cell.mapped and bool(client.session.info.get("on_gateway"))
+    is_map = layout.kind.shows_elements
+    state.keeps_stored = is_map and bool(client.session.info.get("on_gateway"))
     state.add_inputs([decode(item) for chunk in chunks for item in chunk])
     state.add_inputs([None] * ((layout.total or 0) - len(state.inputs)))  # the kernel had not sent them yet
-    if cell.mapped:
+    if is_map:
         card = MapCard(state, cell.run_id, label)
     else:
         card = CellCard(state, cell.run_id, label)
@@ -228,19 +209,21 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     owner.is_attached = True
     if cell.ended is None:
         owner.show_output()
-    refs = []
-    if not cell.mapped:  # first, because the cell server may drop results that this kernel has received
-        refs = client.results(cell.run_id)
+    results = None
+    if not is_map:  # first, because the cell server may drop results that this kernel has received
+        results = result_of(client.server.results.remote(cell.run_id))
     reader = MapReader(state, owner, card)
     reader.receive(0.0)
     reader.follow_in_thread()
-    results = [MapResults[object](state, column) for column in range(len(layout.outputs) or 1)]
     if cell.ended is not None:
-        results[0].cancel()  # waits for the thread
-    if isinstance(card, CellCard):
-        client.cards.add(card)
-        return AttachedCell(cell, card, refs, owner.drop_results)
-    return AttachedCell(cell, card, results, owner.drop_results)
+        MapResults(state).cancel()  # waits for the thread
+    if not isinstance(card, CellCard):
+        return AttachedCell(card, MapResults(state))
+    client.cards.add(card)
+    if results is None:
+        return AttachedCell(card)
+    background = BackgroundCell(label, state, results, owner.drop_results, card.forget_variables)
+    return AttachedCell(card, results.value, background)
 
 
 def labels(names: list[str]) -> list[str]:

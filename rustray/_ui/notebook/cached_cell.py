@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 import sys
 from typing import TYPE_CHECKING, Any
 
 from rustray._base.errors import OptionError
-from rustray._runtime.cells.variables.random_states import STATES_NAME, States, state_hashes
+from rustray._runtime.cells.cell_input import CellInput
+from rustray._runtime.cells.variables.random_states import state_hashes
 from rustray._runtime.maps.driver.cell_reuse import HIT, CachedCell
 from rustray._runtime.maps.driver.options import MapOptions
-from rustray._runtime.maps.driver.run import Work
 from rustray._runtime.maps.state import MapState
-from rustray._ui.notebook.map_cell import Cell, cell_id, content_hash
+from rustray._ui.notebook.map_cell import cell_id, content_hash
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -30,29 +29,13 @@ def take_map_options(shell: InteractiveShell, options: dict[str, Any], *, block:
     return MapOptions.take_from(options, is_cell=True)
 
 
-def cache_name(shell: InteractiveShell, cell: Cell, *, is_named: bool) -> str:
-    """Return `CachedCell.name`. It is not a part of the key: it only finds the last run, to explain a miss."""
-    if is_named:
-        return cell.name
-    return cell_id(shell) or f"cell {content_hash(cell.code.source, cell.wanted).hex()[:8]}"
-
-
-def sort_variables(cell: Cell) -> None:
-    """Give the variables the same order in each kernel. The numbers of their random generators depend on it."""
-    for name in sorted(cell.variables):
-        cell.variables[name] = cell.variables.pop(name)
-
-
-def with_cache(work: Work, cell: Cell, name: str, *, block: bool) -> Work:
-    """Add what the cache must know about a cell, besides what it knows about a map."""
-    states: Any = cell.variables.get(STATES_NAME, States())
-    # A background cell returns neither settings nor random states, so its results cannot replace the others.
-    values = {**work.subject.values, "the option -b": not block}
-    return dataclasses.replace(
-        work,
-        subject=dataclasses.replace(work.subject, values=values),
-        cached_cell=CachedCell(name, state_hashes(states)),
-    )
+def prepare(shell: InteractiveShell, cell: CellInput, name: str | None) -> CachedCell:
+    """Return what the cache must know about a cell, besides what it knows about a map. `name` is from `--name`."""
+    # The numbers of random generators depend on the order of the variables, so it must be the same in each kernel.
+    cell.variables = dict(sorted(cell.variables.items()))
+    # The name is not a part of the key. It only finds the last run, to explain a miss.
+    name = name or cell_id(shell) or f"cell {content_hash(cell).hex()[:8]}"
+    return CachedCell(name, state_hashes(cell.random_states))
 
 
 class CacheNotes:

@@ -11,7 +11,6 @@ from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.text import clock, short_duration, time_left
 from rustray._runtime.api import core
-from rustray._runtime.cells.variables.records import BACKGROUND, RETURNED
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.objects import ObjectRef, is_ready
 from rustray._runtime.client.session import current
@@ -113,7 +112,7 @@ class CellCard(MapCard):
             line += f"; attempt {state.report.retries + 1}"
         if self._is_attached:
             line += f"; started {clock(state.started)}"
-            if (wanted := state.layout.outputs[1:]) and wanted[0] not in (RETURNED, BACKGROUND):
+            if (wanted := state.layout.outputs[1:]) and not state.layout.is_background_cell:
                 line += f"; variables: {', '.join(wanted)}"
         return line
 

@@ -1,11 +1,11 @@
-"""Collects the variables of the notebook that a `%%remote` cell reads."""
+"""Adds the variables that a `%%remote` cell reads to its `CellInput`."""
 
 from __future__ import annotations
 
 import ast
 import sys
 from collections.abc import Collection, Iterable
-from types import FunctionType, ModuleType
+from types import ModuleType
 from typing import TYPE_CHECKING
 
 from rustray._base.model.atoms import ATOMS
@@ -14,11 +14,9 @@ from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.global_names import names_in_text
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
+from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.cells.variables.parts import NEAR_PARTS, parts_of
-from rustray._runtime.cells.variables.records import WAITING_NAME, waiting_in
 from rustray._runtime.cells.variables.sharing import to_check
-from rustray._runtime.cells.worker_cell import GLOBALS_NAME
-from rustray._runtime.cells.workspace_cell import AUTORELOAD_NAME
 from rustray._runtime.workspaces.workspace import Prepared
 from rustray._ui.notebook.cell_source import CellCode, Skips
 from rustray._ui.notebook.variables.arrival import fetch_needed, user_variables
@@ -28,23 +26,25 @@ if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
 
-def for_plain_cell(shell: InteractiveShell, code: CellCode, wanted: Collection[str]) -> dict[str, object]:
-    """Return the variables of a cell without `--map` and `-w`. `wanted` are the names of `-o`."""
+def for_plain_cell(shell: InteractiveShell, code: CellCode, cell: CellInput) -> None:
+    """Add the variables of a cell without `--map` and `-w`."""
     # Only the worker sees whether `del` runs, so it must have the variable.
     mentions = _mentions(shell, code) | code.deletes
-    variables = _collect(shell, code.reads, mentions, _waiting(shell, code, mentions))
+    _collect(shell, cell, code.reads, mentions, _waiting(shell, code, mentions))
     # A wanted name that the cell does not use gets its last line, also if its old value is a part of a sent variable.
-    variables |= {name: value for name, value in _aliases(shell, variables).items() if name not in wanted}
-    return variables | to_check(variables, shell.user_ns)
+    cell.variables |= {
+        name: value for name, value in _aliases(shell, cell).items() if name not in cell.wanted
+    }
+    cell.shared = to_check(cell.variables, shell.user_ns)
 
 
-def _aliases(shell: InteractiveShell, variables: dict[str, object]) -> dict[str, object]:
+def _aliases(shell: InteractiveShell, cell: CellInput) -> dict[str, object]:
     """Return the other names of these objects and of their parts, such as the scaler in a pipeline.
 
     If the cell changes an object, all its names must get the copy. A further name adds only a few bytes.
     """
-    sent = {id(value) for value in variables.values() if type(value) not in (*ATOMS, ModuleType)}
-    searched = variables | {WAITING_NAME: [entry.originals for entry in waiting_in(variables)]}
+    sent = {id(value) for value in cell.variables.values() if type(value) not in (*ATOMS, ModuleType)}
+    searched = cell.variables | {waiting.names[0]: waiting.originals for waiting in cell.waiting}
     parts = {key for name, value in searched.items() for key in parts_of({name: value}, NEAR_PARTS)}
     return {
         name: value
@@ -54,8 +54,9 @@ def _aliases(shell: InteractiveShell, variables: dict[str, object]) -> dict[str,
     }
 
 
-def for_map(shell: InteractiveShell, code: CellCode, own: Collection[str]) -> dict[str, object]:
-    """Return the variables of a cell with `--map`. Each element assigns the `own` variables itself."""
+def for_map(shell: InteractiveShell, code: CellCode, cell: CellInput) -> None:
+    """Add the variables of a cell with `--map`."""
+    own = cell.own
     reads = [name for name in code.reads if name not in own]
     mentions = _mentions(shell, code)
     # Each element needs its own stream of a random generator. Only the kernel can provide these.
@@ -65,24 +66,22 @@ def for_map(shell: InteractiveShell, code: CellCode, own: Collection[str]) -> di
         if group.summary.has_generators
     }:
         fetch_needed(shell, with_generators)
-    return _collect(shell, reads, mentions, _waiting(shell, code, mentions, own), hidden=own)
+    _collect(shell, cell, reads, mentions, _waiting(shell, code, mentions, own), hidden=own)
 
 
-def for_workspace(shell: InteractiveShell, code: CellCode, prepared: Prepared) -> Overlay:
-    """Return the notebook's variables that the cell, or a function that the workspace has kept, may read."""
+def for_workspace(shell: InteractiveShell, code: CellCode, cell: CellInput, prepared: Prepared) -> None:
+    """Add the notebook's variables that the cell, or a function that the workspace has kept, may read."""
     own = prepared.own
     reads = [name for name in code.reads if name not in own]
     # The cell may not call these functions. So their variables need not allow a pickle, like those in strings.
     mentions = (_mentions(shell, code) | prepared.read) - own
     waiting = _waiting(shell, code, mentions - code.always_binds, own)
-    variables = _collect(shell, reads, mentions, waiting, hidden=own)
-    variables |= to_check(variables, shell.user_ns, hidden=own)
+    _collect(shell, cell, reads, mentions, waiting, hidden=own)
+    cell.shared = to_check(cell.variables, shell.user_ns, hidden=own)
     # The snapshot has the notebook's version of a shared module. The workspace reloads its other modules itself.
     shared = list(filter(modules.find, prepared.modules))
-    variables[AUTORELOAD_NAME] = autoreloaded(
-        shell, (name for name in prepared.modules if name not in shared)
-    )
-    return Overlay(variables, shell.user_ns, own, shared)
+    cell.autoreloaded = autoreloaded(shell, (name for name in prepared.modules if name not in shared))
+    cell.variables = Overlay(cell.variables, shell.user_ns, own, shared)
 
 
 def fetch_for_kernel(shell: InteractiveShell, source: str) -> None:
@@ -117,27 +116,22 @@ def _mentions(shell: InteractiveShell, code: CellCode) -> set[str]:
 
 def _collect(
     shell: InteractiveShell,
+    cell: CellInput,
     reads: Collection[str],
     mentions: set[str],
     waiting: dict[str, WaitingGroup],
     hidden: Collection[str] = (),
-) -> dict[str, object]:
+) -> None:
     """A variable that is only mentioned is left out if it cannot be pickled. The `waiting` ones stay on the cluster."""
     remind(shell, reads, hidden)
     variables = captured(reads, shell)
     if waiting:
-        variables[WAITING_NAME] = waiting_table(shell.user_ns).inputs_for(waiting)
+        cell.waiting = waiting_table(shell.user_ns).inputs_for(waiting)
         # The functions inside these values need the notebook's variables too.
         mentions = mentions.union(*(group.summary.reads for group in waiting.values())).difference(hidden)
     mentioned = captured(sorted(mentions - variables.keys()), shell)
     picklable = {name: value for name, value in mentioned.items() if can_be_pickled(value)}
-    # This function shares its global variables with the functions and classes of the notebook. The cell runs with
-    # these global variables, so that functions and methods see what the cell assigns.
-    return picklable | variables | {GLOBALS_NAME: FunctionType(_nothing.__code__, shell.user_ns)}
-
-
-def _nothing() -> None:
-    pass
+    cell.variables = picklable | variables
 
 
 def captured(reads: Iterable[str], shell: InteractiveShell) -> dict[str, object]:

@@ -24,9 +24,9 @@ from rustray._base.errors import (
 from rustray._base.text.command_line import parse_line
 from rustray._runtime.api import core
 from rustray._runtime.api.profile import profile
+from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.workspaces.workspace import Prepared, prepare
 from rustray._ui.notebook import cell_inputs
-from rustray._ui.notebook.carried_variables import element_variables
 from rustray._ui.notebook.cell_options import ACTOR, REMOTE, check_combination, check_wanted
 from rustray._ui.notebook.cell_source import CellCode, definitions, read_cell
 from rustray._ui.notebook.connect import notebook_session
@@ -34,7 +34,6 @@ from rustray._ui.notebook.line_magic import documented, short_errors
 from rustray._ui.notebook.map_cell import (
     Cell,
     CellOptions,
-    fetch_for_loops,
     run_map,
 )
 from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, named_cells
@@ -134,16 +133,15 @@ def _run(
     note_mlflow_run(code, shell.user_ns)
     if prepared is None:
         note_pyro_parameters(code, shell.user_ns, name)
+    is_blocking = not options.pop("background", False)
+    cell = Cell(code, name, CellInput(code.source, file, wanted, is_blocking, shell.user_ns))
     if loops:
-        fetch_for_loops(shell, loops)
-        own = element_variables(code.source, {name for loop in loops for name in loop.names})
-        cell = Cell(code, file, wanted, name, cell_inputs.for_map(shell, code, own))
-        value = run_map(shell, session, cell, options, own, repeat)
+        value = run_map(shell, session, cell, options, repeat)
     else:
         if prepared:
-            cell = Cell(code, file, wanted, name, cell_inputs.for_workspace(shell, code, prepared))
+            cell_inputs.for_workspace(shell, code, cell.input, prepared)
         else:
-            cell = Cell(code, file, wanted, name, cell_inputs.for_plain_cell(shell, code, wanted))
+            cell_inputs.for_plain_cell(shell, code, cell.input)
         session.cell_repeats.pop(name, None)
         session.cell_repeats[name] = repeat
         if len(session.cell_repeats) > MAX_NAMED_CELLS:
@@ -155,13 +153,15 @@ def _run(
     if has_ranks and type(value) is list and all(of_rank is None for of_rank in value):
         value = None
     table = waiting_table(shell.user_ns)
-    if loops or prepared:
+    if loops:
         table.forget(wanted)
     if workspace is not None:
+        # The workspace now has newer values than its earlier background cells.
+        table.note_edited(code.binds.intersection(table.workspaces).difference(wanted))
         table.workspaces |= dict.fromkeys([*code.binds, *wanted], workspace)
     elif wanted or loops:
         table.note_dropped(name, code.binds.difference(wanted))
-    if "name" in options and not (loops or options.get("background")):
+    if "name" in options and is_blocking and not loops:
         named_cells(shell.user_ns)[name] = value
     return value
 

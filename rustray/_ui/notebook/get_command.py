@@ -157,8 +157,6 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
     shell = running_shell()
     table = waiting_table(shell.user_ns)
     _wait(cell.state)
-    for thread in cell.arrivals:
-        thread.join()
     if cell.lost_node:
         table.remove_background(cell.name)
         table.note_failed(cell.name, cell.names())
@@ -169,11 +167,12 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
             f"The background cell {cell.name} was lost with the notebook's node {cell.lost_node}. {remedy}"
         )
     names = []
-    if cell.returns_variables:
-        if (returned := arrival.returned_by(cell.state, cell.refs[1])) is not None:
-            names = arrival.receive_background(shell, cell, returned, forced)
-        elif arrival.may_have_run(cell.state):
-            print(f"rustray: {arrival.LOST.format(cell.name)}", file=sys.stderr)
+    if cell.arrival is not None:
+        cell.arrival.join()
+    elif (returned := arrival.returned_by(cell.state, cell.results)) is not None:
+        names = arrival.receive_background(shell, cell, returned, forced)
+    elif arrival.may_have_run(cell.state):
+        print(f"rustray: {arrival.LOST.format(cell.name)}", file=sys.stderr)
     table.remove_background(cell.name)
     cell.release()  # otherwise the next kernel would raise the error of a failed cell again
     if names:
@@ -181,7 +180,7 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
     if not cell.state.done:
         if cell.state.report.status is Status.TIMED_OUT:
             raise GetTimeoutError(f"%%remote --timeout: {cell.name} was stopped at its time limit.")
-        core.get(cell.refs[0])  # raises the error of the cell
+        core.get(cell.results.value)  # raises the error of the cell
     return names
 
 
@@ -219,6 +218,8 @@ def _fetch_variables(names: Sequence[str], workspace: str) -> None:
         print(f"Fetched: {', '.join(arrival.fetch(shell, waiting))}.")
     for source, wanted in by_workspace.items():
         shell.run_cell_magic("remote", shlex.join([f"--workspace={source}", "-o", *wanted]), "pass")
+        # This raises the error of a value that the kernel could not load.
+        arrival.fetch(shell, table.groups().keys() & wanted)
         print(f"Fetched from the workspace {source!r}: {', '.join(wanted)}.")
 
 

@@ -16,10 +16,11 @@ from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier,
 from rustray._runtime.cells.cell_client import known_clients
 from rustray._runtime.cells.map_owner import saved_runs_of
 from rustray._runtime.cells.variables import pickles
-from rustray._runtime.cells.variables.records import BACKGROUND, RETURNED
+from rustray._runtime.cells.variables.records import Returned
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.history.loading import LoadedRun, load_run
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
+from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import Item, Report, Status, decode
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
@@ -108,17 +109,20 @@ class RunInfo:
             The run has no saved values, or a value cannot be unpickled.
         """
         loaded = self._load()
-        columns = _variable_columns(loaded)
-        return _columns(loaded, [min(columns.values(), default=0)])[0]
+        if loaded.results:
+            return _value_of(CellResults.from_list(loaded.results).value)
+        column = 1 if loaded.layout.outputs[1:] else 0
+        return MapResults(ended_elements(loaded), column)._as_list()
 
     @property
     def variables(self) -> dict[str, Any]:
         """The variables that a cell has returned. With `--map`, these are the `results` for each variable of `-o`."""
         loaded = self._load()
-        if {RETURNED, BACKGROUND} & set(loaded.layout.outputs):
-            return _returned_variables(loaded)
-        columns = _variable_columns(loaded)
-        return dict(zip(columns, _columns(loaded, list(columns.values())), strict=True))
+        if loaded.results:
+            return _returned_variables(CellResults.from_list(loaded.results))
+        state = ended_elements(loaded)
+        columns = enumerate(loaded.layout.outputs[1:], 1)
+        return {name: MapResults(state, column)._as_list() for column, name in columns}
 
     def _load(self) -> LoadedRun:
         run = self._view.run
@@ -289,36 +293,22 @@ def load_in_store(stored: StoredRun, _store: RunStore) -> LoadedRun:
     return load_run(stored)
 
 
-def _returned_variables(loaded: LoadedRun) -> dict[str, Any]:
+def _returned_variables(results: CellResults) -> dict[str, Any]:
     """Their functions see only these variables, because the notebook's other variables were not saved."""
-    returned, stored = _columns(loaded, [1, 2])
-    sources = dict(enumerate(loaded.results[3:]))
+    returned = Returned.of(_value_of(results.returned))
+    sources = dict(enumerate(results.buffers))
     space: dict[str, Any] = {}
     variables: dict[str, Any] = {}
-    for bundle in (*returned.bundles, *stored):
+    for bundle in (*returned.bundles, *_value_of(results.waiting)):
         variables |= pickles.load(bundle, space, None, sources)
     space |= variables
     return variables
 
 
-def _variable_columns(loaded: LoadedRun) -> dict[str, int]:
-    """The further results of a cell without `--map` have names such as "<returned>"."""
-    return {
-        name: column for column, name in enumerate(loaded.layout.outputs) if column and name.isidentifier()
-    }
-
-
-def _columns(loaded: LoadedRun, columns: Sequence[int]) -> list[Any]:
-    if loaded.layout.kind.shows_elements:
-        state = ended_elements(loaded)
-        return [MapResults[Any](state, column)._as_list() for column in columns]
-    values = []
-    for column in columns:
-        result = loaded.results[column]
-        if not isinstance(result, Item):
-            raise unpack_error(result)
-        values.append(decode(result))
-    return values
+def _value_of(result: Item | bytes) -> Any:
+    if not isinstance(result, Item):
+        raise unpack_error(result)
+    return decode(result)
 
 
 def ended_elements(loaded: LoadedRun) -> MapState:

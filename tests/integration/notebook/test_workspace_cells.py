@@ -349,7 +349,7 @@ def test_background_cells_run_in_order_and_can_be_explained(notebook: Notebook, 
     notebook.read_text("Waiting for the workspace 'w'")
     gate.open()
     assert notebook.finish(second).value == "[2, 2]"
-    assert notebook.run("rustray.get(step)").value == "[2, 2]"
+    assert notebook.run("%rustray get\nstep").value == "[2, 2]"
 
 
 def test_lost_variables_are_named_and_the_notebook_does_not_replace_them(notebook: Notebook) -> None:

@@ -18,24 +18,22 @@ from rustray._runtime.cells.variables.records import Bundle, Extent
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.repeated_parts import OWN_OBJECT, StoredPart, read_parts
 from rustray._runtime.client.session import current
+from rustray._runtime.maps.kinds import REUSED, source_count
 from rustray._runtime.maps.records import Item, decode
-
-REUSED = 0
-NEW_SOURCES = 16
-"""The number of sources for new buffers. A task must know its number of results in advance."""
 
 Sources = Mapping[int, object]
 """Sources by their numbers. Each is a ref, or an `Item` if it is small."""
 
 
 def separate(
-    bundles: Sequence[Bundle], new_sources: int, received: Sequence[ObjectRef]
+    bundles: Sequence[Bundle], received: Sequence[ObjectRef]
 ) -> tuple[list[Bundle], list[list[Any]]]:
     """Return the bundles without their large buffers, and the values of all sources.
 
     `received` are the objects whose buffers may be reused.
     """
-    sources: list[list[Any]] = [[] for _number in range(1 + new_sources)]
+    sources: list[list[Any]] = [[] for _number in range(source_count(current().backend.is_native))]
+    new_sources = len(sources) - 1
     large = [index for index, bundle in enumerate(bundles) if bundle.size >= OWN_OBJECT]
     separated = list(bundles)
     if not large:

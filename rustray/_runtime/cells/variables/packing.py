@@ -36,6 +36,7 @@ from rustray._runtime.cells.variables.records import (
 from rustray._runtime.cells.variables.sharing import shared_parts
 from rustray._runtime.cells.variables.views import ArrayWatch
 from rustray._runtime.client.session import current
+from rustray._runtime.maps.kinds import FAILED, CellResults
 from rustray._runtime.maps.records import Item, live_part
 from rustray.stable import stable_name
 
@@ -96,11 +97,8 @@ class Packer:
         # The notebook's own generators get their new states separately, so a draw is no change.
         return digest(self._before[name], with_generators=name in self._waiting_inputs)
 
-    def pack(self, value: object) -> tuple[Returned, list[object]]:
-        """Pack the variables, once the cell has ended with this value.
-
-        Return the `Returned`, and the task's further results: the waiting bundles, and the sources of large buffers.
-        """
+    def pack(self, value: object) -> CellResults:
+        """Pack the variables, once the cell has ended with this value. The caller adds the value to the results."""
         returned = self._returned
         after = _variables(self._space)
         chosen = after.keys() | self._before.keys()
@@ -133,17 +131,16 @@ class Packer:
             self.refusal = refusal_of_variables(
                 returned, whole, self._space, self._rules.cache, self._targets.closed
             )
-        return returned, results
+        return results
 
-    def _separate_buffers(self, whole: list[Bundle]) -> list[object]:
-        """Return the list of the waiting bundles, and the sources of all large buffers."""
+    def _separate_buffers(self, whole: list[Bundle]) -> CellResults:
         returned = self._returned
         count = len(returned.bundles)
-        bundles, sources = buffers.separate(whole, self._rules.new_sources, self._received_objects)
+        bundles, sources = buffers.separate(whole, self._received_objects)
         returned.bundles, waiting = bundles[:count], bundles[count:]
         for position, (summary, _whole) in enumerate(self._waiting):
             returned.waiting.append(summary.with_bundle(waiting[position], position))
-        return [waiting, *sources]
+        return CellResults(FAILED, returned, waiting, sources)
 
     def _changed(self) -> set[str]:
         """Return the received variables whose objects have changed, or cannot be compared."""

@@ -10,7 +10,6 @@ from contextvars import ContextVar
 from types import FunctionType
 from typing import Any
 
-from rustray._base.errors import ObjectLostError
 from rustray._integrations import Reducer, class_name, package_of
 from rustray._integrations.devices import is_on_gpu, may_be_on_gpu
 from rustray._integrations.registry import integration
@@ -28,8 +27,7 @@ from rustray._pickling.serialization.pickler import (
 from rustray._pickling.serialization.random_generators import GeneratorSearch
 from rustray._runtime.cells.variables.buffers import Sources, join
 from rustray._runtime.cells.variables.parts import Part, Place, find, place_of
-from rustray._runtime.cells.variables.records import WAITING_NAME, Bundle
-from rustray._runtime.cells.variables.sharing import report_separation
+from rustray._runtime.cells.variables.records import Bundle
 from rustray._runtime.maps.records import Item, decode
 from rustray.stable import stable_name
 
@@ -188,20 +186,3 @@ def load(
         _receiver.reset(token)
         if builtins is not None:
             space["__builtins__"] = builtins  # cloudpickle replaces the module by its dict
-
-
-def load_waiting(variables: dict[str, Any], space: dict[str, Any]) -> dict[str, object]:
-    """In a worker, remove the list of `WaitingInput` from the variables of a cell, and return their values.
-
-    Raises ObjectLostError.
-    """
-    values: dict[str, object] = {}
-    for waiting in variables.pop(WAITING_NAME, ()):
-        try:
-            bundle = decode(waiting.bundles)[waiting.position]
-            loaded = load(bundle, space, waiting.originals, waiting.sources)
-        except ObjectLostError:
-            raise ObjectLostError(waiting.lost_text) from None
-        values |= {name: loaded[name] for name in waiting.names}
-        report_separation(bundle.shared, variables | values)
-    return values

@@ -19,8 +19,6 @@ from rustray._integrations.random_numbers import StateMark, dump_state, load_sta
 from rustray._integrations.worker_setup import AfterImport
 from rustray._pickling.serialization.random_generators import GENERATORS
 
-STATES_NAME = "__cell_random_states__"
-"""The variable of a cell with the notebook's `States`."""
 _FINDERS = dict(GENERATORS[name] for name in ("Random", "RandomState", "Generator"))
 _IGNORE_NAMES = {"torch": "torch.random"}
 """The name "torch" would also ignore the settings of PyTorch."""

@@ -7,31 +7,13 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
+from rustray._pickling.serialization import serialize
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cells.variables.parts import Path, Place
 from rustray._runtime.cells.variables.random_states import States
 from rustray._runtime.cells.variables.sharing import SharedPart
-from rustray._runtime.maps.kinds import REUSED_BUFFERS
-from rustray._runtime.maps.records import Item
+from rustray._runtime.maps.records import Item, decode
 from rustray.stable import stable_name
-
-RETURNED = "<returned>"
-BACKGROUND = "<waiting>"
-"""The names of the first result after the value of a cell: its `Returned`. `BACKGROUND` is for `-b`. A later
-kernel knows by this name that the variables wait for `%rustray get`."""
-IMPORTED_NAME = "__cell_imported__"
-"""The variable of a cell with the modules that its first lines import, if the notebook has already imported them."""
-WAITING_NAME = "__cell_waiting__"
-"""The variable of a cell with its list of `WaitingInput`."""
-
-
-def result_names(*, is_background: bool, new_sources: int) -> tuple[str, ...]:
-    """Return the names of a cell's results after its value.
-
-    These are its `Returned`, the list of the bundles that stay on the cluster, and the sources of `buffers`.
-    Version 0.3 has saved only the first two.
-    """
-    first = BACKGROUND if is_background else RETURNED
-    return first, "<stored>", REUSED_BUFFERS, *["<buffers>"] * new_sources
 
 
 class Import(NamedTuple):
@@ -85,8 +67,6 @@ class ReturnRules(NamedTuple):
         The memory that the kernel can still use. A worker on the kernel's node returns this much at once.
     remote_bytes
         The same limit for workers on other nodes.
-    new_sources
-        The number of the task's results that are reserved for new large buffers.
     cache
         None without the option `--cache`.
     """
@@ -96,7 +76,6 @@ class ReturnRules(NamedTuple):
     node: int
     free_bytes: int
     remote_bytes: int
-    new_sources: int
     cache: CacheRules | None = None
 
 
@@ -131,6 +110,8 @@ class Bundle(NamedTuple):
         The parts that `item` and `copies` lack, because they are stored apart.
     shared
         The objects that its variables share with each other, or with unchanged variables of the notebook.
+    hands_over_classes
+        Whether the notebook becomes the owner of the classes in it. A workspace keeps its classes, and may change them.
     """
 
     names: tuple[str, ...]
@@ -143,6 +124,7 @@ class Bundle(NamedTuple):
     extents: Sequence[Extent] = ()
     extents_of_copies: Sequence[Extent] = ()
     shared: Sequence[SharedPart] = ()
+    hands_over_classes: bool = True
 
     @property
     def size(self) -> int:
@@ -237,6 +219,17 @@ class Returned:
     random_states: States = field(default_factory=dict)
     settings: dict[str, bytes] = field(default_factory=dict)
 
+    @classmethod
+    def of(cls, result: Returned | dict[str, Item]) -> Returned:
+        """Read the value of `CellResults.returned`. A workspace returns only a pickle for each variable of `-o`."""
+        if isinstance(result, Returned):
+            return result
+        returned = cls()
+        for name, value in result.items():
+            item = Item(*serialize({name: OnArrival(decode, value)}))
+            returned.bundles.append(Bundle((name,), item, hands_over_classes=False))
+        return returned
+
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.waiting = state.pop("stayed", [])  # its name in the runs of versions 0.3 and 0.4
         vars(self).update(state)
@@ -272,8 +265,3 @@ class WaitingInput(NamedTuple):
     originals: list[object] | None
     lost_text: str
     content: bytes
-
-
-def waiting_in(variables: Mapping[str, Any]) -> list[WaitingInput]:
-    """Return the waiting values among the variables of a cell."""
-    return list(variables.get(WAITING_NAME, ()))

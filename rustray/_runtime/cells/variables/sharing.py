@@ -23,8 +23,6 @@ from rustray._runtime.cells.variables.parts import (
     place_of,
 )
 
-SHARED_NAME = "__cell_shared__"
-"""The variable of a cell with the notebook's list of `SharedPart`."""
 MAX_PER_PAIR = 10
 """How many shared objects are checked for two variables. The nearest ones come first, and often contain the others."""
 
@@ -48,11 +46,10 @@ def with_globals(names: Iterable[str], space: dict[str, object]) -> dict[str, ob
 
 def to_check(
     names: Iterable[str], space: dict[str, object], hidden: Collection[str] = ()
-) -> dict[str, object]:
-    """Return the extra variable of a cell that reads these names of the notebook. The `hidden` ones are not sent."""
+) -> list[SharedPart]:
+    """Return `CellInput.shared` for a cell that reads these names of the notebook. The `hidden` ones are not sent."""
     sent = {name: value for name, value in with_globals(names, space).items() if name not in hidden}
-    shared = shared_parts(sent, sent)
-    return {SHARED_NAME: shared} if shared else {}
+    return shared_parts(sent, sent)
 
 
 def shared_parts(variables: Mapping[str, object], sent: Collection[str]) -> list[SharedPart]:

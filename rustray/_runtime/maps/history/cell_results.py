@@ -28,7 +28,7 @@ from rustray._runtime.client.records import Sink, Task
 from rustray._runtime.client.repeated_parts import read_parts
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.recording import Recording
-from rustray._runtime.maps.kinds import REUSED_BUFFERS
+from rustray._runtime.maps.kinds import REUSED, CellResults
 from rustray._runtime.maps.records import Item, Outcome, Piece, decode, needs_cluster
 from rustray._storage.durable.results import CacheEntry, ResultTable, size_limit
 
@@ -124,16 +124,15 @@ def stored_item(session: Session, ref: ObjectRef) -> Item | None:
     return Item(bytes(data), buffers, [])
 
 
-def saved_results(
-    session: Session, outputs: Sequence[str], refs: Sequence[ObjectRef]
-) -> list[Item | bytes] | None:
+def saved_results(session: Session, refs: Sequence[ObjectRef]) -> list[Item | bytes] | None:
     """Return each result as an `Item` or a packed error. Return None if one of them cannot leave the cluster."""
     results: list[Item | bytes] = []
-    for name, ref in zip(outputs, refs, strict=False):
+    for ref in refs:
         if not is_ready(ref):  # Dask cannot stop a running task
             return None
         result = error_of(ref) or stored_item(session, ref)
-        if name == REUSED_BUFFERS and isinstance(result, Item):
+        buffers = CellResults.from_list(refs).buffers
+        if buffers and ref is buffers[REUSED] and isinstance(result, Item):
             result = Item(*serialize(list(map(pickle_buffer, read_parts(decode(ref))))))
         if result is None or (isinstance(result, Item) and needs_cluster(result)):
             return None
@@ -144,11 +143,8 @@ def saved_results(
 class CellRecorder:
     """Collects the rows of one cell with `--cache`, in the owner of its task. `refs` returns the cell's results."""
 
-    def __init__(
-        self, session: Session, outputs: Sequence[str], refs: Callable[[], Sequence[ObjectRef]]
-    ) -> None:
+    def __init__(self, session: Session, refs: Callable[[], Sequence[ObjectRef]]) -> None:
         self._session = session
-        self._outputs = outputs
         self._refs = refs
         self._output = Recording(size_limit().entry)
         self._lock = threading.Lock()
@@ -182,11 +178,11 @@ class CellRecorder:
         if report.refusal:
             raise Uncacheable(report.refusal)
         try:
-            results = saved_results(self._session, self._outputs, self._refs()) or []
+            results = saved_results(self._session, self._refs()) or []
         except RustRayError:  # its node was lost
             results = []
         items = [result for result in results if isinstance(result, Item)]
-        if len(items) < len(self._outputs):
+        if not results or items != results:
             raise Uncacheable("its results cannot be read from the cluster")
         free_bytes = most_bytes - sum(item.size for item in items)
         if free_bytes < 0:

@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from rustray._base.wire.messages.tasks import Printed
+from rustray._pickling.serialization import serialize
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.segments import Segment
-from rustray._runtime.maps.kinds import PLAIN_CELL
+from rustray._runtime.maps.kinds import PLAIN_CELL, CellResults
 from rustray._runtime.maps.records import Item, Layout, Outcome, Piece, Report, Rows, Status
 from rustray._storage.durable.runs import RELEASED, VALUES, RunStore, StoredRun
 
@@ -84,7 +85,23 @@ def load_run(stored: StoredRun) -> LoadedRun:
     elif status is Status.RUNNING:
         status = Status.STOPPED
     report = Report(status, pieces, notes=notes, usage=run.usage)
-    return LoadedRun(_layout(stored), _chunks(labels, rows), report, results, output, missing_note)
+    loaded = LoadedRun(_layout(stored), _chunks(labels, rows), report, results, output, missing_note)
+    if results and "is_background_cell" not in stored.state.layout:
+        return _upgraded_cell(loaded)
+    return loaded
+
+
+def _upgraded_cell(loaded: LoadedRun) -> LoadedRun:
+    """Convert a cell that version 0.3 or 0.4 saved. Its layout has a name for each result."""
+    names = loaded.layout.outputs[1:]
+    if "<stored>" in names:
+        layout = loaded.layout._replace(outputs=("value",), is_background_cell="<waiting>" in names)
+        return loaded._replace(layout=layout)
+    # A cell in a workspace had one result for each variable of `-o`.
+    value, *variables = loaded.results
+    items = {name: item for name, item in zip(names, variables, strict=True) if isinstance(item, Item)}
+    results = CellResults(value, returned=Item(*serialize(items)), waiting=Item(*serialize([])))
+    return loaded._replace(results=results.to_list())
 
 
 def _piece(segment: Segment, positions: list[int]) -> Piece:

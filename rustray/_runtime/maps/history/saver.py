@@ -102,7 +102,6 @@ class RunSaver:
         self._recorder = recorder
         self._session = session
         self._tracker = tracker
-        self._outputs = request.layout.outputs
         self._is_listed = bool(request.program)
         # Keep no reference to the request, because it contains the pickled variables.
         self._access = functools.partial(
@@ -368,7 +367,7 @@ class RunSaver:
 
     def _save_results(self, refs: Sequence[ObjectRef]) -> bool:
         """Save the results of a cell without `--map`, if it is one. Return whether nothing of the run is missing."""
-        results = saved_results(self._session, self._outputs, refs)
+        results = saved_results(self._session, refs)
         if results is None:
             return False
         if results:

@@ -23,7 +23,16 @@ SMALL_BYTES = 256 << 10
 """A run may always write this much. So most runs never measure the other runs."""
 GRANT_BYTES = 128 << 20
 """A run measures the space again after this many bytes, because other programs write too."""
-_LAYOUT_FIELDS = "name", "total", "inputs", "outputs", "may_skip", "keeps_errors", "expected"
+_LAYOUT_FIELDS = (
+    "name",
+    "total",
+    "inputs",
+    "outputs",
+    "may_skip",
+    "keeps_errors",
+    "expected",
+    "is_background_cell",
+)
 
 
 class RunWriter:

@@ -113,7 +113,7 @@ class MapJob:
         self._tracker = RunTracker(session, request, stop=self._request_stop)
         recorder = None
         if request.options.cache and not request.layout.kind.has_several_tasks:
-            recorder = CellRecorder(session, request.layout.outputs, lambda: self.refs)
+            recorder = CellRecorder(session, lambda: self.refs)
             output = recorder.recording(output)
         self.saver = RunSaver(session, request, self._tracker, recorder)
         self.result_bytes = 0

@@ -170,7 +170,7 @@ class BatchTasks:
         layout = request.layout
         batch = action.batch
         template = TaskTemplate(
-            returns=layout.kind.result_count(layout.outputs),
+            returns=layout.kind.result_count(self._session.backend.is_native),
             retries=self._task_retries(batch),
             timeout=request.options.timeout,
             output=partial(self._on_notice, batch),

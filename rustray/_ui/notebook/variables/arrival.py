@@ -33,6 +33,7 @@ from rustray._runtime.cells.variables.sharing import report_separation
 from rustray._runtime.cells.variables.views import is_inner_view, separated_views
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import current
+from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import decode, encode
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook.named_cells import CELLS
@@ -58,18 +59,17 @@ def user_variables(shell: InteractiveShell) -> dict[str, object]:
     }
 
 
-def returned_by(state: MapState, result: object) -> Returned | None:
+def returned_by(state: MapState, results: CellResults) -> Returned | None:
     """Load the `Returned` of a cell that has ended. Return None if the cell has failed without returning anything."""
     stopped = state.report.stopped
     if stopped is not None and stopped.left:  # Dask cannot stop a running task
         return None
     try:
-        returned: Returned = load_result(result)
+        return Returned.of(load_result(results.returned))
     except RustRayError:
         if state.done:
             raise
         return None  # the caller raises the error of the cell
-    return returned
 
 
 def load_result(result: object) -> Any:
@@ -92,17 +92,16 @@ def receive(
     shell: InteractiveShell,
     cell: str,
     returned: Returned,
-    results: Sequence[object],
+    results: CellResults,
     conflicts: Collection[str] = (),
 ) -> dict[str, object]:
     """Update the notebook after a cell, and return the new values.
 
-    `results` follow `returned` among the results of the cell: see `records.result_names`. `conflicts` are the variables
-    that the notebook has assigned since the start of the cell. They keep their values.
+    `conflicts` are the variables that the notebook has assigned since the start of the cell. They keep their values.
     """
     space = shell.user_ns
     table = waiting_table(space)
-    stored, *sources = results
+    sources = dict(enumerate(results.buffers))
     received = {name: space[name] for name in returned.received if name in space and name not in conflicts}
 
     def group_of(summary: WaitingSummary, bundles: object, count: int) -> WaitingGroup:
@@ -128,15 +127,13 @@ def receive(
         elif summary.position is None:
             groups.append(WaitingGroup(cell, summary))
         else:
-            groups.append(group_of(summary, stored, stored_count))
+            groups.append(group_of(summary, results.waiting, stored_count))
 
     values: dict[str, object] = {}
     interrupt = None
     for bundle in returned.bundles:
         try:
-            loaded = _load(
-                bundle, space, pickles.find_originals(bundle.places, received), dict(enumerate(sources))
-            )
+            loaded = _load(bundle, space, pickles.find_originals(bundle.places, received), sources)
         except KeyboardInterrupt as error:  # the old values must not stay in use
             interrupt = error
             groups.append(postponed(bundle, bundle.names, Reason.LARGE, byte_size(bundle.size)))
@@ -186,7 +183,7 @@ def receive_background(
         if later.state.started > cell.state.started:
             later.compare(space)
             inherited[later] = set(returned.names()) - later.assigned
-    values = receive(shell, cell.name, returned, cell.refs[2:], conflicts)
+    values = receive(shell, cell.name, returned, cell.results, conflicts)
     for later, names in inherited.items():
         later.inherit(names, space)
     return sorted(values)
@@ -275,7 +272,7 @@ def _load(
     with classes.recording() as updates:
         values = pickles.load(bundle, space, originals, sources)
     for update in updates:
-        if update.cls.__module__ == "__main__":
+        if bundle.hands_over_classes and update.cls.__module__ == "__main__":
             classes.adopt(update.cls)
     if objects and current().backend.is_native:
         current().parts.remember(objects)

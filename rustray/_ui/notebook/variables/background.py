@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from threading import Thread
 from types import ModuleType
 
 from rustray._base.model.atoms import ATOMS
 from rustray._runtime.cells.variables.digests import digest
-from rustray._runtime.cells.variables.records import BACKGROUND
-from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
+from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.state import MapState
 
 _MISSING = object()
@@ -19,7 +18,7 @@ _MISSING = object()
 
 def background_names(state: MapState, expected: Iterable[str]) -> list[str]:
     """Return the variables of a background cell. Without a success, only those are known that its code names."""
-    if BACKGROUND not in state.layout.outputs:
+    if not state.layout.is_background_cell:
         return []
     if state.done:
         return list(state.value(0))
@@ -32,10 +31,8 @@ class BackgroundCell:
 
     Attributes
     ----------
-    refs
-        Its value. Without `-w`, the results of `records.result_names` follow.
     release
-        Lets the cell server drop these results.
+        Lets the cell server drop the results.
     expected
         See `background_names`. It is None for a cell of an earlier kernel.
     before
@@ -48,29 +45,25 @@ class BackgroundCell:
         The variables that the notebook has assigned or deleted since.
     inherited
         The variables of `before` whose values have since arrived from an older background cell.
-    arrivals
-        The threads with which `%rustray attach` assigns variables that do not wait for `%rustray get`.
+    arrival
+        The thread with which `%rustray attach` assigns the variables of a cell without `-b`.
     on_removed
         Updates its card when `%rustray get` no longer has anything to fetch.
     """
 
     name: str
     state: MapState
-    refs: Sequence[ObjectRef]
-    release: Callable[[], object] = lambda: None
+    results: CellResults
+    release: Callable[[], object]
+    on_removed: Callable[[], object]
     expected: frozenset[str] | None = None
     before: dict[str, object] = field(default_factory=dict)
     received: frozenset[str] = frozenset()
     digests: dict[str, object] = field(default_factory=dict)
     assigned: set[str] = field(default_factory=set)
     inherited: set[str] = field(default_factory=set)
-    arrivals: Sequence[Thread] = ()
-    on_removed: Callable[[], object] = lambda: None
+    arrival: Thread | None = None
     session: Session | None = field(default_factory=current_or_none)
-
-    @property
-    def returns_variables(self) -> bool:
-        return len(self.refs) > 1
 
     @property
     def lost_node(self) -> str:
@@ -85,12 +78,12 @@ class BackgroundCell:
         if self.state.done:
             return name in self.names()
         if self.expected is None:
-            return self.returns_variables and not self.state.has_ended
+            return self.arrival is None and not self.state.has_ended
         return name in self.expected or name in self.digests or name in self.received - self.before.keys()
 
-    def remember(self, space: dict[str, object], received: Iterable[str]) -> None:
+    def remember(self, space: dict[str, object], received: frozenset[str]) -> None:
         """Record the notebook's variables at the start of the cell."""
-        self.received = frozenset(received)
+        self.received = received
         self._add(space.copy())
 
     def note_fetched(self, values: Mapping[str, object]) -> None:

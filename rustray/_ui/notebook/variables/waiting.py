@@ -167,8 +167,7 @@ class WaitingTable:
     def background(self) -> list[BackgroundCell]:
         """Return the cells for which `%rustray get` has something to do, the oldest first."""
         for cell in list(self._background.values()):
-            is_arriving = any(thread.is_alive() for thread in cell.arrivals)
-            is_complete = cell.state.is_success and not (cell.returns_variables or is_arriving)
+            is_complete = cell.state.is_success and cell.arrival and not cell.arrival.is_alive()
             # A cell of a lost node stays until `%rustray get` has raised its error.
             is_given_up = cell.session is not current_or_none() and not cell.lost_node
             if is_complete or is_given_up:

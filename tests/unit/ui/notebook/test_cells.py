@@ -12,6 +12,7 @@ from rustray._base.errors.error_packing import pack_error
 from rustray._base.text import clock
 from rustray._base.text.command_line import parse_line
 from rustray._runtime.cells import worker_cell
+from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.losses import grouped_failures
 from rustray._runtime.maps.kinds import PLAIN_CELL
@@ -106,8 +107,10 @@ def mapped(
     source: str, target: str = "x", wanted: tuple[str, ...] = (), **variables: object
 ) -> worker_cell.MappedCell:
     own = element_variables(source, set(map_clause(f"{target} in xs").names))
-    variables[worker_cell.GLOBALS_NAME] = eval("lambda: 0", {})
-    return worker_cell.MappedCell(source, "c", wanted, target, own, variables)
+    cell = CellInput(
+        source, "c", wanted, is_blocking=True, space={}, variables=variables, target=target, own=own
+    )
+    return worker_cell.MappedCell(cell)
 
 
 def test_an_element_gives_its_value_and_its_variables() -> None:
@@ -256,9 +259,12 @@ def test_a_closed_card_keeps_its_last_state() -> None:
 
 
 def test_cells_with_the_same_source_share_their_run_times() -> None:
-    first = content_hash("\nfit(data)", ())
-    assert first == content_hash("\n\nfit(data)\n", ())
-    assert first not in (content_hash("\nfit(data, 2)", ()), content_hash("\nfit(data)", (), "data"))
+    def hash_of(source: str, wanted: tuple[str, ...], target: str = "") -> bytes:
+        return content_hash(CellInput(source, "c", wanted, is_blocking=True, space={}, target=target))
+
+    first = hash_of("\nfit(data)", ())
+    assert first == hash_of("\n\nfit(data)\n", ())
+    assert first not in (hash_of("\nfit(data, 2)", ()), hash_of("\nfit(data)", (), "data"))
 
 
 def test_the_card_of_an_earlier_kernel_shows_its_start_and_its_variables() -> None:

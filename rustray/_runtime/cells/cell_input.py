@@ -1,0 +1,99 @@
+"""The record that the kernel sends to the worker of a cell. `maps.kinds.CellResults` is the record that comes back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from types import FunctionType
+from typing import Any
+
+from rustray._base.errors import ObjectLostError
+from rustray._runtime.cells.variables import pickles
+from rustray._runtime.cells.variables.random_states import States
+from rustray._runtime.cells.variables.records import ReturnRules, WaitingInput
+from rustray._runtime.cells.variables.sharing import SharedPart, report_separation
+from rustray._runtime.maps.records import decode
+from rustray._runtime.maps.worker.shared import Build
+
+_IN_SNAPSHOT = "waiting variables"
+"""The key of `space` and `waiting` among the variables of the snapshot. An error of their pickle shows it."""
+
+
+@dataclass
+class CellInput:
+    """The code of a cell, the variables that it reads, and the kernel's instructions.
+
+    Attributes
+    ----------
+    file
+        The name of the cell in tracebacks.
+    wanted
+        The names of the option `-o`.
+    is_blocking
+        Whether the notebook waits for the cell. Then the cell continues the notebook's random numbers and settings.
+    space
+        The global variables of the notebook's functions and classes. The cell runs with the worker's copy of this
+        dict, so that these functions see what the cell assigns.
+    variables, waiting
+        The values that the cell reads from the notebook, and from the cluster.
+    shared
+        The objects that variables share in the notebook. The worker reports those that have arrived as two copies.
+    rules, random_states, imported
+        Only without `--map` and `-w`. `imported` names the modules that the first lines import, if the notebook has
+        already imported them.
+    target, own
+        Only with `--map`: the target of the loop, and the variables that each element assigns for itself.
+    autoreloaded
+        Only with `-w`: the modules to reload if their files have changed, because the notebook uses `%autoreload`.
+    """
+
+    source: str
+    file: str
+    wanted: tuple[str, ...]
+    is_blocking: bool
+    space: dict[str, Any]
+    variables: dict[str, Any] = field(default_factory=dict)
+    waiting: Sequence[WaitingInput] = ()
+    shared: Sequence[SharedPart] = ()
+    rules: ReturnRules | None = None
+    random_states: States = field(default_factory=dict)
+    imported: Sequence[str] = ()
+    target: str = ""
+    own: frozenset[str] = frozenset()
+    autoreloaded: Sequence[str] = ()
+
+    def pack(self, kind: Build) -> Build:
+        """Prepare `variables` for the snapshot. Return the function with which a worker calls `kind` with this record.
+
+        The user's objects must be in one pickle, to stay connected. The other fields stay out of it, because they
+        change with each cell, and an unchanged snapshot is stored only once.
+        """
+        # A pickle contains the global variables only as a part of a function.
+        self.variables[_IN_SNAPSHOT] = FunctionType(_nothing.__code__, self.space), self.waiting
+        self.waiting = ()
+        return partial(_unpack, kind, replace(self, space={}, variables={}))
+
+    def load_waiting(self, variables: dict[str, Any]) -> set[str]:
+        """In the worker, add the waiting values to `variables`, and return their names. Raises ObjectLostError."""
+        names: set[str] = set()
+        for waiting in self.waiting:
+            try:
+                bundle = decode(waiting.bundles)[waiting.position]
+                loaded = pickles.load(bundle, self.space, waiting.originals, waiting.sources)
+            except ObjectLostError:
+                raise ObjectLostError(waiting.lost_text) from None
+            variables |= {name: loaded[name] for name in waiting.names}
+            names.update(waiting.names)
+            report_separation(bundle.shared, variables)
+        self.waiting = ()  # the frames of a failure keep this record
+        return names
+
+
+def _unpack(kind: Build, cell: CellInput, variables: dict[str, Any]) -> Callable[[Any], object]:
+    function, waiting = variables.pop(_IN_SNAPSHOT)
+    return kind(replace(cell, space=function.__globals__, variables=variables, waiting=waiting))
+
+
+def _nothing() -> None:
+    pass
