@@ -1,7 +1,9 @@
 """The parts of a `%%remote` cell that need no notebook. `_ui/notebook/` has the magics that use them.
 
 - `cell_server`, `cell_records`: the actor that owns the tasks of a notebook, so that they survive a restart.
+- `delivery`: its pure core, which decides when the results of a run are saved and dropped.
 - `cell_client`, `map_owner`: the kernel's connection to that actor, for cells and for maps.
+- `cell_input`: the record that a worker gets. docs/internals/cells.md follows it there and back.
 - `worker_cell`, `async_cell`, `workspace_cell`, `workspace_value`: run the source of a cell in a worker or a workspace.
 - `variables`: finds and pickles the variables that a cell returns.
 """

@@ -88,23 +88,20 @@ class ServerOwner:
         """Let the server save or remove the values of the run, now that this kernel has received its end."""
         if self._request is not None or not self._is_connected:
             return Saved()
-        if self._state.is_on_server:
-            return self._save_or_download(is_success)
-        is_quick = is_success and not self._state.report.uses_disk
+        state = self._state
+        is_quick = is_success and not state.report.uses_disk
         # A blocking run calls `drop_results` next, which also settles it. That saves one call to the server.
-        if is_quick and not (self._state.keeps_stored or self.is_attached):
+        if is_quick and not (state.keeps_stored or self.is_attached):
             return Saved()
-        saved: Saved = result_of(self._client.server.settle.remote(self._id, is_success))
-        return saved
-
-    def _save_or_download(self, is_success: bool) -> Saved:
-        """Let the server save the values that it has kept, or else download them. They must outlive the cluster."""
         saved: Saved
-        saved, is_kept = result_of(self._client.server.settle_and_save.remote(self._id, is_success))
-        if is_kept:
-            self._state.saved_id = self._id
-        else:
-            self._state.download()
+        # Values that have stayed on the server must outlive the cluster: on the server's disk, or else here.
+        saved, is_saved = result_of(
+            self._client.server.settle.remote(self._id, is_success, state.is_on_server)
+        )
+        if is_saved:
+            state.saved_id = self._id
+        elif state.is_on_server:
+            state.download()
         return saved
 
     def drop_results(self) -> None:

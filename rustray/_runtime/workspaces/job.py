@@ -7,7 +7,7 @@ import threading
 import time
 from array import array
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
@@ -37,8 +37,8 @@ from rustray._runtime.client.objects import (
 from rustray._runtime.client.records import ERROR, INTERRUPTED, VALUE, Entry, Sink, Task, inline
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate
-from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.history.saver import RunSaver
+from rustray._runtime.maps.job.interface import SavingJob
 from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import (
     Chunk,
@@ -48,12 +48,11 @@ from rustray._runtime.maps.records import (
     Outcome,
     Piece,
     Report,
-    Rows,
     RunningElement,
     Status,
     decode,
 )
-from rustray._runtime.maps.tracker import Conclusion, RunTracker
+from rustray._runtime.maps.tracker import RunTracker
 from rustray._runtime.workspaces.rank import UNASSIGNED
 
 TICK_S = 0.1
@@ -123,8 +122,10 @@ class Repeats:
         return new
 
 
-class RanksJob:
-    """Takes the place of a `maps.job.shell.MapJob`, which describes the parameters, the attributes and the methods."""
+class RanksJob(SavingJob):
+    """The job of a run in a workspace. `maps.job.shell.MapJob` describes the parameters."""
+
+    state = Report()
 
     def __init__(
         self, session: Session, request: MapRequest, output: Sink, on_end: Callable[[], object], keeps: bool
@@ -136,7 +137,6 @@ class RanksJob:
         self._tracker = RunTracker(session, request, stop=self._request_stop)
         self._output = self._tracker.recording(output)
         self.saver = RunSaver(session, request, self._tracker)
-        self.result_bytes = 0
         self._on_end = on_end
         self._repeats = Repeats()
         self._tasks: list[Task] = []  # only those of running ranks are certain to exist
@@ -147,9 +147,6 @@ class RanksJob:
         self._changed = threading.Condition()
         self._wanted = request.layout.outputs[1:]
         self.layout = request.layout
-        self.labels: list[Sequence[object] | Rows] = [[None]]
-        self.refs: list[ObjectRef] = []
-        self.state = Report()
 
     def add(self, chunk: Chunk) -> None:
         self.saver.add_inputs(chunk)
@@ -189,7 +186,7 @@ class RanksJob:
 
     def report(self, received: int, timeout: float | None) -> Report:
         self._wait(lambda: not self.is_busy, timeout)
-        return replace(self.state, pieces=self.state.pieces[received:])
+        return super().report(received, 0.0)
 
     def stop(self) -> Stopped:
         """Interrupt the ranks, and wait a moment. If some are `left`, a second call kills them."""
@@ -207,15 +204,6 @@ class RanksJob:
             self._stop_as = Status.STOPPED
             self._changed.notify_all()
 
-    def conclude(self, conclusion: Conclusion) -> None:
-        self._tracker.conclude(conclusion)
-
-    def describe(self, description: NewHashes) -> bool:
-        return self.saver.describe(description)
-
-    def settle(self, is_success: bool) -> Saved:
-        return self.saver.settle(is_success, self.refs)
-
     def time_out(self) -> None:
         self._stop_as = Status.TIMED_OUT
 
@@ -226,13 +214,6 @@ class RanksJob:
     @property
     def is_busy(self) -> bool:
         return self.state.status is Status.RUNNING
-
-    @property
-    def pieces(self) -> Sequence[Piece]:
-        return self.state.pieces
-
-    def drop_results(self) -> None:
-        self.refs = []
 
     def _wait(self, condition: Callable[[], object], timeout: float | None) -> None:
         with self._changed:

@@ -56,31 +56,6 @@ CHEAP_S = 1.0
 """Less work than this is not worth keeping: neither after a success with `resume`, nor beyond `MAX_ATTEMPTS`."""
 
 
-class Stage(Enum):
-    """Who has the results of a run."""
-
-    OPEN = auto()  # no driver has received the end, and the disk may lack values
-    KEPT = auto()  # no driver has received the end, but the disk has all values
-    RECEIVED = auto()  # a driver has all values, and the disk may lack some
-    RECEIVED_AND_KEPT = auto()
-
-
-class Step(Enum):
-    """An event that changes the `Stage` of a run."""
-
-    RECEIVE = auto()
-    SAVE_ALL = auto()
-    LOSE_VALUES = auto()
-
-
-TRANSITIONS = {
-    Step.RECEIVE: {Stage.OPEN: Stage.RECEIVED, Stage.KEPT: Stage.RECEIVED_AND_KEPT},
-    Step.SAVE_ALL: {Stage.OPEN: Stage.KEPT, Stage.RECEIVED: Stage.RECEIVED_AND_KEPT},
-    Step.LOSE_VALUES: {Stage.KEPT: Stage.OPEN, Stage.RECEIVED_AND_KEPT: Stage.RECEIVED},
-}
-"""The next stage for each step. In the other stages, the step has already happened."""
-
-
 class Copies(Enum):
     """Whether a run has taken values from earlier attempts. It may replace these once its copies are on the disk."""
 
@@ -93,7 +68,8 @@ class RunSaver:
     """The timing of saves for one cell or map. Any thread may call the methods, and they may wait for the disk.
 
     The job calls `add` and `tick` while it runs, and then `end`. After that, `settle` follows if a driver receives the
-    results, and `keep` if they must wait on the disk for a later kernel. An `ElementSaver` does the writing.
+    results, and `keep` if they must wait on the disk for a later kernel. `cells.delivery` decides this. An
+    `ElementSaver` does the writing.
     """
 
     def __init__(
@@ -115,7 +91,9 @@ class RunSaver:
         self._work_s = 0.0
         self._spent_s = 0.0
         self._element_s = 0.002  # the cost of saving one element, until it is measured
-        self._stage = Stage.OPEN
+        self._needs_fetch = request.layout.is_background_cell
+        self._is_settled = False
+        self._is_complete = False  # whether the disk has all values
         self._copies = Copies.NONE
         self._exhausted: Collection[str] | None = None  # the runs whose values it has all taken over
         self._refused: dict[RunFolder, set[bytes]] = {}  # the attempts that it may dismiss, with their inputs
@@ -132,17 +110,6 @@ class RunSaver:
         if (cache := self._elements.cache) is not None:
             notes += cache.notes.copy()
         return notes
-
-    def _advance(self, step: Step) -> None:
-        self._stage = TRANSITIONS[step].get(self._stage, self._stage)
-
-    @property
-    def _is_received(self) -> bool:
-        return self._stage in (Stage.RECEIVED, Stage.RECEIVED_AND_KEPT)
-
-    @property
-    def _is_kept(self) -> bool:
-        return self._stage in (Stage.KEPT, Stage.RECEIVED_AND_KEPT)
 
     @property
     def _has_resumed(self) -> bool:
@@ -175,7 +142,7 @@ class RunSaver:
             return bool(self._refused) or any(not older.is_finished for older in self._comparable())
 
     def _take(self, description: NewHashes) -> None:
-        if self._is_received:  # another kernel has attached the run
+        if self._is_settled:  # another kernel has attached the run
             return
         if self._identity is None and (identity := description.identity) is not None:
             self._identity = identity
@@ -297,7 +264,7 @@ class RunSaver:
         """
         writer = self._writer
         with self._lock:
-            if self._is_received:
+            if self._is_settled:
                 return Saved()
             elements = self._elements
             notes = []
@@ -310,17 +277,18 @@ class RunSaver:
                     self._finish(refs)
                 elif not refs:
                     self._save_rest()
-                    self._advance(Step.LOSE_VALUES if self.problem or elements.has_omitted else Step.SAVE_ALL)
+                    self._is_complete = not (self.problem or elements.has_omitted)
                     notes = [f"Not saved for resume: {reason}." for reason in elements.reasons]
             with contextlib.suppress(OSError):
                 self._replace_older(is_success)
                 if writer.exists:
                     self._remove_oldest()
             self.update_state()
-            writer.mark(RECEIVED)
-            if not self._is_kept:
+            if not self._needs_fetch:  # its kernel has only refs, so its values must not be evicted
+                writer.mark(RECEIVED)
+            if not self._is_complete:
                 writer.mark(RELEASED)
-            self._advance(Step.RECEIVE)
+            self._is_settled = True
             notes += self.notes
             self._identity = None
             self._elements = ElementSaver(self._session, writer)  # the old one has inputs and values
@@ -347,12 +315,11 @@ class RunSaver:
         writer = self._writer
         identity = self._identity
         most_bytes = self._elements.most_bytes = self._bytes_after_success(refs)
-        if most_bytes and not self._is_kept:
+        if most_bytes and not self._is_complete:
             self._save_rest()
-            if self._save_results(refs):
-                self._advance(Step.SAVE_ALL)
+            self._is_complete = self._save_results(refs)
         if writer.size >= most_bytes:
-            self._advance(Step.LOSE_VALUES)
+            self._is_complete = False
             if writer.size:
                 writer.truncate(int(most_bytes))
         if writer.size and identity is not None and identity.resumes and identity.is_script:
@@ -384,16 +351,16 @@ class RunSaver:
         """Save all results for a later kernel. Return whether the disk has them."""
         writer = self._writer
         with self._lock, writer.guarded():
-            if self._is_kept and writer.folder.has(VALUES):
+            if self._is_complete and writer.folder.has(VALUES):
                 return True
-            self._advance(Step.LOSE_VALUES)
+            self._is_complete = False
             if self._watches_files:  # the cache must be complete even if the run cannot be written
                 self._elements.stamp_all(is_last=True)
             writer.problem = ""  # the user may have made space
             writer.exists = False  # or may have cleared this run
             writer.create()
             elements = self._elements
-            if self._is_received:
+            if self._is_settled:
                 if self._tracker.has_failed and writer.size and not refs:
                     return False  # it has saved what it can, or a newer attempt has replaced it
                 writer.truncate(0)
@@ -410,20 +377,16 @@ class RunSaver:
                     writer.append(segments.pack(Attachment(segments.OUTPUT, output)))
                     writer.folder.remove_file(RELEASED)
                     writer.folder.sync()
-                    self._advance(Step.SAVE_ALL)
+                    self._is_complete = True
             finally:
-                if self._is_received:
+                if self._is_settled and not self._needs_fetch:
                     writer.mark(RECEIVED)
             self._replace_older(is_success=False)
-        return self._is_kept
-
-    def withdraw_receipt(self) -> None:
-        """Protect the values of a cell from eviction, because its kernel has ended with only their refs."""
-        with contextlib.suppress(OSError):
-            self._writer.folder.remove_file(RECEIVED)
+        return self._is_complete
 
     def release(self) -> None:
         """Record that `%rustray attach` need not bring this run to a later kernel."""
+        self._writer.mark(RECEIVED)
         self._writer.mark(RELEASED)
 
     # -- older attempts --------------------------------------------------------------------------------

@@ -76,10 +76,6 @@ class Outbox:
             self._changed.wait_for(lambda: self.has_ended, timeout)
             return self.state
 
-    @property
-    def pieces(self) -> list[Piece]:
-        return self._pieces.copy()
-
     def drop_pieces(self) -> None:
         self._pieces = []
 

@@ -16,22 +16,22 @@ from rustray._base.model.runs import RunUsage
 from rustray._runtime.client import cancellation
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.inputs import outline
-from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.objects import ObjectRef, task_of
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps import paces
 from rustray._runtime.maps.failures import label
 from rustray._runtime.maps.history.cell_results import CellRecorder
-from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.job import events
 from rustray._runtime.maps.job.async_tasks import AsyncTasks
 from rustray._runtime.maps.job.core import MapCore, Phase, Supply
+from rustray._runtime.maps.job.interface import SavingJob
 from rustray._runtime.maps.job.reports import ElementCounter, Outbox
 from rustray._runtime.maps.job.tasks import Activity, BatchTasks, PendingEvent
 from rustray._runtime.maps.plan import Plan
-from rustray._runtime.maps.records import Chunk, Item, MapRequest, Piece, Report, Rows, Status, decode
-from rustray._runtime.maps.tracker import Conclusion, RunTracker
+from rustray._runtime.maps.records import Chunk, Item, MapRequest, Report, Rows, Status, decode
+from rustray._runtime.maps.tracker import RunTracker
 from rustray._runtime.maps.worker.batch import STALL_S
 
 TICK_S = 0.1
@@ -77,7 +77,7 @@ def _new_core(request: MapRequest, slots: int) -> MapCore:
     return MapCore(plan, rules, max_retries=options.max_retries, seed=request.id)
 
 
-class MapJob:
+class MapJob(SavingJob):
     """One map in its owner. It submits the tasks, saves the values, and reports to the driver.
 
     The constructor starts the job's thread. Any thread may call the public methods.
@@ -91,14 +91,6 @@ class MapJob:
     keeps
         Whether all results and the labels of the inputs stay here, so that a restarted kernel can get them. Otherwise
         a result is dropped once the driver has received it.
-
-    Attributes
-    ----------
-    refs
-        For a cell without `--map`, the refs of its value and its variables. They exist once `has_started` is set.
-        For a map, the list is empty.
-    result_bytes
-        The size of the pickled values of the elements.
     """
 
     def __init__(
@@ -116,7 +108,6 @@ class MapJob:
             recorder = CellRecorder(session, lambda: self.refs)
             output = recorder.recording(output)
         self.saver = RunSaver(session, request, self._tracker, recorder)
-        self.result_bytes = 0
         task_class = AsyncTasks if request.rules.is_async else BatchTasks
         self._tasks = task_class(session, request, self._tracker.recording(output), self._events.put, keeps)
         self._outbox = Outbox(keeps)
@@ -125,15 +116,13 @@ class MapJob:
         self._at_stop = Report(stopped=Stopped())
         self.layout = request.layout
         self.labels: list[Sequence[object] | Rows] = []
-        self.refs: list[ObjectRef] = []
-        self.has_started = threading.Event()
+        self._has_started = threading.Event()
         self._tracker.begin()
         threading.Thread(
             target=self._run, args=(_pace_key(request), on_end), name="rustray-map", daemon=True
         ).start()
 
     def add(self, chunk: Chunk) -> None:
-        """Add the next inputs."""
         if self._keeps:
             self.labels.append(chunk.labels)
         self.saver.add_inputs(chunk)
@@ -141,11 +130,9 @@ class MapJob:
         self._post(events.InputsAdded(chunk))
 
     def abandon(self) -> None:
-        """Record that the driver has ended. The map finishes the inputs that it has, and waits for no further ones."""
         self._post(events.InputsAbandoned())
 
     def report(self, received: int, timeout: float) -> Report:
-        """Return the state, and the pieces after the first `received` ones. Wait up to `timeout` seconds for some."""
         return self._outbox.read(received, timeout)
 
     def stop(self) -> Stopped:
@@ -166,21 +153,15 @@ class MapJob:
     def _request_stop(self) -> None:
         self._post(events.StopRequested(Status.STOPPED))
 
-    def conclude(self, conclusion: Conclusion) -> None:
-        """Complete the entry in the list of runs with what only the driver knows, such as the names of inputs."""
-        self._tracker.conclude(conclusion)
-        self.saver.update_state()
+    def wait_for_refs(self) -> Sequence[ObjectRef]:
+        self._has_started.wait()
+        return self.refs
 
-    def describe(self, description: NewHashes) -> bool:
-        """Take the driver's hashes for saving values. Return whether this run may replace an earlier attempt."""
-        return self.saver.describe(description)
-
-    def settle(self, is_success: bool) -> Saved:
-        """Save or remove the values of the run, now that the driver has received its end."""
-        return self.saver.settle(is_success, self.refs)
+    def cancel(self, force: bool, recursive: bool) -> None:
+        if (refs := self.refs) and (task := task_of(refs[0])):
+            self._session.tasks.cancel(task, force, recursive)
 
     def time_out(self) -> None:
-        """Stop a cell that has reached its time limit, without waiting."""
         self._post(events.StopRequested(Status.TIMED_OUT))
 
     @property
@@ -189,12 +170,7 @@ class MapJob:
 
     @property
     def is_busy(self) -> bool:
-        """Whether elements are running or waiting to run. A map that only waits for inputs is not busy."""
         return not (self._outbox.has_ended or self._core.plan.is_empty)
-
-    @property
-    def pieces(self) -> Sequence[Piece]:
-        return self._outbox.pieces
 
     def drop_results(self) -> None:
         self._outbox.drop_pieces()
@@ -223,7 +199,7 @@ class MapJob:
             self._tasks.close()
         finally:
             self._publish(self._last_report(), Activity())
-            self.has_started.set()
+            self._has_started.set()
             on_end()
 
     def _turn(self) -> None:
@@ -293,7 +269,7 @@ class MapJob:
         match action:
             case events.Submit():
                 self.refs = self.layout.kind.user_refs(self._tasks.submit(action))
-                self.has_started.set()
+                self._has_started.set()
             case events.Deliver():
                 self._counter.add_piece(action.piece)
                 piece = self._tasks.stored(action)
