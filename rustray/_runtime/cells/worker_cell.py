@@ -9,12 +9,14 @@ import functools
 import importlib
 import inspect
 import linecache
+import os
 import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from types import CodeType, ModuleType
 from typing import Any
 
 from rustray._base.errors import OptionError, SerializationError
+from rustray._base.errors.error_packing import pack_error
 from rustray._base.errors.frames import ENDED_GLOBALS
 from rustray._base.errors.task_error import without_rustray
 from rustray._base.system.modules import imported
@@ -33,10 +35,10 @@ from rustray._runtime.cells.variables.records import Returned
 from rustray._runtime.cells.variables.sharing import report_separation
 from rustray._runtime.cells.workspace_value import Output, format_value
 from rustray._runtime.client.inputs import input_text
-from rustray._runtime.client.records import Running
 from rustray._runtime.maps.kinds import CellCall
 from rustray._runtime.maps.records import CellReport, decode, encode
 from rustray._runtime.worker.channel import running
+from rustray._runtime.worker.interruption import WorkerStopped
 from rustray._runtime.worker.process_state import after_task
 
 VALUE_NAME = "__cell_value__"
@@ -130,19 +132,25 @@ class ReturningCell(CellCall):
         """Run the code, and return its error. From then on, the task is neither interrupted nor repeated."""
         task = running.get()
         assert task is not None
+        pid = os.getpid()
         try:
             try:
                 execute(self._code, space)
+            except SystemExit as error:
+                if isinstance(error, WorkerStopped) or os.getpid() != pid:
+                    raise
+                # The SystemExit of a task would end its worker, with the variables.
+                message = f"The cell has called sys.exit({error.code!r})."
+                raise RuntimeError(message).with_traceback(error.__traceback__) from None
             finally:
                 task.is_packing = True
             space |= _wanted(self._cell.wanted, space)
-        except SystemExit:  # the worker ends
+        except SystemExit:  # the worker ends, or a process that the cell has forked
             raise
         except BaseException as error:
-            lines = traceback.format_exception(type(error), error, without_rustray(error.__traceback__))
-            _report_end(task, "".join(lines))
+            report_end(error)
             return error
-        _report_end(task, "")
+        report_end(None)
         return None
 
     @contextlib.contextmanager
@@ -174,8 +182,17 @@ class ReturningCell(CellCall):
         drop_unused()
 
 
-def _report_end(task: Running, traceback_text: str) -> None:
-    task.notify(CodeEnded(traceback_text))
+def report_end(error: BaseException | None) -> None:
+    """Notify the job and the kernel that the code of the running cell has ended."""
+    task = running.get()
+    assert task is not None
+    lines = []
+    interrupt = b""
+    if error is not None:
+        lines = traceback.format_exception(type(error), error, without_rustray(error.__traceback__))
+    if isinstance(error, KeyboardInterrupt):
+        interrupt = pack_error(error, task.name, pid=os.getpid())
+    task.notify(CodeEnded("".join(lines), interrupt))
     task.channel.flush()
 
 

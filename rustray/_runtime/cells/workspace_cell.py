@@ -16,7 +16,14 @@ from rustray._pickling.serialization.copies import workspace_globals
 from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.cells.variables.digests import digest
 from rustray._runtime.cells.variables.sharing import report_separation
-from rustray._runtime.cells.worker_cell import VALUE_NAME, compiled, execute, prepare_globals, show_figures
+from rustray._runtime.cells.worker_cell import (
+    VALUE_NAME,
+    compiled,
+    execute,
+    prepare_globals,
+    report_end,
+    show_figures,
+)
 from rustray._runtime.cells.workspace_value import display_shell, pack_value
 from rustray._runtime.maps.kinds import FAILED, CellCall
 from rustray._runtime.workspaces import rank
@@ -58,6 +65,9 @@ class WorkspaceCell(CellCall):
         local = workspace_globals if stores.isdisjoint(rank.borrowed) else rank.Assignments()
         try:
             rank.run_user_code(self._execute, local)
+        except KeyboardInterrupt as interrupt:
+            report_end(interrupt)
+            raise
         finally:
             # A failed cell also returns its variables.
             variables = [workspace_globals.get(name, rank.UNASSIGNED) for name in self._cell.wanted]

@@ -21,7 +21,13 @@ from rustray._runtime.api.connect import is_initialized
 from rustray._runtime.api.status import TIMELINE_FILE, status
 from rustray._runtime.cache import results
 from rustray._runtime.client.session import current_or_none
-from rustray._runtime.console.tracebacks import format_frames, name_cell, render_called, running_shell
+from rustray._runtime.console.tracebacks import (
+    format_frames,
+    name_cell,
+    render_called,
+    rendered,
+    running_shell,
+)
 from rustray._ui.notebook import commands, connect, get_command, runs_command
 from rustray._ui.notebook.adopt import adopt
 from rustray._ui.notebook.attach import attach
@@ -373,7 +379,10 @@ def short_errors() -> Iterator[None]:
         raise
     except KeyboardInterrupt as error:
         stopped = "\n".join(getattr(error, "__notes__", ())) or "the cell was stopped"
-        error._render_traceback_ = f"KeyboardInterrupt: {stopped}".splitlines  # type: ignore[attr-defined]
+        lines = []
+        if isinstance(error.__cause__, TaskError):  # the interrupt in the worker of a cell
+            *lines, _its_message = rendered(error.__cause__, running_shell())
+        error._render_traceback_ = "\n".join([*lines, f"KeyboardInterrupt: {stopped}"]).splitlines  # type: ignore[attr-defined]
         raise
     except SyntaxError as error:
         raise _like_in_a_cell(error) from None

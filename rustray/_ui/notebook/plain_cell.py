@@ -19,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from rustray._base.errors import GetTimeoutError, RustRayError, TaskCancelledError
+from rustray._base.errors.error_packing import unpack_error
 from rustray._base.model.ids import NO_NODE, node_of
 from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages.tasks import CodeEnded, Notice, Printed
@@ -254,6 +255,7 @@ class _Owner(map_owner.ServerOwner):
         self._results: CellResults | None = None
         self._query: ObjectRef[Report] | None = None
         self._progress = Report()
+        self._interrupt = b""
         self._cache_notes: cached_cell.CacheNotes | None = None
         self._client.cards.add(card)
 
@@ -284,6 +286,12 @@ class _Owner(map_owner.ServerOwner):
         except BaseException as error:
             if isinstance(error, Exception):
                 self._state.problem = error
+            elif self._interrupt:
+                error.__cause__ = unpack_error(self._interrupt)
+            elif (running := self._state.report.running) and running[
+                0
+            ].line:  # native code ignores an interrupt
+                error.add_note(f"The cell was at {running[0].line}.")
             self.card.close(Status.STOPPED)
             raise
         self._print_cache_notes()
@@ -314,6 +322,7 @@ class _Owner(map_owner.ServerOwner):
         if isinstance(notice, Printed):
             self.card.note_output()
         elif isinstance(notice, CodeEnded) and notice.traceback:
+            self._interrupt = notice.interrupt
             # The kernel raises the error only when it has the variables, and these may take minutes.
             text = f"{notice.traceback}\nReturning the variables of {self._name} ..."
             self._slow_return.start(partial(preformatted, text))

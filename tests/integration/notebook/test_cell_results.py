@@ -41,6 +41,54 @@ def test_a_workspace_keeps_its_variables_and_returns_those_of_the_option_o(noteb
     assert ok(notebook, "inner, total") == "([2, 3], 5)"
 
 
+def test_get_brings_the_value_of_a_background_cell_in_a_workspace(notebook: Notebook) -> None:
+    ok(notebook, "%%remote -w space -b -o answer\nanswer = 42")
+    assert ok(notebook, "%rustray get\nanswer") == "42"
+    ok(notebook, "%%remote -w space -b -o answer\nanswer = 43")
+    ok(notebook, "%%remote -w space\nanswer = 44")
+    assert ok(notebook, "%rustray get answer\n%rustray get\nanswer") == "44"
+
+
+def test_a_workspace_can_change_a_class_that_it_has_returned(notebook: Notebook) -> None:
+    ok(notebook, "%%remote -w space -o model\nclass Model:\n    rate = 1\nmodel = Model()")
+    ok(notebook, "%%remote -w space -o model\nModel.rate = 2")
+    assert ok(notebook, "model.rate") == "2"
+
+
+@pytest.mark.parametrize("options", ["", "-w space"])
+def test_a_stopped_cell_shows_its_traceback(notebook: Notebook, options: str) -> None:
+    ok(notebook, "def converge():\n    print('begins')\n    time.sleep(3600)")
+    cell = notebook.start(f"%%remote {options}\nconverge()")
+    notebook.read_text("begins")
+    notebook.interrupt()
+    shown = notebook.finish(cell)
+    assert shown.kind == "KeyboardInterrupt" and "1 interrupted" in shown.error.splitlines()[-1]
+    assert "line 2\n    converge()" in shown.error and "in converge" in shown.error
+    assert "rustray/" not in shown.error
+
+
+@pytest.mark.parametrize("options", ["", "-w space -o loss"])
+def test_the_variables_return_after_sys_exit(notebook: Notebook, options: str) -> None:
+    ok(notebook, "import sys\nloss = 1")
+    error = notebook.run(f"%%remote {options}\nloss = 0.5\nsys.exit('enough')").error
+    assert "line 3" in error and "has called sys.exit('enough')" in error and "rustray/" not in error
+    assert ok(notebook, "loss") == "0.5"
+
+
+def test_sys_exit_still_ends_a_forked_process(notebook: Notebook) -> None:
+    source = "import os, sys\nchild = os.fork() or sys.exit(3)\nos.WEXITSTATUS(os.waitpid(child, 0)[1])"
+    assert ok(notebook, f"%%remote\n{source}") == "3"
+
+
+def test_the_cache_sees_whether_variables_share_an_object(notebook: Notebook) -> None:
+    cell = "%%remote --cache\nleft[0] is right[0]"
+    ok(notebook, "left = [[1]]\nright = [left[0]]")
+    assert ok(notebook, cell) == "True"
+    ok(notebook, "right = [[1]]")
+    shown = notebook.run(cell)
+    assert shown.value == "False" and "the sharing of objects" in shown.text["stderr"]
+
+
 def test_cells_survive_a_restart_and_then_the_end_of_their_cluster(
     notebook: Notebook, tmp_path: Path
 ) -> None:

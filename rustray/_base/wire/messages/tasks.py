@@ -209,9 +209,13 @@ class CallBegun(_Part):
 
 
 class CodeEnded(_Part):
-    """The code of a cell has ended, and its worker packs the variables. `traceback` is "" after a success."""
+    """The code of a cell has ended, and its worker packs the variables. `traceback` is "" after a success.
+
+    `interrupt` is the packed KeyboardInterrupt of a stopped cell. The error of a cancelled task has no frames.
+    """
 
     traceback: str
+    interrupt: bytes = b""
 
 
 Notice = Printed | Logged | ModuleNote | Samples | FilesWritten | Stall | CallBegun | CodeEnded
