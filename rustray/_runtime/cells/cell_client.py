@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import shlex
+import sys
 import threading
 import time
 import uuid
@@ -57,6 +58,7 @@ class CellClient:
     def __init__(self, session: Session, server: ActorHandle) -> None:
         self.session = session
         self.server = server
+        self.has_background_cells = False
         self._outputs = _outputs_of(session)
         session.objects.delegated_tasks.append(self)
         self.cards: weakref.WeakSet[MapCard] = weakref.WeakSet()
@@ -274,7 +276,20 @@ def _leave(client: CellClient) -> None:
         if not card.state.has_ended:
             card.close(Status.LEFT if restarts else Status.STOPPED)
     if not restarts:
+        if client.has_background_cells and client.is_open(client.session):
+            _save_unfetched(client)
         client.server._channel.kill(no_restart=True)
+
+
+def _save_unfetched(client: CellClient) -> None:
+    try:
+        for name in core.get(client.server.save_unfetched.remote(), timeout=ANSWER_S):
+            print(
+                f"rustray: The variables of {name} are lost, because they could not be saved.",
+                file=sys.stderr,
+            )
+    except RustRayError as error:
+        print(f"rustray: The variables of background cells may not be saved: {error}", file=sys.stderr)
 
 
 def known_clients(session: Session) -> list[CellClient]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -23,6 +24,8 @@ from rustray._runtime.maps.job.interface import Job
 from rustray._runtime.maps.records import Item, Layout, Report, Status
 from rustray._runtime.worker.channel import Channel, running
 from rustray._storage.durable.runs import RECEIVED, RELEASED, RunFolder, StoredRun
+
+log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -156,6 +159,10 @@ class RunRecord:
                     self.job.time_out()
                 case Action.SAVE:
                     self.save()
+                case Action.REPORT:
+                    log.warning(
+                        "The results of %s stay in memory, because they cannot be saved", self.job.layout.name
+                    )
                 case Action.RELEASE:
                     self.job.release()
                 case Action.DROP:

@@ -369,6 +369,16 @@ class CellServer:
 
     # -- the end ---------------------------------------------------------------------------------------
 
+    async def save_unfetched(self) -> list[str]:
+        """Save the finished background cells, because their kernel leaves. Return the names of those that are lost."""
+        lost = []
+        for record in list(self._records.values()):
+            if record.delivery.needs_fetch and any(map(is_ready, record.job.refs)):
+                await record.ended.wait()
+                if record.delivery.needs_saving and not await record.save():
+                    lost.append(record.job.layout.name)
+        return lost
+
     async def _end_when_idle(self) -> None:
         if self._session.is_worker:
             idle = await in_thread(self._session.requests.query, GetIdleState())
@@ -390,10 +400,6 @@ class CellServer:
                 record.job.abandon()
                 await record.ended.wait()
                 if not await record.save():
-                    log.warning(
-                        "The results of %s stay in memory, because they cannot be saved",
-                        record.job.layout.name,
-                    )
                     self._last_query = time.monotonic()
         return self._last_query == last_query
 

@@ -2,7 +2,7 @@
 
 Rule 1. A result is received, saved, or reported as unsaved. It leaves the memory only if a kernel or the disk has it.
 Rule 2. If no kernel has received the results `RECEIPT_S` after the end, they are saved. A kernel that is loading them
-        gets `READING_S`. So a quick cell writes nothing.
+        gets `READING_S`. So a quick cell writes nothing. A background cell is received only by `%rustray get`.
 Rule 3. The results of a background run are *held* for the next kernel, until a run of the same name replaces them.
 Rule 4. Only the first `%rustray attach` gets the results of an ended run from the disk.
 
@@ -34,6 +34,7 @@ class Event(Enum):
 class Action(Enum):
     TIME_OUT = auto()  # stop the job
     SAVE = auto()  # write the results to the disk, and then report `SAVED` or `NOT_SAVED`
+    REPORT = auto()  # warn that the results end with the cluster
     RELEASE = auto()  # mark the saved run, so that no later kernel gets it
     DROP = auto()  # free the memory of the results
 
@@ -67,6 +68,11 @@ class Delivery:
     is_released = False
 
     @property
+    def is_received(self) -> bool:
+        """Whether a kernel has got the values, or the user has replaced them."""
+        return self.is_released or (self.is_settled and not self.needs_fetch)
+
+    @property
     def is_held(self) -> bool:
         """Whether the results use memory only for a later kernel."""
         return self.stays and self.is_settled and self.is_in_memory and not self.is_evicted
@@ -86,9 +92,9 @@ class Delivery:
                 self.deadline = None
                 if self.ended_at is None:
                     return [Action.TIME_OUT]
-                if self.is_settled or self.is_released:
+                if self.is_received or not self.is_in_memory:
                     return []
-                if event is Event.DEADLINE or now >= self.ended_at + READING_S:
+                if event is Event.DEADLINE or self.is_settled or now >= self.ended_at + READING_S:
                     return [Action.SAVE]
                 self.deadline = now + RECEIPT_S
             case Event.ATTACHED:
@@ -105,10 +111,12 @@ class Delivery:
             case Event.EVICTED:
                 self.is_evicted = True
                 return self._drop() if self.is_released else [Action.SAVE]
+            case Event.NOT_SAVED if not self.is_received:
+                return [Action.REPORT]
             case Event.SAVED | Event.NOT_SAVED:
                 # The save may have removed the mark of an earlier release.
                 actions = self._release() if self.is_released else []
-                if self.is_evicted:  # after a failed save, its kernel still has the results
+                if self.is_evicted:
                     actions += self._drop()
                 return actions
         return []

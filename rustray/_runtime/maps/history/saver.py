@@ -305,6 +305,8 @@ class RunSaver:
         # A quick repair replaces an attempt that may have taken all night.
         if self._has_resumed or (resumes and self._work_s >= CHEAP_S):
             return math.inf
+        if self._needs_fetch and self._is_complete:  # a later kernel has attached it, and has only refs
+            return math.inf
         is_long = self._is_listed and self._tracker.seconds > LONG_S
         if is_long and sum(map(size_of, refs)) < FINISHED_BYTES:
             return FINISHED_BYTES
@@ -382,6 +384,9 @@ class RunSaver:
                 if self._is_settled and not self._needs_fetch:
                     writer.mark(RECEIVED)
             self._replace_older(is_success=False)
+        if not self._is_complete:  # the list of runs must not suggest that its results are safe
+            writer.problem = writer.problem or "Results with refs or actor handles are not saved."
+            writer.write_state()
         return self._is_complete
 
     def release(self) -> None:
