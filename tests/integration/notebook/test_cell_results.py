@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import json
+import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 import rustray
-from tests.support import eventually
+from tests.support import ROOT, eventually
 from tests.support.notebook import OPEN, PATIENT, Notebook
 
 
@@ -119,3 +122,24 @@ def test_a_short_background_cell_is_saved_or_reported_as_lost(notebook: Notebook
     notebook.restart()
     ok(notebook, f"{OPEN}\n{PATIENT}\n%rustray get")
     assert ok(notebook, "first, last, 'second' in globals()") == "(1, 4, False)"
+
+
+@pytest.mark.parametrize(
+    "archive", sorted(ROOT.glob("tests/data_folders/cells/*.zip")), ids=lambda path: path.stem
+)
+def test_the_saved_cells_of_a_release(notebook: Notebook, archive: Path, tmp_path: Path) -> None:
+    shutil.unpack_archive(archive, tmp_path)
+    shown = notebook.run("print(rustray._runtime.client.notebook_identity.notebook_id(), end='')")
+    for file in tmp_path.glob("runs/*/*/state"):
+        file.write_text(json.dumps(json.loads(file.read_text()) | {"notebook": shown.text["stdout"]}))
+    shutil.copytree(tmp_path / "runs", Path(os.environ["RUSTRAY_DATA_DIR"], "runs"), dirs_exist_ok=True)
+    assert saved_variables("old_ranks") == {"ranked": [[5], [5]]}
+    assert saved_variables("old_blocking") == {"plain": [6]}
+    assert rustray.runs("old_blocking")[0].results == 7
+    ok(notebook, "%rustray attach")
+    assert ok(notebook, "plain, 'small' in globals()") == "([6], False)"
+    assert "%rustray get table" in notebook.run("%rustray get old_background old_ranks").text["stderr"]
+    assert (
+        ok(notebook, "ranked, small, [int(column.sum()) for column in table]")
+        == "([[5], [5]], 4, [300000, 600000])"
+    )
