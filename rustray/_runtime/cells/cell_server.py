@@ -160,7 +160,7 @@ class CellServer:
             if record.job.layout.name == request.layout.name:
                 record.step(Event.REPLACED)
         for run_id, record in ended[:-MAX_FINISHED]:
-            if not record.delivery.is_in_memory:
+            if record.delivery.is_received and not record.delivery.is_in_memory:
                 del self._records[run_id]
         return RunRecord(request.layout, stays=request.keeps_stored, timeout=timeout)
 

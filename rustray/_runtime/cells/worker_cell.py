@@ -38,7 +38,7 @@ from rustray._runtime.client.inputs import input_text
 from rustray._runtime.maps.kinds import CellCall
 from rustray._runtime.maps.records import CellReport, decode, encode
 from rustray._runtime.worker.channel import running
-from rustray._runtime.worker.interruption import WorkerStopped
+from rustray._runtime.worker.executor import call_without_exit
 from rustray._runtime.worker.process_state import after_task
 
 VALUE_NAME = "__cell_value__"
@@ -132,20 +132,13 @@ class ReturningCell(CellCall):
         """Run the code, and return its error. From then on, the task is neither interrupted nor repeated."""
         task = running.get()
         assert task is not None
-        pid = os.getpid()
         try:
             try:
-                execute(self._code, space)
-            except SystemExit as error:
-                if isinstance(error, WorkerStopped) or os.getpid() != pid:
-                    raise
-                # The SystemExit of a task would end its worker, with the variables.
-                message = f"The cell has called sys.exit({error.code!r})."
-                raise RuntimeError(message).with_traceback(error.__traceback__) from None
+                call_without_exit(execute, self._code, space)
             finally:
                 task.is_packing = True
             space |= _wanted(self._cell.wanted, space)
-        except SystemExit:  # the worker ends, or a process that the cell has forked
+        except SystemExit:  # the worker ends
             raise
         except BaseException as error:
             report_end(error)

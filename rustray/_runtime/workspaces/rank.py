@@ -27,6 +27,7 @@ from rustray._pickling.serialization.copies import keep_changes, workspace_globa
 from rustray._pickling.serialization.global_names import global_names
 from rustray._runtime.maps.kinds import CellCall
 from rustray._runtime.worker.channel import running
+from rustray._runtime.worker.executor import call_without_exit
 from rustray.runtime_context import get_gpu_ids, get_runtime_context
 from rustray.util import get_node_ip_address
 
@@ -165,16 +166,9 @@ class WorkspaceRank:
 
 
 def run_user_code(function: Callable[..., object], *arguments: object) -> object:
-    """Call the user's code, and keep its settings. `sys.exit` would end the process with all its variables."""
-    try:
-        with keeping_changes():
-            return function(*arguments)
-    except SystemExit as error:
-        if type(error) is not SystemExit:  # the worker must end
-            raise
-        raise RuntimeError(
-            f"The code has called sys.exit({error.code!r}). The workspace continues."
-        ) from error
+    """Call the user's code, and keep its settings."""
+    with keeping_changes():
+        return call_without_exit(function, *arguments)
 
 
 class FunctionInWorkspace(CellCall):

@@ -20,6 +20,7 @@ from rustray._runtime.api import core
 from rustray._runtime.cells.cell_client import (
     CellClient,
     earlier_clients,
+    known_clients,
     restoring_client,
     result_of,
 )
@@ -142,9 +143,11 @@ def _restore_saved(in_memory: set[str]) -> list[tuple[CellClient, CellState]]:
     """Load the runs of earlier kernels that are only on the disk."""
     session = notebook_session()
     saved = saved_runs_of(session)(partial(waiting_runs, notebook_id()))
-    saved = [
-        stored for stored in saved if stored.run.id not in in_memory and stored.state.driver != PROCESS_ID
-    ]
+    own = [stored for stored in saved if stored.state.driver == PROCESS_ID]
+    if own:  # this kernel has them, unless it has left their cluster before `%rustray get`
+        known = {state.run_id for client in known_clients(session) for state in client.cells()}
+        in_memory |= {stored.run.id for stored in own if stored.is_received or stored.run.id in known}
+    saved = [stored for stored in saved if stored.run.id not in in_memory]
     if not saved:
         return []
     client = restoring_client(session)

@@ -112,6 +112,7 @@ def test_cells_survive_a_restart_and_then_the_end_of_their_cluster(
 def test_a_short_background_cell_is_saved_or_reported_as_lost(notebook: Notebook) -> None:
     ok(notebook, "%%remote -b --name early\nfirst = 1")
     eventually(lambda: saved_variables("early") == {"first": 1})
+    assert "early" not in str(notebook.run("%rustray attach").cards)
     ok(notebook, "%%remote -b --name fetched\nsecond = 2")
     ok(notebook, "%rustray get fetched")
     ok(notebook, "%%remote -b --name live\nref = rustray.put(3)")
@@ -119,8 +120,7 @@ def test_a_short_background_cell_is_saved_or_reported_as_lost(notebook: Notebook
     shown = notebook.run("rustray.get([rustray_cells['live'], rustray_cells['late']])\nrustray.shutdown()")
     assert "The variables of live are lost" in shown.text["stderr"] and "late" not in shown.text["stderr"]
     assert "are not saved" in str(ok(notebook, "%rustray runs live"))
-    notebook.restart()
-    ok(notebook, f"{OPEN}\n{PATIENT}\n%rustray get")
+    ok(notebook, f"{OPEN}\n{PATIENT}\n%rustray attach\n%rustray get")
     assert ok(notebook, "first, last, 'second' in globals()") == "(1, 4, False)"
 
 

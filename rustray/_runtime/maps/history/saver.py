@@ -385,7 +385,9 @@ class RunSaver:
                     writer.mark(RECEIVED)
             self._replace_older(is_success=False)
         if not self._is_complete:  # the list of runs must not suggest that its results are safe
-            writer.problem = writer.problem or "Results with refs or actor handles are not saved."
+            writer.problem = (
+                writer.problem or "The results are not saved. They may contain refs or actor handles."
+            )
             writer.write_state()
         return self._is_complete
 

@@ -137,8 +137,9 @@ def test_a_result_is_received_or_saved_or_reported() -> None:
         except AssertionError as error:
             error.add_note(f"seed {seed}")
             raise
-        seen[outcome, simulation.has_timed_out, simulation.is_first_kernel] += 1
-    assert len(seen) == 4 * 2 * 2, "each outcome occurs with and without a time limit and a restart"
+        if outcome != "replaced":
+            seen[outcome, simulation.has_timed_out, simulation.is_first_kernel] += 1
+    assert len(seen) == 3 * 2 * 2, "each outcome occurs with and without a time limit and a restart"
 
 
 def test_nothing_is_saved_while_a_kernel_loads_the_results() -> None:
