@@ -27,3 +27,14 @@ def test_each_tool_is_defined_in_its_file() -> None:
         if not file.startswith("_"):
             folder /= "_pickling/serialization"
         assert re.search(rf"^(def |class )?{tool}\b", (folder / file).read_text(), re.MULTILINE), tool
+
+
+def test_the_page_about_cells_uses_the_names_of_the_code() -> None:
+    page = (ROOT / "docs/internals/cells.md").read_text()
+    for name, file in re.findall(r"(?:`(\w+)` in )?`(_[\w/]+\.py)`", page):
+        assert name in (ROOT / "rustray" / file).read_text(), name
+    source = "\n".join(file.read_text() for file in ROOT.glob("rustray/**/*.py"))
+    classes = re.findall(r"^class (\w+).*\n((?:(?: .*)?\n)*)", source, re.MULTILINE)
+    for name, member in re.findall(r"`([A-Z]\w+)\.?(\w*)`", page):
+        bodies = "".join(body for other, body in classes if other == name)
+        assert re.search(rf"^    (async )?(def )?{member}\b", bodies, re.MULTILINE), (name, member)
