@@ -33,6 +33,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells, output
 from rustray._runtime.console.output import TaskLog
 from rustray._runtime.console.transcript import source_of
+from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import Chunk, Item, MapRequest, Status
 from rustray._storage.durable.runs import RunStore
 from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
@@ -96,6 +97,12 @@ class CellClient:
             show(notice)
 
         return self._outputs.call(write, lambda: self.server.run_cell.remote(request, chunk, timeout))
+
+    def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> CellResults:
+        """Start a background cell, and return the refs of its results."""
+        self.has_background_cells = True
+        results: CellResults = result_of(self.server.submit.remote(request, chunk, timeout))
+        return results
 
     def follow(self, run_id: str, name: str, state: MapState | None) -> ObjectRef:
         """Show the output of a submitted cell in the current notebook cell. With `state`, lines name their inputs.

@@ -314,9 +314,8 @@ class _Owner(map_owner.ServerOwner):
         if self._block:
             self._output = [client.run(request, chunk, self._timeout, self._on_notice)]
         else:
-            self._results = results = result_of(client.server.submit.remote(request, chunk, self._timeout))
-            client.has_background_cells = True
-            self.card.value = results.value
+            self._results = client.submit(request, chunk, self._timeout)
+            self.card.value = self._results.value
             self._output = [client.follow(self._id, self._name, None)]
 
     def _on_notice(self, notice: Notice) -> None:

@@ -114,7 +114,7 @@ def test_a_short_background_cell_is_saved_or_reported_as_lost(notebook: Notebook
     eventually(lambda: saved_variables("early") == {"first": 1})
     assert "early" not in str(notebook.run("%rustray attach").cards)
     ok(notebook, "%%remote -b --name fetched\nsecond = 2")
-    ok(notebook, "%rustray get fetched")
+    ok(notebook, "%rustray get fetched\ndel second")
     ok(notebook, "%%remote -b --name live\nref = rustray.put(3)")
     ok(notebook, "%%remote -b --name late\nlast = 4")
     shown = notebook.run("rustray.get([rustray_cells['live'], rustray_cells['late']])\nrustray.shutdown()")
