@@ -32,7 +32,7 @@ def test_errors_of_the_cell_server_are_raised(notebook: Notebook) -> None:
         "rustray._runtime.cells.cell_client.cell_client(rustray._runtime.client.session.current()).server"
     )
     notebook.run(
-        "def refuse(_request): raise rustray.errors.OptionError('not today')\n"
+        "def refuse(*_arguments): raise rustray.errors.OptionError('not today')\n"
         f"rustray.get({server}.__ray_call__.remote(lambda server: setattr(server, '_start', refuse)))"
     )
     try:
