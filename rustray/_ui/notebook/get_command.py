@@ -163,6 +163,8 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
         remedy = "Run it again."
         if notebook_session().info.get("on_gateway"):
             remedy = "The cluster may still have its results: %rustray attach"
+        elif cell.state.is_success:
+            remedy = "It had finished, so the disk may have its results: %rustray attach"
         raise SessionError(
             f"The background cell {cell.name} was lost with the notebook's node {cell.lost_node}. {remedy}"
         )
