@@ -32,7 +32,10 @@ def leave_cells(notebook: Notebook, folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as folder, zipfile.ZipFile(sys.argv[1], "w", zipfile.ZIP_DEFLATED) as archive:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        zipfile.ZipFile(sys.argv[1], "w", zipfile.ZIP_DEFLATED) as archive,
+    ):
         os.environ.update(RUSTRAY_DATA_DIR=folder, RUSTRAY_RUNTIME_DIR=f"{folder}/r", IPYTHONDIR=folder)
         with contextlib.closing(Notebook()) as notebook:
             leave_cells(notebook, Path(folder))
