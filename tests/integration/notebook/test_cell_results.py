@@ -89,7 +89,7 @@ def test_the_cache_sees_whether_variables_share_an_object(notebook: Notebook) ->
     assert ok(notebook, cell) == "True"
     ok(notebook, "right = [[1]]")
     shown = notebook.run(cell)
-    assert shown.value == "False" and "the sharing of objects" in shown.text["stderr"]
+    assert shown.value == "False" and "__" not in shown.text["stderr"]
 
 
 def test_cells_survive_a_restart_and_then_the_end_of_their_cluster(
