@@ -182,7 +182,9 @@ def _bind_cell(shell: InteractiveShell, cell: BackgroundCell) -> None:
     elif cell.state.has_ended:
         _bind_returned(shell, cell)
     else:
-        cell.arrival = threading.Thread(target=_bind_returned, args=(shell, cell), daemon=True)
+        cell.arrival = threading.Thread(
+            target=_bind_returned, args=(shell, cell), name="rustray-attach", daemon=True
+        )
         cell.arrival.start()
         table.add_background(cell)
 

@@ -23,6 +23,7 @@ from rustray._base.errors import (
 )
 from rustray._base.text.command_line import parse_line
 from rustray._runtime.api import core
+from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.api.profile import profile
 from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.workspaces.workspace import Prepared, prepare
@@ -58,7 +59,7 @@ def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> Non
         )
     if "get_if_exists" in options and "name" not in options:
         raise OptionError("%%actor --get-if-exists needs the name of the actor. Add --name NAME.")
-    notebook_session()
+    session = notebook_session()
     cell_inputs.fetch_for_kernel(shell, f"{code.source}\n{code.classes[0]}({arguments})")
     define(shell, code, number, {})
     positional, by_name = shell.ev(f"(lambda *positional, **by_name: (positional, by_name))({arguments})")
@@ -81,7 +82,11 @@ def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> Non
         if isinstance(error.__cause__, TaskError):  # the constructor failed: show the user's own error
             raise error.__cause__ from None
         raise
-    shell.user_ns[name] = handle
+    # A handle from --get-if-exists does not keep the actor alive, so it must not replace the creator's handle.
+    earlier = shell.user_ns.get(name)
+    is_same_actor = isinstance(earlier, ActorHandle) and earlier == handle and earlier._session is session
+    if not is_same_actor:
+        shell.user_ns[name] = handle
 
 
 OF_WORKSPACE = "ranks", "num_cpus", "num_gpus", "memory", "resources"
