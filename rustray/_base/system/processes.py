@@ -60,9 +60,8 @@ def create_process_file(prefix: str) -> tuple[int, str]:
 def this_machine() -> Machine:
     """Return the machine of this process."""
     if not has_proc():
-        return Machine(
-            _hardware_id() or socket.gethostname(), ""
-        )  # the name of a Mac changes with its network
+        # The name of a Mac changes with its network.
+        return Machine(_hardware_id() or socket.gethostname(), "")
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:
             system = f"{file.read().strip()} {os.readlink('/proc/self/ns/pid')}"

@@ -493,9 +493,8 @@ def _reconnect(lost: Session, node: DriverNode, connect: Callable[[str], Session
 
 def _connect_engine(address: object, options: dict[str, Any], log_to_driver: bool) -> Session:
     """Connect to a Ray or Dask cluster."""
-    engines = importlib.import_module(
-        "rustray._runtime.engines.connect"
-    )  # only now, because it imports Ray or Dask
+    # This import is late, because it imports Ray or Dask.
+    engines = importlib.import_module("rustray._runtime.engines.connect")
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     session: Session = engines.open_session(address, options, output)
     # Register it again, so that it runs before Ray's own function. Ray ends the process if a thread uses it later.

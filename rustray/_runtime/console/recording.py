@@ -54,10 +54,8 @@ class Recording:
         for kind, text in shown:
             new = Printed(kind, text, is_recorded=True)
             if self._end.entries and isinstance(last := self._end.entries[-1], Printed):
-                if last.kind == CLEAR and kind not in (
-                    CLEAR,
-                    UPDATE,
-                ):  # `clear_output` may wait for new output
+                # `clear_output` may wait for new output.
+                if last.kind == CLEAR and kind not in (CLEAR, UPDATE):
                     self._clear()
                 elif _replaces(new, last):
                     self._end.pop()
@@ -106,6 +104,6 @@ def _replaces(new: Printed, last: Printed) -> bool:
         return False
     if new.kind in STREAMS:
         return new.text.startswith("\r") and last.text.startswith("\r") and "\n" not in last.text
-    return new.kind == UPDATE and json.loads(new.text).get("transient") == json.loads(last.text).get(
-        "transient"
-    )
+    if new.kind == UPDATE:
+        return bool(json.loads(new.text).get("transient") == json.loads(last.text).get("transient"))
+    return False

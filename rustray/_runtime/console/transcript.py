@@ -290,9 +290,8 @@ class Transcript:
         if rows:
             self._streams_with_bars.add(stream)
             if self._open == (stream, None) and self._is_bar and self._width:
-                self._print(
-                    stream, "", None, shown, replaces=True, whole=False
-                )  # the outer bar was alone until now
+                # The outer bar was alone until now.
+                self._print(stream, "", None, shown, replaces=True, whole=False)
         else:
             self._streams_with_bars.remove(stream)
         kind = UPDATE

@@ -196,12 +196,8 @@ def _joined(first: Notice, second: Notice) -> Printed | None:
     if not (isinstance(first, Printed) and isinstance(second, Printed) and first.kind in STREAMS):
         return None
     source = first.pid, first.element, first.has_prefix, first.is_recorded
-    if first.kind != second.kind or source != (
-        second.pid,
-        second.element,
-        second.has_prefix,
-        second.is_recorded,
-    ):
+    second_source = second.pid, second.element, second.has_prefix, second.is_recorded
+    if first.kind != second.kind or source != second_source:
         return None
     if warning_category(first) or warning_category(second):  # a notebook compares each warning as a whole
         return None

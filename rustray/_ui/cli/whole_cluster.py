@@ -34,9 +34,8 @@ def start_whole_cluster(options: argparse.Namespace, node: registry.NodeTemplate
     check_counts(heads, nodes)
     # The name may also belong to a notebook's own cluster. Then `start` refuses it.
     is_running = any(process.role == "head" for process in registry.clusters().get(name, ()))
-    with signal_handlers(
-        {signal.SIGTERM: signal.default_int_handler}
-    ):  # an interrupted start stops its processes
+    # An interrupted start stops its processes.
+    with signal_handlers({signal.SIGTERM: signal.default_int_handler}):
         if not is_running:
             start(name, node, heads, nodes)
         elif restarted := clusters.find(name).repair():

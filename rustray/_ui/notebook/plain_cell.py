@@ -4,7 +4,7 @@
    its variables, and the error is the user's own. The package `variables` has the rules for their return.
 2. One call of the cell server starts the cell and returns its results, because most cells are quick.
 3. The card has no counts, and a cell that is quick or prints has no card.
-4. It is saved only with `--cache`: see `cached_cell`.
+4. It is saved only with `--cache` (see `cached_cell`), or if no kernel receives its results.
 """
 
 from __future__ import annotations
@@ -28,11 +28,7 @@ from rustray._runtime.cells import map_owner
 from rustray._runtime.cells.cell_client import ANSWER_S, cell_client, result_of
 from rustray._runtime.cells.cell_server import CellEnd
 from rustray._runtime.cells.variables.random_states import read_states
-from rustray._runtime.cells.variables.records import (
-    CacheRules,
-    Returned,
-    ReturnRules,
-)
+from rustray._runtime.cells.variables.records import CacheRules, Returned, ReturnRules
 from rustray._runtime.cells.worker_cell import ReturningCell
 from rustray._runtime.cells.workspace_cell import WorkspaceCell
 from rustray._runtime.client.cancellation import CELL_INTERRUPT_S, Stopped
@@ -284,13 +280,12 @@ class _Owner(map_owner.ServerOwner):
             waiting_table(shell.user_ns).remove_background(self._name)
             run.run()
         except BaseException as error:
+            running = self._state.report.running
             if isinstance(error, Exception):
                 self._state.problem = error
             elif self._interrupt:
                 error.__cause__ = unpack_error(self._interrupt)
-            elif (running := self._state.report.running) and running[
-                0
-            ].line:  # native code ignores an interrupt
+            elif running and running[0].line:  # native code ignores an interrupt
                 error.add_note(f"The cell was at {running[0].line}.")
             self.card.close(Status.STOPPED)
             raise

@@ -225,9 +225,8 @@ class Reuse:
         compare = self._fingerprint().compare
         unfinished = self._runs.unfinished(own)
         for run_id, earlier in unfinished.items():
-            if (
-                compare(earlier.variables).state is not State.CHANGED
-            ):  # the user has created the generators again
+            if compare(earlier.variables).state is not State.CHANGED:
+                # The user has created the generators again.
                 return SAME
             if run_id in this_script.used_runs or not self._splitter.is_as_left_by(earlier.seeds):
                 continue
