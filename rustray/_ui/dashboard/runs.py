@@ -70,8 +70,8 @@ def next_step(stored: StoredRun, is_replaced: bool = False) -> str:
     is_received_cell = run.kind == "cell" and stored.is_received
     if stored.state.notebook and not (is_replaced or is_received_cell):
         return f"To fetch in {run.notebook}: %rustray get {shlex.quote(run.name)}"
-    has_variables = run.kind == "cell" and len(stored.state.layout["outputs"]) > 1
-    return f'To fetch: rustray.runs("{run.id[:ID_DIGITS]}")[0].{"variables" if has_variables else "results"}'
+    attribute = "variables" if run.kind == "cell" else "results"
+    return f'To fetch: rustray.runs("{run.id[:ID_DIGITS]}")[0].{attribute}'
 
 
 def dot(run: Run) -> str:

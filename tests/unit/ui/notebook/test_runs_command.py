@@ -86,9 +86,7 @@ def test_a_saved_run_names_its_next_step(state, outputs, notebook, is_replaced, 
 def test_a_cell_names_only_a_way_to_fetch_that_works():
     def step(done, is_received):
         run = RUN._replace(kind="cell", state="done" if done else "failed", done=done)
-        saved = SavedState(
-            run, RunDetails(), Process.current(), {"outputs": ["value", "model"]}, "DONE", "id"
-        )
+        saved = SavedState(run, RunDetails(), Process.current(), {"outputs": ["value"]}, "DONE", "id")
         return next_step(StoredRun(RunFolder(""), saved, size=1, is_received=is_received))
 
     assert step(done=1, is_received=False) == f"To fetch in {RUN.notebook}: %rustray get fit"
