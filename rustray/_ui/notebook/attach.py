@@ -227,7 +227,7 @@ def _attached(client: CellClient, cell: CellState, label: str) -> AttachedCell:
     client.cards.add(card)
     if results is None:
         return AttachedCell(card)
-    background = BackgroundCell(label, state, results, owner.drop_results, card.forget_variables)
+    background = BackgroundCell(label, cell.run_id, state, results, owner.drop_results, card.forget_variables)
     return AttachedCell(card, results.value, background)
 
 

@@ -52,7 +52,7 @@ def get(names: Sequence[str] = (), workspace: str = "", old: bool = False) -> No
             raise OptionError("%rustray get -w needs the names of the variables to fetch.")
         _fetch_variables(names, workspace)
         return
-    if _may_mean_earlier_kernel(names, table):
+    if _may_mean_earlier_kernel(names, table) or _may_mean_disconnected_cell(names, table):
         with_card = set(named_cells(space))
         if attached := attach().only(names, without=with_card):
             display(attached)
@@ -121,6 +121,13 @@ def _may_mean_earlier_kernel(names: Sequence[str], table: WaitingTable) -> bool:
     return bool(unknown) and bool(unknown.difference(*variables_by_workspace().values()))
 
 
+def _may_mean_disconnected_cell(names: Sequence[str], table: WaitingTable) -> bool:
+    cells = [cell for cell in table.background() if cell.is_disconnected]
+    if not names:
+        return bool(cells)
+    return any(cell.name == name or cell.may_return(name) for cell in cells for name in names)
+
+
 def _finish(cells: Sequence[BackgroundCell], maps: Sequence[MapState]) -> None:
     """Wait for all this work, also after a failure. Then raise the first error, so that a batch run fails."""
     steps: list[tuple[MapState, Callable[[], object]]] = []
@@ -157,17 +164,13 @@ def _fetch_cell(cell: BackgroundCell, forced: Sequence[str] = ()) -> list[str]:
     shell = running_shell()
     table = waiting_table(shell.user_ns)
     _wait(cell.state)
-    if cell.lost_node:
+    if cell.is_disconnected:  # `attach` has not found it
         table.remove_background(cell.name)
         table.note_failed(cell.name, cell.names())
-        remedy = "Run it again."
-        if notebook_session().info.get("on_gateway"):
-            remedy = "The cluster may still have its results: %rustray attach"
-        elif cell.state.is_success:
-            remedy = "It had finished, so the disk may have its results: %rustray attach"
-        raise SessionError(
-            f"The background cell {cell.name} was lost with the notebook's node {cell.lost_node}. {remedy}"
-        )
+        cause = "when the notebook left its cluster"
+        if cell.lost_node:
+            cause = f"with the notebook's node {cell.lost_node}"
+        raise SessionError(f"The background cell {cell.name} was lost {cause}. Run it again.")
     names = []
     if cell.arrival is not None:
         cell.arrival.join()

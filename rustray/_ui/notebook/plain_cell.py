@@ -178,7 +178,13 @@ def _leave_in_background(shell: InteractiveShell, owner: _Owner, received: froze
     results = owner.take_results()
     assert results is not None
     cell = BackgroundCell(
-        card.state.layout.name, card.state, results, owner.drop_results, card.forget_variables, card.expected
+        name=card.state.layout.name,
+        run_id=card.id,
+        state=card.state,
+        results=results,
+        release=owner.drop_results,
+        on_removed=card.forget_variables,
+        expected=card.expected,
     )
     cell.remember(shell.user_ns, received)
     named_cells(shell.user_ns)[cell.name] = results.value

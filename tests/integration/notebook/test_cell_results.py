@@ -116,12 +116,16 @@ def test_a_short_background_cell_is_saved_or_reported_as_lost(notebook: Notebook
     ok(notebook, "%%remote -b --name fetched\nsecond = 2")
     ok(notebook, "%rustray get fetched\ndel second")
     ok(notebook, "%%remote -b --name live\nref = rustray.put(3)")
+    ok(notebook, "last = 0")
     ok(notebook, "%%remote -b --name late\nlast = 4")
+    ok(notebook, "%%remote -b --name endless\nimport time\nnever = time.sleep(1000)")
     shown = notebook.run("rustray.get([rustray_cells['live'], rustray_cells['late']])\nrustray.shutdown()")
     assert "The variables of live are lost" in shown.text["stderr"] and "late" not in shown.text["stderr"]
     assert "are not saved" in str(ok(notebook, "%rustray runs live"))
-    ok(notebook, f"{OPEN}\n{PATIENT}\n%rustray attach\n%rustray get")
+    ok(notebook, f"{OPEN}\n{PATIENT}\n%rustray get early late")
     assert ok(notebook, "first, last, 'second' in globals()") == "(1, 4, False)"
+    for name in ("ref", "never"):
+        assert "was lost when the notebook left its cluster" in notebook.run(f"%rustray get {name}").error
 
 
 @pytest.mark.parametrize(

@@ -166,11 +166,15 @@ def test_waiting_values_and_background_cells_name_the_lost_node() -> None:
         cluster.add_node(2)
         notebook.run(LOW_LIMIT)
         notebook.run("%%remote\nfield = bytes(4_000_000)")
-        notebook.run("%%remote -b --name finished\nearly = 1")
+        notebook.run("%%remote -b --name finished\nearly = rustray.put(1)")  # a ref cannot be saved
         notebook.run("rustray.get(rustray_cells['finished'])")
+        notebook.run("model = [0]")
+        notebook.run("%%remote -b --name fit\nmodel.append(1)")
+        eventually(lambda: notebook.run("rustray.runs('fit')[0].variables").value == "{'model': [0, 1]}")
         notebook.run("%%remote -b\nlate = time.sleep(1000)")
         cluster.kill_node(own)
         wait_for_loss(notebook)
+        assert notebook.run("%rustray get fit\nmodel").value == "[0, 1]"
         for use in ("len(field)", "%%remote\nlen(field)", "%rustray get early", "%rustray get"):
             assert f"node {name}" in notebook.run(use).error, use
         assert "Disconnected" in notebook.run("%rustray shutdown").text["stdout"]

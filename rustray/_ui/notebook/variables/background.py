@@ -52,6 +52,7 @@ class BackgroundCell:
     """
 
     name: str
+    run_id: str
     state: MapState
     results: CellResults
     release: Callable[[], object]
@@ -66,9 +67,24 @@ class BackgroundCell:
     session: Session | None = field(default_factory=current_or_none)
 
     @property
+    def is_disconnected(self) -> bool:
+        """Whether its session has ended. The disk or the cluster may still have its results."""
+        return self.session is not current_or_none()
+
+    @property
     def lost_node(self) -> str:
         """The name of the notebook's node if it was lost since the start of the cell, or ""."""
         return "" if self.session is None else self.session.link.lost_node
+
+    def reconnect(self, attached: BackgroundCell) -> None:
+        """Take the results of the same run from a new session. The record of the notebook's changes stays."""
+        self.on_removed()
+        self.state = attached.state
+        self.results = attached.results
+        self.release = attached.release
+        self.on_removed = attached.on_removed
+        self.arrival = attached.arrival
+        self.session = attached.session
 
     def names(self) -> list[str]:
         return background_names(self.state, self.expected or ())

@@ -156,7 +156,9 @@ class WaitingTable:
         """A cell replaces an older cell of the same name."""
         self.has_had_background = True
         other = self._background.get(cell.name)
-        if other is None or other.lost_node or other.state.started < cell.state.started:
+        if other is not None and other.run_id == cell.run_id and other.is_disconnected:
+            other.reconnect(cell)
+        elif other is None or other.state.started < cell.state.started:
             self.remove_background(cell.name)
             self._background[cell.name] = cell
 
@@ -168,9 +170,7 @@ class WaitingTable:
         """Return the cells for which `%rustray get` has something to do, the oldest first."""
         for cell in list(self._background.values()):
             is_complete = cell.state.is_success and cell.arrival and not cell.arrival.is_alive()
-            # A cell of a lost node stays until `%rustray get` has raised its error.
-            is_given_up = cell.session is not current_or_none() and not cell.lost_node
-            if is_complete or is_given_up:
+            if is_complete:
                 self.remove_background(cell.name)
         return sorted(self._background.values(), key=lambda cell: cell.state.started)
 
