@@ -1,10 +1,26 @@
-"""The tables of terms and tools in ARCHITECTURE.md name files that exist."""
+"""ARCHITECTURE.md is short. It and the pages in docs/internals name files that exist."""
 
 from __future__ import annotations
 
 import re
 
 from tests.support import ROOT
+
+INTERNALS = sorted(ROOT.glob("docs/internals/*.md"))
+
+
+def test_the_overview_is_short_and_links_to_each_page() -> None:
+    overview = (ROOT / "ARCHITECTURE.md").read_text()
+    assert len(overview.split()) <= 3_000
+    assert not [page.name for page in INTERNALS if f"(docs/internals/{page.name})" not in overview]
+
+
+def test_each_path_exists() -> None:
+    text = "".join(page.read_text() for page in [ROOT / "ARCHITECTURE.md", *INTERNALS])
+    paths = [ROOT / "rustray" / path for path in re.findall(r"`((?:_[a-z]+|util)/[\w/.]*)`", text)]
+    paths += [ROOT / path for path in re.findall(r"`((?:docs|tests)/[\w/.-]*)`", text)]
+    assert len(paths) > 200
+    assert not [path for path in paths if not path.exists()]
 
 
 def test_each_term_has_its_file_and_its_test() -> None:
@@ -17,10 +33,8 @@ def test_each_term_has_its_file_and_its_test() -> None:
 
 
 def test_each_tool_is_defined_in_its_file() -> None:
-    section = (
-        (ROOT / "ARCHITECTURE.md").read_text().split("## One tool for each question")[1].split("\n## ")[0]
-    )
-    rows = re.findall(r"\| `(\w+)` \| `(.+?)` \|", section)
+    page = (ROOT / "docs/internals/tools.md").read_text()
+    rows = re.findall(r"\| `(\w+)` \| `(.+?)` \|", page)
     assert len(rows) > 10
     for tool, file in rows:
         folder = ROOT / "rustray"

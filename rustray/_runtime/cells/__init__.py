@@ -1,5 +1,7 @@
 """The parts of a `%%remote` cell that need no notebook. `_ui/notebook/` has the magics that use them.
 
+Start with `cell_input`, and then read `worker_cell` and `cell_server`.
+
 - `cell_server`, `cell_records`: the actor that owns the tasks of a notebook, so that they survive a restart.
 - `delivery`: its pure core, which decides when the results of a run are saved and dropped.
 - `cell_client`, `map_owner`: the kernel's connection to that actor, for cells and for maps.

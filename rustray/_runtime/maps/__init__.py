@@ -1,4 +1,4 @@
-"""Runs `rustray.map` and `%%remote --map`. The glossary in ARCHITECTURE.md explains element, chunk, batch and piece.
+"""Runs `rustray.map` and `%%remote --map`. docs/internals/glossary.md explains element, chunk, batch and piece.
 
 ```
  driver/                           job/                                    worker/

@@ -1,4 +1,7 @@
-"""The live panels: their tables, their Bokeh plots, and the widget that shows them in a notebook."""
+"""The live panels: their tables, their Bokeh plots, and the widget that shows them in a notebook.
+
+Start with `feed`, which lists the panels and queries the cluster. Then read `widget`.
+"""
 
 from __future__ import annotations
 
