@@ -44,7 +44,12 @@ def test_each_element_has_its_own_output_and_error(capfd: pytest.CaptureFixture[
     results = rustray.map(invert, range(4), errors="keep")
     assert results[1:3] == [1, 0.5] and [n for n, _error in results.failed] == [0, 3]
     assert isinstance(results[0], ZeroDivisionError)
-    assert {f"(invert n={n}) got {n}" for n in range(4)} <= set(capfd.readouterr().out.splitlines())
+    lines = capfd.readouterr().out.splitlines()
+    for n in range(4):
+        # A worker sends an unfinished line after 0.1 s. So on a busy machine, an element's text has two lines.
+        prefix = f"(invert n={n}) "
+        text = " ".join(line.removeprefix(prefix) for line in lines if line.startswith(prefix))
+        assert text.split() == ["got", str(n)]
 
 
 def test_a_slow_element_holds_up_no_other_and_a_stop_cancels_it(tmp_path: Path) -> None:

@@ -24,7 +24,7 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     )
     monkeypatch.setattr(
         "rustray._runtime.client.session._current",
-        SimpleNamespace(requests=requests, info={"namespace": "n"}),
+        SimpleNamespace(requests=requests, info={"namespace": "n"}, link=SimpleNamespace(lost_node="")),
     )
     return by_query
 
