@@ -49,7 +49,7 @@ def timed(side: str, work: Callable[[System], object], expected: object, workers
         began = time.perf_counter()
         result = work(system)
         seconds = time.perf_counter() - began
-    assert np.array_equal(result, expected), "wrong result"  # type: ignore[arg-type]
+    assert np.array_equal(result, expected), "wrong result"  # type: ignore[arg-type, unused-ignore]
     return seconds
 
 

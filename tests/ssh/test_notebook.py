@@ -189,7 +189,7 @@ def test_the_cluster_is_listed_and_its_token_is_in_no_command_line(
 ) -> None:
     (row,) = json.loads(hosts("run", "laptop", f"{RUSTRAY} list --json"))
     assert (row["state"], row["address"].partition("?")[0]) == ("running", "ssh://srv1")
-    assert re.search(r"srv1 +1 +alive", hosts("run", "laptop", f"{RUSTRAY} status ssh://srv1"))
+    assert re.search(r"srv1 +1 +healthy", hosts("run", "laptop", f"{RUSTRAY} status ssh://srv1"))
     assert re.search(r"(?s)srv1.*Stops +after 1 h idle", notebook.ok("%rustray status"))
     token = hosts("run", "srv1", "cat /tmp/rustray-*/*/state/token").strip()
     assert len(token) == 64

@@ -282,12 +282,16 @@ def test_attach_names_other_clusters(
     opening = "%load_ext rustray\nimport rustray\n%rustray init"
     try:
         assert "cluster one" in notebook.run(opening).text["stdout"]
-        notebook.run("%%remote -b --name fit\n42")
+        # A finished cell would be on the disk, where each cluster of this machine finds it.
+        gate = tmp_path / "gate"
+        waiting = f"import os, time\nwhile not os.path.exists({str(gate)!r}): time.sleep(0.05)"
+        notebook.run(f"%%remote -b --name fit\n{waiting}\n42")
         started.append(rustray.clusters.start("newer", num_cpus=1))
         notebook.restart()
         assert "cluster newer" in notebook.run(opening).text["stdout"]
         assert "some: one." in notebook.run("%rustray attach").text["stdout"]
         notebook.run("%rustray shutdown\n%rustray init one\n%rustray attach")
+        gate.touch()
         assert notebook.run("rustray.get(rustray_cells['fit'])").value == "42"
     finally:
         notebook.close()
