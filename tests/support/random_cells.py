@@ -29,12 +29,14 @@ CHANGES = (
     "del {name}\n{name} = make({size})",
 )
 READS = "total({name})", "total_of_a()", "total({name}), total({other})", "np.random.rand()"
-ENDINGS = {"": "", "failed": "\n1 / 0", "stopped": "\nprint('waiting', flush=True)\ntime.sleep(600)"}
+# Python would not notice an interrupt that arrives just before one long sleep.
+WAIT = "\nprint('waiting', flush=True)\nwhile True: time.sleep(0.1)"
+ENDINGS = {"": "", "failed": "\n1 / 0", "stopped": WAIT}
 
 
 def _run(notebook: Notebook, source: str) -> Shown:
     cell = notebook.start(source)
-    if "time.sleep(600)" in source:
+    if WAIT in source:
         notebook.read(lambda message: _is_waiting_or_failed(notebook.shown[cell]))
         if not notebook.shown[cell].error:
             notebook.interrupt()
