@@ -116,6 +116,8 @@ def test_the_cache_hits_after_a_local_call_or_its_message_says_how(
     if spec is None or spec.origin is None:
         pytest.skip(f"{package} is not installed")
     monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
+    # Parso names the user's cache folder, which may have too many files to watch.
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
     folder = tmp_path / "analysis"
     folder.mkdir()
     (folder / package).symlink_to(Path(spec.origin).parent)
