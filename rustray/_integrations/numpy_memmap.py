@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 import numpy as np
 
 from rustray._base.errors import DeserializationError
-from rustray._base.system.mapped_files import FileIdentity, file_identity, is_mapped_at
+from rustray._base.system.mapped_files import MappedFileId, file_identity, is_mapped_at
 from rustray._base.system.processes import Machine, this_machine
 from rustray._integrations import NotSendable
 
@@ -29,14 +29,14 @@ class _Region(NamedTuple):
 
     path: str
     machine: Machine
-    identity: FileIdentity
+    identity: MappedFileId
     offset: int
     dtype: np.dtype
     shape: tuple[int, ...]
     order: Literal["C", "F"]
 
 
-_checked: WeakKeyDictionary[mmap.mmap, FileIdentity] = WeakKeyDictionary()
+_checked: WeakKeyDictionary[mmap.mmap, MappedFileId] = WeakKeyDictionary()
 """The file of each mapping that this process has sent. Finding it takes about a millisecond."""
 _opened: WeakValueDictionary[_Region, np.memmap] = WeakValueDictionary()
 """The regions that this process has received. Their views share a mapping, because each mapping needs a descriptor."""
@@ -63,7 +63,7 @@ def _address(array: np.ndarray) -> int:
     return int(np.ndarray.view(array, np.ndarray).ctypes.data)
 
 
-def _identity(whole: Any) -> FileIdentity:
+def _identity(whole: Any) -> MappedFileId:
     if whole.filename is None:
         raise NotSendable(
             f"the file of a writable memory map has no name, so writes would be lost. {COPY_ADVICE}"

@@ -23,7 +23,7 @@ _OPTIONS = "record --format raw --native --idle --threads --full-filenames --rat
 _FRAME = re.compile(r"(?!0x)(.+?) \((.*?)(?::(\d+))?\)")
 
 
-class Recording:
+class StackRecording:
     """Starts py-spy, if it is installed. `thread` is a native id. `before` has the samples until now."""
 
     def __init__(self, pid: int, thread: int, before: Mapping[Stack, float]) -> None:

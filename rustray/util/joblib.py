@@ -41,7 +41,7 @@ from rustray._runtime.client.session import auto_init
 from rustray._runtime.maps import paces
 from rustray._runtime.maps.plan import longest_s
 from rustray._runtime.pools.call_queue import CallQueue
-from rustray._runtime.pools.chunks import Answer, Call
+from rustray._runtime.pools.chunks import Call, ChunkResult
 from rustray._runtime.pools.guessed import GuessedChunk
 from rustray._runtime.pools.sending import PackedChunk, Submission, identity_of, name_of
 from rustray._runtime.pools.sizes import wait_for_first_node
@@ -246,7 +246,7 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         sizes = {batch.future: len(batch.calls) for batch in batches}
         future.add_done_callback(partial(self._on_done, sizes))
 
-    def _on_done(self, sizes: dict[Future[object], int], done: Future[Answer]) -> None:
+    def _on_done(self, sizes: dict[Future[object], int], done: Future[ChunkResult]) -> None:
         if (error := done.exception()) is not None:
             for future in sizes:
                 future.set_exception(error)
@@ -321,7 +321,9 @@ class RustRayBackend(ParallelBackendBase):  # type: ignore[misc]
         yield
 
 
-def _start_chunk(queue: CallQueue, workers: Workers, context: Context, packed: PackedChunk) -> Future[Answer]:
+def _start_chunk(
+    queue: CallQueue, workers: Workers, context: Context, packed: PackedChunk
+) -> Future[ChunkResult]:
     return queue.submit(partial(context.copy().run, workers.run, workers.stops, packed))
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from rustray._base.errors import RustRayError, SessionError, error_packing
 from rustray._base.wire.frames import ConnectionClosed
 from rustray._base.wire.messages import Dispatcher, Message, client_node
-from rustray._base.wire.messages.tasks import Failure, TaskAnswer
+from rustray._base.wire.messages.tasks import TaskAnswer, TaskFailure
 from rustray._runtime.client.actors import ActorChannel, Actors
 from rustray._runtime.client.functions import Code
 from rustray._runtime.client.leases import LeaseManager
@@ -103,7 +103,7 @@ class _Tasks:
         self.project = ProjectLink()
 
     def take_answer(self, task: Task, answer: TaskAnswer, _worker: int) -> None:
-        if isinstance(answer.outcome, Failure):
+        if isinstance(answer.outcome, TaskFailure):
             self.fail(task, answer.outcome.error)
         else:
             self._publish(task, ok=True, payload=answer.outcome)

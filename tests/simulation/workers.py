@@ -12,11 +12,11 @@ from rustray._base.wire.messages.directions import NodeToClient
 from rustray._base.wire.messages.tasks import (
     Call,
     CancelTask,
-    Failure,
     FromSubmitter,
     ReturnTasks,
     RunTasks,
     TaskAnswer,
+    TaskFailure,
     TasksDone,
     TasksReturned,
     TaskWaits,
@@ -177,7 +177,7 @@ class SimulatedWorker:
             if at[0] is lease and at[1].number == number:
                 self.queue.remove(at)
                 self._answer(
-                    at, TaskAnswer(number, Failure(pack_system_error(TaskCancelledError("it")))), 0.0
+                    at, TaskAnswer(number, TaskFailure(pack_system_error(TaskCancelledError("it")))), 0.0
                 )
 
     def _on_closed(self, lease: _Lease) -> None:
@@ -225,7 +225,9 @@ class SimulatedWorker:
             self.die(0)
         elif kind == "error":
             self._finish(
-                TaskAnswer(number, Failure(pack_system_error(TaskCancelledError("an error of the task")))),
+                TaskAnswer(
+                    number, TaskFailure(pack_system_error(TaskCancelledError("an error of the task")))
+                ),
                 seconds,
             )
         elif kind == "nest":

@@ -110,7 +110,7 @@ class World:
                     indices = batch.chunk.indices[batch.start : batch.stop]
                     assert self.results.keys().isdisjoint(indices)
                     self._start(batch, indices)
-                case events.Deliver() | events.DeliverKnown():
+                case events.DeliverElements() | events.DeliverKnown():
                     self._receive(action.piece)
                 case events.StopTasks():
                     # Some tasks answer only after this.

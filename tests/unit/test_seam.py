@@ -13,7 +13,7 @@ import cloudpickle
 import pytest
 
 from rustray._base.wire.messages.tasks import Call, Plain
-from rustray._runtime.engines.records import Origin, Request
+from rustray._runtime.engines.records import ReplyAddress, TaskRequest
 from tests.support import ROOT
 from tests.support.leases import Bench
 from tests.support.task_invariants import checked_locks
@@ -64,7 +64,7 @@ pickle.dump(run_task(Engine, code, request), sys.__stdout__.buffer)
 
 
 def test_a_worker_of_an_engine_needs_no_installed_packages() -> None:
-    request = Request(1, "", Origin(None, 5), "add", Call(5, args=Plain((1, 2))), {})
+    request = TaskRequest(1, "", ReplyAddress(None, 5), "add", Call(5, args=Plain((1, 2))), {})
     task = pickle.dumps((cloudpickle.dumps(lambda a, b: a + b), request))
     ran = subprocess.run([sys.executable, "-c", WORKER], input=task, cwd=ROOT, capture_output=True)
     assert ran.returncode == 0, ran.stderr.decode()

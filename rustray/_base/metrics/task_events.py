@@ -24,7 +24,7 @@ FAILED = "failed"
 CANCELLED = "cancelled"
 
 
-class Event(NamedTuple):
+class FinishedTask(NamedTuple):
     """A finished task. `start` is in seconds since the epoch, and `task` is its id in hexadecimal.
 
     The node adds `pid`, and the head adds `node`. Quick tasks have no `input`.
@@ -41,7 +41,7 @@ class Event(NamedTuple):
 
 
 class RunningTask(NamedTuple):
-    """A task that has been running for a while. For the fields see `Event`."""
+    """A task that has been running for a while. For the fields see `FinishedTask`."""
 
     start: Number
     node: str
@@ -54,12 +54,12 @@ class EventPage(TypedDict):
     """`next` is the cursor for the next page. `skipped` counts the finished tasks without an event."""
 
     next: int
-    events: list[Event]
+    events: list[FinishedTask]
     skipped: int
     running: list[RunningTask]
 
 
-def notable(events: Iterable[Event], budget: int = BUDGET) -> list[Event]:
+def notable(events: Iterable[FinishedTask], budget: int = BUDGET) -> list[FinishedTask]:
     """Select at most `budget` events: the longest tasks, and short ones that failed or were cancelled.
 
     The result is in the order of the start times.
@@ -68,7 +68,7 @@ def notable(events: Iterable[Event], budget: int = BUDGET) -> list[Event]:
     return sorted(chosen, key=lambda event: event.start)
 
 
-def _weight(event: Event) -> float:
+def _weight(event: FinishedTask) -> float:
     return event.seconds if event.outcome == OK else max(event.seconds, NOT_OK_S)
 
 
@@ -80,7 +80,7 @@ class TaskEvents:
 
     def __init__(self, keep: int = MAX_EVENTS) -> None:
         self._first = self._next = self._sent_until = 0
-        self._ring: deque[tuple[int, Event]] = deque(maxlen=keep)
+        self._ring: deque[tuple[int, FinishedTask]] = deque(maxlen=keep)
 
     def become_leader(self, first: int) -> None:
         """This head becomes the leader and continues with the number `first`.
@@ -89,14 +89,14 @@ class TaskEvents:
         """
         self._first = self._next = self._sent_until = first
 
-    def add(self, events: Iterable[Event], skipped: int = 0) -> None:
+    def add(self, events: Iterable[FinishedTask], skipped: int = 0) -> None:
         """Add the events of finished tasks. `skipped` counts finished tasks without an event."""
         for event in events:
             self._ring.append((self._next, event))
             self._next += 1
         self._next += skipped
 
-    def changes(self) -> list[Event]:
+    def changes(self) -> list[FinishedTask]:
         """Return the most notable events since the previous call, for the other heads."""
         since, self._sent_until = self._sent_until, self._next
         return notable(event for _number, event in self._newer(since))
@@ -129,10 +129,10 @@ class TaskEvents:
             "running": [],
         }
 
-    def find(self, task: str) -> Event | None:
+    def find(self, task: str) -> FinishedTask | None:
         return next((event for _number, event in reversed(self._ring) if task and event.task == task), None)
 
-    def _newer(self, cursor: int) -> list[tuple[int, Event]]:
+    def _newer(self, cursor: int) -> list[tuple[int, FinishedTask]]:
         return list(takewhile(lambda item: item[0] >= cursor, reversed(self._ring)))[::-1]
 
 
@@ -153,7 +153,7 @@ _COLOURS = {OK: "good", FAILED: "terrible", CANCELLED: "grey", RUNNING: "thread_
 """Colour names of Chrome by outcome. Perfetto chooses colours by event name, so the name contains the outcome too."""
 
 
-def chrome_trace(events: Iterable[Event]) -> list[dict[str, object]]:
+def chrome_trace(events: Iterable[FinishedTask]) -> list[dict[str, object]]:
     """Return the events of a trace. The names of nodes and workers come first."""
     nodes: dict[str, int] = {}
     threads: dict[tuple[str, int], list[int]] = {}

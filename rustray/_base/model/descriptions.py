@@ -13,7 +13,7 @@ _OfClass = TypedDict("_OfClass", {"class": str}, total=False)
 _WithKey = TypedDict("_WithKey", {"class": bytes}, total=False)
 
 
-class Holder(DemandOwner):
+class ResourceHolder(DemandOwner):
     """A demand that uses a missing resource. `pinned` is True for an actor."""
 
     pinned: bool
@@ -37,7 +37,7 @@ class DemandFacts(_OfClass, total=False):
     suspended: int
     missing: dict[str, float]  # what the closest node lacks now, or permanently if the demand is infeasible
     have: dict[str, float]
-    holders: list[Holder]
+    holders: list[ResourceHolder]
     level: int
     predicted_start: float | None  # in seconds
     ahead: int

@@ -17,7 +17,7 @@ _STATX = struct.Struct("=I76xqI164x")
 """`struct statx` of Linux, with the fields `stx_mask` and `stx_btime`."""
 
 
-class FileIdentity(NamedTuple):
+class MappedFileId(NamedTuple):
     """Identifies a file on one machine. `created` is needed because a new file may get the inode of a deleted file."""
 
     device: int
@@ -25,9 +25,9 @@ class FileIdentity(NamedTuple):
     created: float
 
 
-def file_identity(fd: int) -> FileIdentity:
+def file_identity(fd: int) -> MappedFileId:
     status = os.fstat(fd)
-    return FileIdentity(status.st_dev, status.st_ino, getattr(status, "st_birthtime", 0) or _created(fd))
+    return MappedFileId(status.st_dev, status.st_ino, getattr(status, "st_birthtime", 0) or _created(fd))
 
 
 def _created(fd: int) -> float:

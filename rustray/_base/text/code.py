@@ -12,7 +12,7 @@ from rustray._base.errors.task_error import is_rustray_file, is_standard_file
 TRACEBACK_CHARS = 16_000
 
 
-class Kind(NamedTuple):
+class ErrorKind(NamedTuple):
     """Errors of the same kind have the same type, and come from the same line."""
 
     type: str
@@ -37,9 +37,9 @@ def line_of(frames: Sequence[Sequence[Any]]) -> str:
     return line_text(*own[-1][:3]) if own else ""
 
 
-def kind_of(error: bytes) -> Kind:
+def kind_of(error: bytes) -> ErrorKind:
     summary = read_summary(error)
-    return Kind(summary.type_name.rpartition(".")[2], line_of(summary.frames))
+    return ErrorKind(summary.type_name.rpartition(".")[2], line_of(summary.frames))
 
 
 def short_traceback(text: str) -> str:

@@ -25,7 +25,7 @@ LEARNER = "learner"
 MEMBER = "member"
 
 
-class Hello(TypedDict):
+class PeerHello(TypedDict):
     type: str
     address: str
     heads: list[str]
@@ -47,7 +47,7 @@ class Membership:
         self.others = frozenset(others)
         self.state = MEMBER if not self.others else state
         self.met = set(met)
-        self.hellos: dict[str, Hello] = {}  # from the connected heads
+        self.hellos: dict[str, PeerHello] = {}  # from the connected heads
         # For a learner: the leader's term, and the index of the entry that the learner needs.
         self._goal: tuple[int, int] | None = None
 
@@ -78,7 +78,7 @@ class Membership:
             "the folders, or start a new cluster with empty folders for all heads"
         )
 
-    def hello(self, other: str, term: int) -> Hello:
+    def hello(self, other: str, term: int) -> PeerHello:
         """Return the greeting for another head. It is sent after connecting, and again when the state has changed."""
         return {
             "type": "hello",
@@ -90,7 +90,7 @@ class Membership:
             "versions": VERSIONS,
         }
 
-    def on_hello(self, hello: Hello) -> bool:
+    def on_hello(self, hello: PeerHello) -> bool:
         """Process a greeting. Return whether `met` has changed and must be stored. Raises HelloRefused."""
         other = hello["address"]
         if other not in self.others:

@@ -32,7 +32,7 @@ socket.inet_ntop = _inet_ntop
 _unpickler.dispatch.update(_dispatch)
 
 if TYPE_CHECKING:
-    from rustray._cluster.consensus.snapshot import HeadFolder, Snapshots
+    from rustray._cluster.consensus.snapshot import HeadFolder, RaftSnapshots
 
 __all__ = ["Raft", "SyncObjConf", "TCPNode", "Transport"]
 
@@ -49,7 +49,7 @@ class Raft(SyncObj):  # type: ignore[misc]
         self,
         folder: HeadFolder,
         conf: SyncObjConf,
-        snapshots: Snapshots,
+        snapshots: RaftSnapshots,
         make_transport: Callable[[Any, Any, Any], Transport],
         on_entry: Callable[[bytes], None],
     ) -> None:

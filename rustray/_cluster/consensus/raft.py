@@ -24,7 +24,7 @@ from rustray._base.wire.security import Security
 from rustray._cluster.consensus.journal import STORE, STORE_REST, JournalFull, common_space, should_step_down
 from rustray._cluster.consensus.links import READ
 from rustray._cluster.consensus.pysyncobj import Raft, SyncObjConf
-from rustray._cluster.consensus.snapshot import HeadFolder, SavedState, Snapshots
+from rustray._cluster.consensus.snapshot import HeadFolder, RaftSnapshots, SnapshotContent
 from rustray._cluster.consensus.transport import RaftTransport
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class AppliedState(NamedTuple):
     """The state after the entry `last`, for a snapshot."""
 
     last: int
-    state: SavedState
+    state: SnapshotContent
 
 
 Event = tuple[Callable[..., None], tuple[object, ...]]
@@ -117,7 +117,7 @@ class RaftThread:
         self._logged_full = -LOG_FULL_S
         self.full_disks: list[str] = []  # folders that need space before the cluster can store user data
         self.leader: str | None = None  # the address of the leader, if this head knows it
-        self._snapshots = Snapshots(
+        self._snapshots = RaftSnapshots(
             folder.path,
             folder.journal,
             folder.snapshot,

@@ -35,7 +35,7 @@ from rustray._cluster.consensus.raft import (
     RaftThread,
     Timing,
 )
-from rustray._cluster.consensus.snapshot import HeadFolder, SavedState
+from rustray._cluster.consensus.snapshot import HeadFolder, SnapshotContent
 
 COMMIT_TIMEOUT_S = 10.0  # after this time, a command is answered with "unknown_outcome"
 PENDING_BYTES = 64 << 20  # the maximum size of all unanswered commands
@@ -306,13 +306,13 @@ class Replica:
             _log.exception("cannot apply %s", command.op)
             return _error("apply_failed", f"{command.op}: {type(error).__name__}: {error}")
 
-    def on_snapshot(self, state: SavedState) -> None:
+    def on_snapshot(self, state: SnapshotContent) -> None:
         self.state = type(self.state).from_dict(state["state"])
         self._assembly = Assembly(list(state["pieces"]))
 
     def on_state_requested(self, index: int) -> None:
         if not self._closed:
-            state = SavedState(state=self.state.to_dict(), pieces=list(self._assembly.pieces))
+            state = SnapshotContent(state=self.state.to_dict(), pieces=list(self._assembly.pieces))
             self._thread.put(AppliedState(index, state))
 
     def on_elected(self, term: int) -> None:

@@ -51,7 +51,7 @@ _FAILED = 3
 _log = logging.getLogger(__name__)
 
 
-class SavedState(TypedDict):
+class SnapshotContent(TypedDict):
     """The replicated state as plain values, and the entries of an incomplete command."""
 
     state: Mapping[str, object]
@@ -63,7 +63,7 @@ class LogSnapshot(NamedTuple):
 
     before: Entry
     last: Entry
-    state: SavedState
+    state: SnapshotContent
 
 
 def pack_snapshot(snapshot: LogSnapshot) -> bytes:
@@ -97,7 +97,7 @@ def write_durably(path: Path, data: bytes) -> None:
 
 
 @dataclass(eq=False)
-class Snapshots:
+class RaftSnapshots:
     """Writes, sends and receives the snapshots of one head, which has started with the snapshot `loaded`.
 
     `request` asks for the state after the last applied entry. `installed` receives each state that this head takes
@@ -108,7 +108,7 @@ class Snapshots:
     _journal: Journal
     _loaded: LogSnapshot | None
     _request: Callable[[int], None]
-    _installed: Callable[[SavedState], None]
+    _installed: Callable[[SnapshotContent], None]
     _backlog: Callable[[Any], int]
 
     def __post_init__(self) -> None:
@@ -116,7 +116,7 @@ class Snapshots:
         self._status = _NOT_SERIALIZING
         self._entries: tuple[Entry, Entry] | None = None
         self._id = 0
-        self._state: SavedState | None = None
+        self._state: SnapshotContent | None = None
         self._retry_at = 0.0
         self._outgoing: dict[object, IO[bytes]] = {}
         self._incoming: IO[bytes] | None = None
@@ -133,7 +133,7 @@ class Snapshots:
         self._status = _SERIALIZING
         self._request(index_of(last))
 
-    def provide(self, index: int, state: SavedState) -> None:
+    def provide(self, index: int, state: SnapshotContent) -> None:
         """Receive the requested state after the entry `index`."""
         if (
             self._status == _SERIALIZING

@@ -26,7 +26,7 @@ from rustray._base.errors import ClusterStartError
 from rustray._base.wire.security import Security, split_address
 from rustray._cluster.consensus.journal import VOTES, Disk, Entry, Journal, index_of, term_of
 from rustray._cluster.consensus.links import ERROR, READ, REFUSED, PeerConnection, SecureLink
-from rustray._cluster.consensus.membership import BLANK, Hello, HelloRefused, Membership
+from rustray._cluster.consensus.membership import BLANK, HelloRefused, Membership, PeerHello
 from rustray._cluster.consensus.pysyncobj import Raft, TCPNode, Transport
 from rustray._cluster.consensus.tls import Contexts, create_contexts
 
@@ -224,7 +224,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         if peer is not None and peer.joined and kind in self._HANDLERS:
             self._HANDLERS[kind](self, peer, message)
 
-    def _on_hello(self, connection: PeerConnection, hello: Hello) -> None:
+    def _on_hello(self, connection: PeerConnection, hello: PeerHello) -> None:
         membership = self._membership
         address = hello["address"]
         if connection.peer not in ("", address):

@@ -14,7 +14,7 @@ from rustray._base.model.resources import Resources
 from rustray._base.wire.messages.node_head import ActorProcess, StartActor
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._cluster.head import commands, records
-from rustray._cluster.head.commits import ConnectedNode, Part, Shared, Then
+from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared, Then
 from rustray._cluster.head.jobs import Jobs
 from rustray._cluster.head.records import Result
 from rustray._cluster.scheduler import events
@@ -37,7 +37,7 @@ def actor_event(actor: bytes, job: JobNumber, spec: ActorSpec) -> events.ClassAd
     )
 
 
-class ActorStarts(Part):
+class ActorStarts(HeadPart):
     """Starts actors on the leases that the scheduler grants.
 
     `on_without_lease`: called with an actor that can be started now but has no lease.

@@ -14,7 +14,7 @@ from rustray._base.wire.messages.queries import FoundActor
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._cluster.head import commands, records
 from rustray._cluster.head.actor_starts import ActorStarts, actor_event
-from rustray._cluster.head.commits import ConnectedNode, Part, Responder, Shared, refusal
+from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, refusal
 from rustray._cluster.head.jobs import Jobs
 from rustray._cluster.head.records import Result
 
@@ -31,7 +31,7 @@ ERRORS_KEPT = 1_000
 """Maximum number of dead actors whose errors are kept. Callers of other dead actors only receive the cause."""
 
 
-class ActorRegistry(Part):
+class ActorRegistry(HeadPart):
     """The actors of one cluster."""
 
     def __init__(self, shared: Shared, jobs: Jobs, starts: ActorStarts, callers: ActorCallers) -> None:
@@ -371,7 +371,7 @@ class ActorRegistry(Part):
                 self.on_creator_ended(record)
 
 
-class ActorCallers(Part):
+class ActorCallers(HeadPart):
     """Connects clients to the actors that they call, and notifies them when an actor restarts or dies."""
 
     def __init__(self, shared: Shared) -> None:

@@ -430,7 +430,7 @@ class Shared(NamedTuple):
     wake_at: Callable[[float], None]
 
 
-class Part:
+class HeadPart:
     """A part of the head."""
 
     def __init__(self, shared: Shared) -> None:

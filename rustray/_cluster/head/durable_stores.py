@@ -7,7 +7,7 @@ from rustray._base.model.ids import ClientNumber, node_of
 from rustray._base.wire.messages import Dispatcher, node_head
 from rustray._base.wire.messages.queries import CommitVersions, LoadVersion
 from rustray._cluster.head import version_commands
-from rustray._cluster.head.commits import ConnectedNode, Part, Responder, Shared, Then
+from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, Then
 from rustray._cluster.head.records import Result
 from rustray._cluster.head.versions import Change, Name, new_change
 
@@ -15,7 +15,7 @@ CHECK_S = 1.0
 """Seconds between two searches for values whose store has left the cluster."""
 
 
-class DurableStores(Part):
+class DurableStores(HeadPart):
     """The durable stores of the nodes."""
 
     def __init__(self, shared: Shared) -> None:

@@ -6,10 +6,10 @@ from rustray._base.model.ids import is_internal_name
 from rustray._base.text import counted
 from rustray._base.wire.messages.queries import IdleState, SetIdleLimit
 from rustray._cluster.head import records
-from rustray._cluster.head.commits import Part, Responder, Shared
+from rustray._cluster.head.commits import HeadPart, Responder, Shared
 
 
-class IdleStop(Part):
+class IdleStop(HeadPart):
     """Measures how long nothing has needed the cluster. With a `limit_s` of 0, the cluster never stops by itself."""
 
     def __init__(self, shared: Shared, limit_s: float) -> None:

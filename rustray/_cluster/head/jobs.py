@@ -16,7 +16,7 @@ from rustray._base.wire.messages.client_node import MeasuredRunTimes, ProgramImp
 from rustray._base.wire.messages.node_head import EndJob, JobInfo, JobStarted, StartJob, WorkerMemory
 from rustray._base.wire.messages.specs import ClassSpec, JobOptions
 from rustray._cluster.head import commands, records
-from rustray._cluster.head.commits import ConnectedNode, Part, Shared, refusal
+from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared, refusal
 from rustray._cluster.head.records import Result
 from rustray._cluster.scheduler import events
 
@@ -26,7 +26,7 @@ EARLY_NODES = 8
 """So many nodes import the packages of a job in advance. The others begin with their first worker of the job."""
 
 
-class Jobs(Part):
+class Jobs(HeadPart):
     """The jobs of one cluster.
 
     `on_actor_killed`: called with each actor that died because its job ended.
@@ -231,7 +231,7 @@ class Estimate:
         self.has_stopped_growing |= not growing
 
 
-class FunctionEstimates(Part):
+class FunctionEstimates(HeadPart):
     """The measurements of all functions. A function is identified by a hash of its code (`api.functions`)."""
 
     def __init__(self, shared: Shared, classes: TaskClasses) -> None:

@@ -7,7 +7,7 @@ from rustray._base.model.resources import MEMORY, UNIT
 from rustray._base.text.launches import too_large_text
 from rustray._base.wire.messages import Dispatcher
 from rustray._base.wire.messages.queries import FindLargerMemory, GetWorkload, ListLaunches, ReportLaunches
-from rustray._cluster.head.commits import Part, Responder, Shared
+from rustray._cluster.head.commits import HeadPart, Responder, Shared
 from rustray._cluster.head.leases import Leases
 from rustray._cluster.scheduler.events import LaunchesReported
 
@@ -15,7 +15,7 @@ SILENT_S = 180.0
 """A launcher process that has not reported for this time has probably been killed. Login nodes kill long processes."""
 
 
-class Launches(Part):
+class Launches(HeadPart):
     """Keeps the report for explanations, and fails the tasks and actors that are too large for all jobs."""
 
     def __init__(self, shared: Shared, leases: Leases) -> None:

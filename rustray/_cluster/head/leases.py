@@ -17,13 +17,13 @@ from rustray._base.wire.messages.node_head import KnownClass, NodeReport
 from rustray._base.wire.messages.specs import ClassSpec
 from rustray._cluster.head.actor_starts import HEAD_CLIENT, ActorStarts
 from rustray._cluster.head.actors import ActorRegistry
-from rustray._cluster.head.commits import ConnectedNode, Part, Shared
+from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared
 from rustray._cluster.head.jobs import FunctionEstimates, Jobs, TaskClass, TaskClasses
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.events import Constraint, Infeasible
 
 
-class Leases(Part):
+class Leases(HeadPart):
     """The leases of one cluster. Clients get the leases for tasks, and `starts` gets the leases for actors.
 
     `may_grow`: whether nodes can join later. If so, tasks that fit on no node wait.

@@ -14,7 +14,7 @@ from typing import NamedTuple, cast
 from rustray._base.metrics.errors import ErrorLog, LoggedGroup
 from rustray._base.metrics.functions import Functions, PackedMetrics
 from rustray._base.metrics.runs import LoggedRun, RunLog
-from rustray._base.metrics.task_events import Event, RunningTask, TaskEvents
+from rustray._base.metrics.task_events import FinishedTask, RunningTask, TaskEvents
 from rustray._base.metrics.usage_history import Buckets, UsageHistory
 from rustray._base.model.health import MAX_EVENTS, ClusterEvent
 from rustray._base.model.rows import ClusterSample, GpuRow, NodeSample
@@ -22,7 +22,7 @@ from rustray._base.text import byte_size
 from rustray._base.wire.codec import decoder_of, encode
 from rustray._base.wire.messages import Message
 from rustray._base.wire.messages.node_head import KilledForMemory, LinkUsage, TaskReport, UsageSample
-from rustray._cluster.head.commits import Part, Shared
+from rustray._cluster.head.commits import HeadPart, Shared
 from rustray._cluster.scheduler.status import LeaseTotals
 
 _OF_JOBS = ("cpus", "memory", "memory_total")
@@ -91,7 +91,7 @@ class LatestSample(NamedTuple):
     gpus: list[GpuRow]
 
 
-class Samples:
+class RecentSamples:
     """The samples of the last minutes, for the whole cluster and for each node (`node.monitor`).
 
     With each sample of the first node, the latest samples of all nodes are combined into a sample of the cluster. The
@@ -194,7 +194,7 @@ class Samples:
                 samples.append(StoredSample(array("d", values), gpus))
 
 
-class NodeMetrics(Part):
+class NodeMetrics(HeadPart):
     """Receives the metrics of the nodes.
 
     `history`: the metrics so far. This head continues them.
@@ -279,7 +279,7 @@ class HistoryChanges(Message):
     cluster: list[ClusterSample]
     nodes: list[LatestSample]
     functions: dict[str, PackedMetrics]
-    events: list[Event]
+    events: list[FinishedTask]
     runs: list[LoggedRun]
     errors: list[LoggedGroup]
     usage: Buckets | None
@@ -293,7 +293,7 @@ class History:
     """
 
     def __init__(self) -> None:
-        self.samples = Samples()
+        self.samples = RecentSamples()
         self.functions = Functions()
         self.events = TaskEvents()
         self.runs = RunLog()

@@ -34,7 +34,7 @@ from rustray._base.wire.security import split_address
 from rustray._cluster.head import commands
 from rustray._cluster.head.actor_starts import ActorStarts
 from rustray._cluster.head.actors import ActorRegistry
-from rustray._cluster.head.commits import ConnectedNode, Part, Send, Shared
+from rustray._cluster.head.commits import ConnectedNode, HeadPart, Send, Shared
 from rustray._cluster.head.jobs import Jobs
 from rustray._cluster.head.leases import Leases
 from rustray._cluster.head.metrics import NodeMetrics
@@ -53,7 +53,7 @@ NO_WAY_BACK = (
 )
 
 
-class NodeMembership(Part):
+class NodeMembership(HeadPart):
     """Adds nodes to the cluster and removes them. The scheduler grants leases when it is `settled`."""
 
     def __init__(

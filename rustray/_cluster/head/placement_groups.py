@@ -17,14 +17,14 @@ from rustray._base.wire.messages import Dispatcher
 from rustray._base.wire.messages.queries import CreateGroup, FindGroup, FoundGroup, ListGroups, RemoveGroup
 from rustray._base.wire.messages.specs import GroupSpec
 from rustray._cluster.head import commands, records
-from rustray._cluster.head.commits import Part, Responder, refusal
+from rustray._cluster.head.commits import HeadPart, Responder, refusal
 from rustray._cluster.head.records import Result
 from rustray._cluster.scheduler import events
 
 log = logging.getLogger(__name__)
 
 
-class PlacementGroups(Part):
+class PlacementGroups(HeadPart):
     """The placement groups of one cluster."""
 
     def restore(self) -> None:

@@ -20,7 +20,7 @@ from rustray._base.errors import (
 from rustray._base.model.ids import ClientNumber, NodeNumber, node_client, owner_node_of
 from rustray._base.wire.messages import Dispatcher, node_head, queries
 from rustray._cluster.head import version_commands
-from rustray._cluster.head.commits import Part, Responder, Shared, refusal
+from rustray._cluster.head.commits import HeadPart, Responder, Shared, refusal
 from rustray._cluster.head.durable_stores import DurableStores
 from rustray._cluster.head.records import Result
 from rustray._cluster.head.versions import Name, Version, new_change
@@ -35,7 +35,7 @@ SENT_VALUES_BYTES = 64 << 10
 """Maximum size of the small values that one list of names contains."""
 
 
-class VersionQueries(Part):
+class VersionQueries(HeadPart):
     """The named values of the cluster, on the leading head."""
 
     def __init__(self, shared: Shared, objects: NamedObjectPlacement, durable: DurableStores) -> None:
@@ -272,7 +272,7 @@ MAX_COPYING = 8
 """Maximum number of objects that are copied at the same time to replace lost copies."""
 
 
-class NamedObjectPlacement(Part):
+class NamedObjectPlacement(HeadPart):
     """Decides which nodes keep the objects of named values."""
 
     def __init__(self, shared: Shared) -> None:

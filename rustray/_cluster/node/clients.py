@@ -33,7 +33,7 @@ from rustray._cluster.node.neighbours import Neighbours
 log = logging.getLogger(__name__)
 
 
-class Setting(NamedTuple):
+class WorkerProperties(NamedTuple):
     """The properties of a worker that cannot change. Tasks share a worker only if they need the same setting.
 
     Parameters
@@ -63,7 +63,7 @@ class Setting(NamedTuple):
 @dataclass(eq=False, slots=True)
 class WorkerProcess:
     client: ClientNumber
-    setting: Setting
+    setting: WorkerProperties
     log: str  # path
     clock: str = ""  # the path of its `wire.clock_file`, which may not exist
     pid: int = 0  # 0 while there is no process

@@ -23,7 +23,7 @@ from rustray._base.wire.messages import client_node, node_head
 from rustray._base.wire.messages.directions import NodeToClient, NodeToHead
 from rustray._base.wire.messages.specs import ClassSpec, JobTime
 from rustray._base.wire.page import LeasePage, new_page
-from rustray._cluster.node.clients import Client, Clients, Setting, WorkerProcess
+from rustray._cluster.node.clients import Client, Clients, WorkerProcess, WorkerProperties
 from rustray._cluster.node.jobs import NodeJobs, NodeTaskClasses
 from rustray._cluster.node.neighbours import Neighbours
 from rustray._cluster.node.relays import Relays
@@ -119,7 +119,9 @@ class WorkerLeases:
         share = spec["resources"].get("GPU", 0.0)
         recipes = spec.get("recipes", ())
         gpus = self._gpus.take(number, share, self._pool.appeal_of_gpus(recipes) if share else Counter())
-        setting = Setting(job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus, share)
+        setting = WorkerProperties(
+            job, spec["env_key"], max(1, int(spec["resources"].get("CPU", 1))), gpus, share
+        )
         if processes := spec.get("processes_on_node"):
             setting = self._pool.with_node_cpus(setting, self._jobs.by_number[job], processes)
         zygote = self._pool.warm.find(setting, spec)

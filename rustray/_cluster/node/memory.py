@@ -54,7 +54,7 @@ KERNEL_KILL_S = 3.0
 """A worker that ends by SIGKILL within this time after the kernel has killed a process is that process."""
 
 
-class Candidate(NamedTuple):
+class KillCandidate(NamedTuple):
     """A worker with a task or an actor. `demand` is the class and the client of the task, and None for an actor."""
 
     worker: ClientNumber
@@ -65,10 +65,10 @@ class Candidate(NamedTuple):
     blocked: bool = False
 
 
-def choose_victim(candidates: Sequence[Candidate], limit: int) -> Candidate | None:
+def choose_victim(candidates: Sequence[KillCandidate], limit: int) -> KillCandidate | None:
     """Return the worker to kill, or None if that would not help. Tasks that wait for other tasks are killed later."""
 
-    def rank(candidate: Candidate) -> tuple[bool, bool, bool, float]:
+    def rank(candidate: KillCandidate) -> tuple[bool, bool, bool, float]:
         return (
             candidate.demand is not None,
             not candidate.blocked,
@@ -83,7 +83,7 @@ def choose_victim(candidates: Sequence[Candidate], limit: int) -> Candidate | No
     )
 
 
-def rivals_of(victim: Candidate, candidates: Sequence[Candidate]) -> list[Candidate]:
+def rivals_of(victim: KillCandidate, candidates: Sequence[KillCandidate]) -> list[KillCandidate]:
     """Return the tasks that would leave the victim more space if they ended. They must not wait for the victim."""
     return [
         candidate
@@ -194,7 +194,7 @@ class MemoryGuard:
 
     # -- when memory is full -----------------------------------------------------------------------------
 
-    def _candidates(self) -> list[Candidate]:
+    def _candidates(self) -> list[KillCandidate]:
         candidates = []
         for worker, client, key in self._leases.here.values():
             if worker.termination is None:
@@ -202,7 +202,7 @@ class MemoryGuard:
                 retriable = cls is not None and cls.spec.get("retriable", False)
                 demand = (key, client) if client else None
                 candidates.append(
-                    Candidate(
+                    KillCandidate(
                         worker.client, worker.size, demand, worker.task_since, retriable, worker.blocked
                     )
                 )
@@ -236,7 +236,7 @@ class MemoryGuard:
             worker.termination = self._verdict(worker, victim, candidates)
 
     def _verdict(
-        self, worker: WorkerProcess, victim: Candidate, candidates: list[Candidate]
+        self, worker: WorkerProcess, victim: KillCandidate, candidates: list[KillCandidate]
     ) -> tuple[str, str]:
         """Return the kind and the text of the termination. Also report that the task needs more space next time."""
         rivals = rivals_of(victim, candidates)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping
 
 from rustray._base.metrics.functions import OwnerMetrics, Ran
-from rustray._base.metrics.task_events import BUDGET, CANCELLED, FAILED, Event, RunningTask, notable
+from rustray._base.metrics.task_events import BUDGET, CANCELLED, FAILED, FinishedTask, RunningTask, notable
 from rustray._base.model.ids import ClientNumber, is_internal_code, number_of, task_id
 from rustray._base.wire.messages.client_node import TaskCounts, TasksOwned, TasksRan
 from rustray._base.wire.messages.node_head import TaskReport
@@ -33,7 +33,7 @@ class MetricsCollector:
         self._last_ended: dict[int, int] = {}
         self._now = 0.0
         self._changed = False
-        self._events: list[Event] = []
+        self._events: list[FinishedTask] = []
         self._skipped = 0
 
     def on_task_counts(self, message: TaskCounts, _client: ClientNumber) -> None:
@@ -113,7 +113,7 @@ class MetricsCollector:
                 self.ran += 1
                 self.errors += 1
             self._events.append(
-                Event(
+                FinishedTask(
                     start,
                     seconds=max(0.0, now - start),
                     node=node,

@@ -22,7 +22,7 @@ from rustray._base.wire.messages import Dispatcher, client_node
 from rustray._base.wire.messages.directions import NodeToClient, StoreToStore
 from rustray._base.wire.messages.node_node import PullHello, StoreMessages
 from rustray._base.wire.messages.specs import ERROR_STATUS, Location
-from rustray._cluster.node.transfer import Place, Puller, Source
+from rustray._cluster.node.transfer import ObjectSender, Place, Puller
 from rustray._storage.store.ledger import ObjectLedger
 from rustray._storage.store.records import (
     OWNER_DIED,
@@ -130,7 +130,7 @@ class StoreService:
         self._kept: set[bytes] = set()
         self._timer = loop.call_later(TICK_S, self._tick)
         self._pullers: dict[int, Puller] = {}
-        self._sources: dict[int, list[Source]] = {}
+        self._sources: dict[int, list[ObjectSender]] = {}
         """The channels on which each node copies objects from here."""
         # Creating a file, copying an object to disk and freeing memory take long.
         self._io = ThreadPoolExecutor(IO_THREADS, "rustray-store")
@@ -198,7 +198,7 @@ class StoreService:
             return
         sources = self._sources.setdefault(node, [])
         sources[:] = [source for source in sources if not source.channel.closed]
-        sources.append(Source(channel, partial(self._place_for, node)))
+        sources.append(ObjectSender(channel, partial(self._place_for, node)))
 
     def sent_to(self, node: NodeNumber) -> int:
         return sum(source.channel.sent for source in self._sources.get(node, ()))

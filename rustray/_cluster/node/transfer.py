@@ -34,7 +34,7 @@ Place = tuple[SegmentFile, int, int]
 """segment, offset and size in bytes"""
 
 
-class Source:
+class ObjectSender:
     """Sends objects of this node to one other node. `find` returns None if that node is not reading the object."""
 
     def __init__(self, channel: Channel, find: Callable[[bytes], Place | None]) -> None:

@@ -16,7 +16,7 @@ from rustray._base.wire.messages import Message
 from rustray._base.wire.messages.client_node import ProgramImports
 from rustray._base.wire.messages.node_zygote import Fork, Imported, Importing, Preload, ZygoteToNode
 from rustray._base.wire.messages.specs import ClassSpec, Environment
-from rustray._cluster.node.clients import Peer, Setting, WorkerProcess
+from rustray._cluster.node.clients import Peer, WorkerProcess, WorkerProperties
 from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.zygote import needs_interpreter
 from rustray._pickling.serialization.modules import installation_state
@@ -120,14 +120,14 @@ class WarmZygotes:
 
     def __init__(self, spawner: Spawners) -> None:
         self._spawner = spawner
-        self._by_setting: dict[Setting, JobZygote] = {}
+        self._by_setting: dict[WorkerProperties, JobZygote] = {}
 
     @property
     def size(self) -> int:
         """Their memory in bytes."""
         return sum(zygote.progress.size for zygote in self._by_setting.values())
 
-    def preload(self, setting: Setting, imports: ProgramImports, environment: Environment) -> None:
+    def preload(self, setting: WorkerProperties, imports: ProgramImports, environment: Environment) -> None:
         env = environment["runtime_env"] or {}
         if "packages" in env or needs_interpreter(env.get("env_vars", {})):
             return
@@ -140,7 +140,7 @@ class WarmZygotes:
             zygote = self._by_setting[setting] = JobZygote(self._spawner, imports, environment)
         zygote.extend(imports)
 
-    def find(self, setting: Setting, spec: ClassSpec) -> JobZygote | None:
+    def find(self, setting: WorkerProperties, spec: ClassSpec) -> JobZygote | None:
         """Return a zygote that is ready, and whose imports have seen what the imports of this class would see."""
         zygote = self._by_setting.get(setting._replace(env_key=b""))
         if zygote is None or zygote.ready is None:

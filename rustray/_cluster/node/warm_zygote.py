@@ -44,7 +44,7 @@ from rustray._cluster.node import zygote
 from rustray._integrations.random_seeds import renew_after_fork
 from rustray._integrations.settings.task_settings import task_settings
 from rustray._pickling.serialization.modules import has_packages, is_installed
-from rustray._runtime.client.process_context import Changes, ProcessContext, working_directory
+from rustray._runtime.client.process_context import ContextChanges, ProcessContext, working_directory
 from rustray._runtime.worker import process
 from rustray._runtime.worker.output import TaskOutput, WorkerLog
 from rustray._runtime.worker.process_state import ProcessState
@@ -67,7 +67,7 @@ def run(fd: int, preload: Preload, main_zygote: int) -> NoReturn:
         changes = preload.changes
         if "is_elsewhere" in place:  # only workers receive the program's folder: see `project.worker`
             variables = [(name, text) for name, text in changes.variables if not OF_MACHINE.fullmatch(name)]
-            changes = Changes(variables=variables, settings=changes.settings)
+            changes = ContextChanges(variables=variables, settings=changes.settings)
         runtime_env.apply(env)
         process.prepare(place["warnings"])
         TaskOutput(lambda: None, {}, WorkerLog(1)).install()

@@ -39,7 +39,7 @@ from rustray._base.wire.messages.client_node import (
 from rustray._base.wire.messages.node_head import JobInfo
 from rustray._base.wire.messages.node_zygote import Fork
 from rustray._base.wire.messages.specs import Environment
-from rustray._cluster.node.clients import Clients, Setting, WorkerProcess
+from rustray._cluster.node.clients import Clients, WorkerProcess, WorkerProperties
 from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.warm_workers import JobZygote, WarmZygotes
 from rustray._cluster.node.zygote import JOB_VARIABLE
@@ -108,7 +108,7 @@ class WorkerPool:
         self._connect = connect
         self.logs = logs
         self.warm = WarmZygotes(spawner)
-        self._idle: dict[Setting, list[WorkerProcess]] = {}
+        self._idle: dict[WorkerProperties, list[WorkerProcess]] = {}
         self._keep = keep
         self.workers: dict[ClientNumber, WorkerProcess] = {}
         self._deadlines: dict[ClientNumber, float] = {}  # when each worker is killed, on the monotonic clock
@@ -116,7 +116,9 @@ class WorkerPool:
         self._one_ended = asyncio.Event()
         self._unforked: dict[WorkerProcess, tuple[Fork, socket.socket]] = {}
 
-    def start(self, setting: Setting, job: JobInfo, zygote: JobZygote | None = None) -> WorkerProcess:
+    def start(
+        self, setting: WorkerProperties, job: JobInfo, zygote: JobZygote | None = None
+    ) -> WorkerProcess:
         """Start a worker. It can receive tasks immediately: its sockets keep them until the process reads them."""
         client = self._clients.new_number()
         clock = clock_path(os.path.dirname(self.logs.folder), client)
@@ -139,7 +141,7 @@ class WorkerPool:
         self._fork()
         return worker
 
-    def _environment(self, setting: Setting, job: JobInfo) -> Environment:
+    def _environment(self, setting: WorkerProperties, job: JobInfo) -> Environment:
         env = worker_variables(os.environ, job.environment["env"])
         threads = str(setting.threads)
         if setting.shares_node:
@@ -157,15 +159,15 @@ class WorkerPool:
         env[JOB_VARIABLE] = self._name_of(setting.job)
         return {**job.environment, "env": env}
 
-    def with_node_cpus(self, setting: Setting, job: JobInfo, processes: int) -> Setting:
+    def with_node_cpus(self, setting: WorkerProperties, job: JobInfo, processes: int) -> WorkerProperties:
         """Return the setting for one of the `processes` that divide the CPUs of this node, within the job's limit."""
         cpus = min(self._cpus, job.environment.get("max_cpus", self._cpus))
         threads = max(1, int(cpus // processes))
         return setting._replace(threads=threads, shares_node=threads > 1)
 
-    def usual_settings(self, job: JobInfo) -> list[Setting]:
+    def usual_settings(self, job: JobInfo) -> list[WorkerProperties]:
         """Return the setting of a task without options. That of a cell follows, if the job needs another one."""
-        for_tasks = Setting(job.number, b"", 1, ())
+        for_tasks = WorkerProperties(job.number, b"", 1, ())
         for_cells = self.with_node_cpus(for_tasks, job, processes=1)
         if job.environment.get("has_cells") and for_cells != for_tasks:
             return [for_tasks, for_cells]
@@ -197,7 +199,7 @@ class WorkerPool:
     # -- idle workers ----------------------------------------------------------------------------------
 
     def take_idle(
-        self, setting: Setting, recipes: Sequence[bytes], suits: Callable[[WorkerProcess], bool]
+        self, setting: WorkerProperties, recipes: Sequence[bytes], suits: Callable[[WorkerProcess], bool]
     ) -> WorkerProcess | None:
         """Return an idle worker that has this setting and that `suits` accepts, or None.
 
@@ -431,7 +433,7 @@ class WorkerPool:
         return worker
 
 
-def _gpu_names(setting: Setting) -> list[int | str]:
+def _gpu_names(setting: WorkerProperties) -> list[int | str]:
     return [DEVICES[gpu] if gpu < len(DEVICES) else gpu for gpu in setting.gpus]
 
 

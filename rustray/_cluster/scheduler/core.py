@@ -20,7 +20,7 @@ from rustray._cluster.scheduler.dispatch import grant_free
 from rustray._cluster.scheduler.events import Action, Infeasible, Revoke
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.memory import MemoryPlanner
-from rustray._cluster.scheduler.placement_groups import Groups
+from rustray._cluster.scheduler.placement_groups import ScheduledGroups
 from rustray._cluster.scheduler.preemption import Preemption
 from rustray._cluster.scheduler.reclaim import Reclaimer
 from rustray._cluster.scheduler.records import REVOKED, SUSPENDED, Demand, Lease, Node, visible
@@ -52,7 +52,7 @@ class Scheduler:
     def __init__(self, first_lease: int = 1, recovering: bool = False) -> None:
         self._recovering = recovering
         self.ledger = Ledger(first_lease)
-        self._groups = Groups(self.ledger)
+        self._groups = ScheduledGroups(self.ledger)
         self._preemption = Preemption(self.ledger)
         self._memory = MemoryPlanner(self.ledger)
         self._limits = FunctionLimits(self.ledger)

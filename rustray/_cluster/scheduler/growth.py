@@ -15,7 +15,7 @@ from rustray._base.model.launches import (
 )
 from rustray._base.model.resources import GPU, MEMORY, UNIT, meets
 from rustray._cluster.scheduler.ledger import Ledger
-from rustray._cluster.scheduler.placement_groups import Groups
+from rustray._cluster.scheduler.placement_groups import ScheduledGroups
 from rustray._cluster.scheduler.records import Demand, Shape, visible
 
 LARGER = 1.1
@@ -25,7 +25,7 @@ LARGER = 1.1
 class Growth:
     """Read-only views of the scheduler."""
 
-    def __init__(self, ledger: Ledger, groups: Groups) -> None:
+    def __init__(self, ledger: Ledger, groups: ScheduledGroups) -> None:
         self._ledger = ledger
         self._groups = groups
 

@@ -47,7 +47,7 @@ Room = dict[Node, dict[str, int]]
 
 
 @dataclass(eq=False, slots=True)
-class Bundle:
+class ResourceBundle:
     """Resources that are reserved on one node.
 
     Attributes
@@ -64,7 +64,7 @@ class Bundle:
         Name of the node on which an earlier leader placed the bundle, until that node joins.
     """
 
-    group: Group
+    group: ScheduledGroup
     index: int
     request: Resources
     selector: tuple[Match, ...]
@@ -79,14 +79,14 @@ class Bundle:
 
 
 @dataclass(eq=False, slots=True)
-class Group:
+class ScheduledGroup:
     id: bytes
     job: JobNumber
     strategy: str
-    bundles: list[Bundle] = field(default_factory=list)
+    bundles: list[ResourceBundle] = field(default_factory=list)
 
     @property
-    def missing(self) -> list[Bundle]:
+    def missing(self) -> list[ResourceBundle]:
         """The bundles without resources. Bundles that an earlier leader placed are left out until their node joins."""
         return [bundle for bundle in self.bundles if not bundle.node.placed and not bundle.expected]
 
@@ -104,20 +104,20 @@ class Group:
         }
 
 
-class Groups:
+class ScheduledGroups:
     """The placement groups of a cluster."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
-        self._groups: dict[bytes, Group] = {}
-        self._waiting: dict[Group, None] = {}
+        self._groups: dict[bytes, ScheduledGroup] = {}
+        self._waiting: dict[ScheduledGroup, None] = {}
         """Groups with missing bundles. The group that has waited longest is first."""
-        self._too_large: dict[Group, None] = {}
+        self._too_large: dict[ScheduledGroup, None] = {}
         """Groups that do not fit even in an empty cluster. They are tried again when a node joins."""
-        self._collecting: Group | None = None
-        self.wait_until: dict[Group, float] = {}
+        self._collecting: ScheduledGroup | None = None
+        self.wait_until: dict[ScheduledGroup, float] = {}
         """Groups that wait for a better placement. Each returned lease can make it possible."""
-        self._removed: dict[Bundle, None] = {}
+        self._removed: dict[ResourceBundle, None] = {}
         """Bundles of removed groups that still have leases."""
 
     def add(self, event: PlacementGroupAdded) -> None:
@@ -126,7 +126,7 @@ class Groups:
         if event.group in self._groups or event.group in nodes.removed_groups:
             return
         domain = nodes.groups.setdefault(event.group, Domain())
-        group = self._groups[event.group] = Group(event.group, event.job, event.strategy)
+        group = self._groups[event.group] = ScheduledGroup(event.group, event.job, event.strategy)
         for index, request in enumerate(event.bundles):
             total = capacity(request)
             none = dict.fromkeys(total, 0)
@@ -142,7 +142,7 @@ class Groups:
             )
             selector = event.selectors[index] if event.selectors else ()
             expected = event.nodes[index] if event.nodes else ""
-            group.bundles.append(Bundle(group, index, request, selector, inside, expected=expected))
+            group.bundles.append(ResourceBundle(group, index, request, selector, inside, expected=expected))
             domain.add(inside)
         for shape in self._ledger.nodes.shapes.values():
             if shape.domain is domain:
@@ -177,7 +177,7 @@ class Groups:
         for identity in [group.id for group in self._groups.values() if group.job == job]:
             self.remove(identity)
 
-    def _close(self, bundle: Bundle) -> None:
+    def _close(self, bundle: ResourceBundle) -> None:
         node = bundle.node
         node.draining = True
         for reservation in list(node.reservations):
@@ -217,7 +217,7 @@ class Groups:
 
     def node_lost(self, name: str) -> None:
         """A node leaves: its bundles and their leases are lost. The ledger still has the node."""
-        lost: dict[Group, None] = {}
+        lost: dict[ScheduledGroup, None] = {}
         for group in self._groups.values():
             for bundle in group.bundles:
                 if bundle.expected == name:
@@ -236,14 +236,14 @@ class Groups:
                 self._stop_collecting()
             self._place_again(group)
 
-    def _place_again(self, group: Group) -> None:
+    def _place_again(self, group: ScheduledGroup) -> None:
         """Put a group with lost bundles before all other groups, because it has already waited."""
         self._too_large.pop(group, None)
         self._waiting = {group: None, **self._waiting}
 
     # -- the leases that reserve bundles
 
-    def _request(self, bundle: Bundle, host: Node) -> None:
+    def _request(self, bundle: ResourceBundle, host: Node) -> None:
         """Let the bundle wait for free capacity on `host`."""
         group = bundle.group
         ledger = self._ledger
@@ -255,13 +255,13 @@ class Groups:
         bundle.demand = ledger.demand(ledger.add_class(event, is_bundle=True), NO_CLIENT)
         ledger.set_demand(bundle.demand, 1)
 
-    def _take(self, bundle: Bundle, host: Node) -> None:
+    def _take(self, bundle: ResourceBundle, host: Node) -> None:
         """Reserve the bundle on `host`, which has free capacity."""
         self._request(bundle, host)
         assert bundle.demand is not None
         self._ledger.grant(bundle.demand, host)
 
-    def _open(self, bundle: Bundle) -> None:
+    def _open(self, bundle: ResourceBundle) -> None:
         """Let tasks run in a reserved bundle."""
         node = bundle.node
         host = bundle.host
@@ -275,7 +275,7 @@ class Groups:
         self._ledger.nodes.bundles[node] = None
         self._ledger.released[node] = None
 
-    def _release(self, bundle: Bundle) -> None:
+    def _release(self, bundle: ResourceBundle) -> None:
         """Release the resources of the bundle, or stop waiting for them."""
         demand = bundle.demand
         node = bundle.node
@@ -334,7 +334,7 @@ class Groups:
         if group is not None and all(bundle.is_reserved for bundle in group.missing):
             self._complete(group)
 
-    def _complete(self, group: Group) -> None:
+    def _complete(self, group: ScheduledGroup) -> None:
         for bundle in group.missing:
             self._open(bundle)
         if self._collecting is group:
@@ -343,7 +343,9 @@ class Groups:
         self.wait_until.pop(group, None)
         self._ledger.actions.append(GroupPlaced(group.id, [bundle.node.name for bundle in group.bundles]))
 
-    def _waits_for_idle(self, group: Group, plan: Mapping[Bundle, Node], nodes: list[Node]) -> bool:
+    def _waits_for_idle(
+        self, group: ScheduledGroup, plan: Mapping[ResourceBundle, Node], nodes: list[Node]
+    ) -> bool:
         """If idle leases or removed groups prevent a better placement, revoke these leases and let the group wait."""
         now = self._ledger.now
         if group.strategy not in (PACK, SPREAD) or now >= self.wait_until.get(group, inf):
@@ -385,7 +387,9 @@ class Groups:
         for bundle in group.missing:
             self._release(bundle)
 
-    def _plan(self, group: Group, free_capacity: Room | dict[Node, Resources]) -> dict[Bundle, Node] | None:
+    def _plan(
+        self, group: ScheduledGroup, free_capacity: Room | dict[Node, Resources]
+    ) -> dict[ResourceBundle, Node] | None:
         taken: dict[Node, int] = {}
         for bundle in group.bundles:
             if bundle.node.placed and bundle.host is not None:
@@ -405,7 +409,7 @@ class Groups:
     def _nodes(self) -> list[Node]:
         return [node for node in self._ledger.nodes.by_name.values() if not node.draining]
 
-    def _capacity_now(self, nodes: Iterable[Node], collecting: Group | None) -> Room:
+    def _capacity_now(self, nodes: Iterable[Node], collecting: ScheduledGroup | None) -> Room:
         """Return the available resources. The reserved bundles of the collecting group are available to it."""
         free_capacity = {node: dict(node.available) for node in nodes}
         for bundle in collecting.missing if collecting is not None else ():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from html import escape
 from textwrap import indent
 
-from rustray._base.model.descriptions import Description, Holder
+from rustray._base.model.descriptions import Description, ResourceHolder
 from rustray._base.model.inspection import Inspection, StackLine, ThreadStack
 from rustray._base.text import amounts, byte_size, duration, holder_text, state_of, text_of
 from rustray._base.text.code import line_of
@@ -102,7 +102,7 @@ class Explanation:
         self.queued: int = facts.get("queued", 0)
         self.waits_for: tuple[str, ...] = tuple(facts.get("missing", ()) or facts.get("blocked_by", ()))
         self.missing: dict[str, float] = dict(lease.get("missing", {}))
-        self.holders: tuple[Holder, ...] = tuple(lease.get("holders", ()))
+        self.holders: tuple[ResourceHolder, ...] = tuple(lease.get("holders", ()))
         self.level: int | None = lease.get("level")
         self.ahead: int = lease.get("ahead", 0)
         self.predicted_start_s: float | None = facts.get("predicted_start", lease.get("predicted_start"))

@@ -100,7 +100,7 @@ class _ProgressDisplay:
         self._ended_at = self._started
         self._pace = PaceClock(self._started)
         self._run_times = RunTimeQuery(session)
-        self._screen = Screen(session)
+        self._screen = BarDisplay(session)
         session.objects.want_pending(refs)
 
     def run(self) -> None:
@@ -289,7 +289,7 @@ class RunTimeQuery:
         return self._known
 
 
-# `Screen` shows a progress bar in a notebook's cell, in a terminal, or where the running task was submitted.
+# `BarDisplay` shows a progress bar in a notebook's cell, in a terminal, or where the running task was submitted.
 #
 # A bar is updated at most five times a second. If the output is a file, one line is printed per minute and at the end.
 
@@ -298,7 +298,7 @@ EVERY_S = 0.2
 Publish = Callable[[str, dict[str, object]], None]
 
 
-class Screen:
+class BarDisplay:
     """Shows one bar.
 
     In a worker, the bar appears where the running task was submitted. Otherwise it appears in this process.

@@ -22,7 +22,7 @@ from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client import setup_steps
 from rustray._runtime.client.process_context import working_directory
 from rustray._runtime.client.session import current_or_none
-from rustray._runtime.client.setup_steps import HOOK, AssignedVariable, Step, call_step, worker_steps
+from rustray._runtime.client.setup_steps import HOOK, AssignedVariable, SetupStep, call_step, worker_steps
 
 F = TypeVar("F", bound=Callable[[], object])
 
@@ -100,7 +100,7 @@ def _check_function(function: object) -> None:
 
 
 def add_step(name: str, title: str, function: Callable[[], object], run_here: Callable[[], object]) -> None:
-    """Call `run_here`, and let all workers call `function`. `Step` describes `name` and `title`."""
+    """Call `run_here`, and let all workers call `function`. `SetupStep` describes `name` and `title`."""
     from rustray._runtime.cache.setup_keys import run_and_hash  # here, because workers do not need the cache
 
     folder = working_directory()
@@ -115,7 +115,7 @@ def add_step(name: str, title: str, function: Callable[[], object], run_here: Ca
     assigned = [
         AssignedVariable.since(variable, earlier.get(variable)) for variable in _changed_since(earlier)
     ]
-    step = Step(
+    step = SetupStep(
         name,
         title,
         version=uuid.uuid4().hex,
@@ -127,7 +127,7 @@ def add_step(name: str, title: str, function: Callable[[], object], run_here: Ca
     )
     variables = os.environ.copy()
 
-    def describe() -> Step:
+    def describe() -> SetupStep:
         nonlocal step
         if not step.code:
             step = step._replace(code=_snapshot(function, title))

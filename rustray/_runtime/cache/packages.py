@@ -54,7 +54,7 @@ def _files_of(package: str) -> dict[str, Path]:
     return files
 
 
-class Imported(NamedTuple):
+class ImportedPackage(NamedTuple):
     """The hashes and dependencies of a large package, as its import has left it.
 
     Attributes
@@ -127,7 +127,7 @@ def _is_from_autoreload(edit: Edit) -> bool:
     return source != local.source.text and is_code_from(source, edit.value)
 
 
-def _describe_import(package: str, version: int) -> Imported:
+def _describe_import(package: str, version: int) -> ImportedPackage:
     members = [local for local in modules.all_local() if local.package == package]
     texts = {local.source.file: source_in_memory(local) for local in members}
     doubt = ""
@@ -143,7 +143,7 @@ def _describe_import(package: str, version: int) -> Imported:
     source = sha256(b"".join(sha256(texts[file]).digest() for file in sorted(texts)))
     imports = sorted(name for name in used if name.partition(".")[0] != package)
     variables = sorted({name.decode() for text in texts.values() for name in READ_VARIABLE.findall(text)})
-    return Imported(source.digest(), _hash_data(package, version), imports, variables, doubt)
+    return ImportedPackage(source.digest(), _hash_data(package, version), imports, variables, doubt)
 
 
 @functools.lru_cache(maxsize=16)

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from rustray._runtime.cache.comparison import MAX_TITLES
 from rustray._runtime.cache.listings import Survey, listings_of
-from rustray._runtime.cache.names import Names, code_names, declared_names, fixed_folder, input_names
+from rustray._runtime.cache.names import NamedPaths, code_names, declared_names, fixed_folder, input_names
 from rustray._runtime.cache.observer import FileReport, ImportedFiles, KeptFiles
 from rustray._runtime.cache.ownership import ALL, Ownership, kind_of
 from rustray._runtime.cache.stamps import (
@@ -122,7 +122,7 @@ class RunFiles:
         self._loaded: Stamps = {}
         self._imported = ImportedFiles(sources={}, data={})
         self._kept: dict[bytes, KeptFiles] = {}
-        self._names: Names | None = None
+        self._names: NamedPaths | None = None
         self._folders: dict[Folder, bool] = {}
         self._surveys: dict[Folder, Survey | None] = {}
 
@@ -149,7 +149,7 @@ class RunFiles:
     def add_elements(self, elements: Sequence[Element]) -> Steps[list[Evidence]]:
         """Return the stamps and the folders of each element. Call `update` before their values are saved."""
         unobserved = {at: rest for at, element in enumerate(elements) if (rest := self._unobserved(element))}
-        names: dict[int, Names] = {}
+        names: dict[int, NamedPaths] = {}
         if unobserved:
             find = declared_names if self._is_declared else input_names
             results = yield partial(find, groups=list(unobserved.values()))
@@ -180,7 +180,7 @@ class RunFiles:
             if not isinstance(name, str) or (name not in files and self._short(name) not in files)
         ]
 
-    def _named_by_input(self, names: Names, observed: Stamps) -> Stamps:
+    def _named_by_input(self, names: NamedPaths, observed: Stamps) -> Stamps:
         files = _files_in(observed)
         stamps = {}
         for (use, path), stamp in names.files.items():
@@ -233,7 +233,7 @@ class RunFiles:
             if self._names is not None:
                 found.files |= self._removed(self._names.files, found.files)
             self._names = found
-        names = self._names or Names()
+        names = self._names or NamedPaths()
         manifest = self._shared_files(names)
         manifest.certain |= yield from self._unseen_outputs()
         common = self._common_folders(names, manifest)
@@ -303,7 +303,7 @@ class RunFiles:
                     changed[path] = stamp.changed
         return sorted(changed, key=changed.__getitem__, reverse=True)
 
-    def _named_inputs(self, names: Names) -> tuple[str, ...]:
+    def _named_inputs(self, names: NamedPaths) -> tuple[str, ...]:
         """Return the files and patterns that the code names and has not written, or () if there is no short list."""
         if names.folders:  # the code builds further names
             return ()
@@ -333,7 +333,7 @@ class RunFiles:
             if 0 < stamp.changed <= self._since and (name not in now or now[name].value == MISSING)
         }
 
-    def _shared_files(self, names: Names) -> Manifest:
+    def _shared_files(self, names: NamedPaths) -> Manifest:
         """Return a new manifest with the single files that count for all elements. It has no folders yet."""
         self.ownership.add(ALL, self._loaded | self._imported.data, has_run=False)
         logs = self.ownership.paths[Use.APPENDED]
@@ -354,7 +354,7 @@ class RunFiles:
             manifest.inputs = self._named_inputs(names)
         return manifest
 
-    def _named_by_code(self, names: Names) -> Stamps:
+    def _named_by_code(self, names: NamedPaths) -> Stamps:
         """Return the files and patterns in the code that count for all elements."""
         ownership = self.ownership
         readers: dict[tuple[str, str], set[Hashable]] = defaultdict(set)
@@ -376,7 +376,7 @@ class RunFiles:
                 stamps[use, path] = self._settled(path, stamp)
         return stamps
 
-    def _common_folders(self, names: Names, manifest: Manifest) -> dict[Folder, bool]:
+    def _common_folders(self, names: NamedPaths, manifest: Manifest) -> dict[Folder, bool]:
         """Return the folders that count for all elements, and for each whether code may read it as one dataset."""
         ownership = self.ownership
         unopened = {
@@ -417,7 +417,7 @@ class RunFiles:
             entry: IGNORED for entry, stamp in earlier.final.items() if stamp == IGNORED
         }
         named = earlier.named.copy()
-        for entry, stamp in (self._names or Names()).files.items():
+        for entry, stamp in (self._names or NamedPaths()).files.items():
             if entry in named and stamp.changed > self._since:
                 named[entry] = self._settled(entry[1], stamp)
         listings = earlier.listings.copy()

@@ -20,9 +20,9 @@ from rustray._runtime.client.records import OutputChannel, Task
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import RecentOutput, TaskLog
 from rustray._runtime.maps.history.loading import load_run
-from rustray._runtime.maps.job.interface import Job
+from rustray._runtime.maps.job.interface import RunJob
 from rustray._runtime.maps.records import Item, Layout, Report, Status
-from rustray._runtime.worker.channel import Channel, running
+from rustray._runtime.worker.channel import ResultSender, running
 from rustray._storage.durable.runs import RECEIVED, RELEASED, RunFolder, StoredRun
 
 log = logging.getLogger(__name__)
@@ -41,7 +41,7 @@ def in_thread(function: Callable[..., T], *arguments: object) -> asyncio.Future[
 
 def is_connected(channel: object) -> bool:
     """Return whether this is the channel of a kernel that still runs."""
-    return isinstance(channel, Channel) and not channel.connection.closed
+    return isinstance(channel, ResultSender) and not channel.connection.closed
 
 
 class CellState(NamedTuple):
@@ -65,7 +65,7 @@ class CellState(NamedTuple):
     has_results: bool
 
 
-class EndedJob(Job):
+class EndedJob(RunJob):
     """The job of a cached cell, or of a saved run in a `folder`. It has results from the disk, and no tasks.
 
     Each of the `results` is an `Item` or a packed error.
@@ -116,7 +116,7 @@ class RunRecord:
         The latest save.
     """
 
-    job: Job
+    job: RunJob
 
     def __init__(self, layout: Layout, *, stays: bool, timeout: float | None = None) -> None:
         self.number: int | None = None

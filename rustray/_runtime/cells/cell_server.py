@@ -45,7 +45,7 @@ from rustray._runtime.client.session import current
 from rustray._runtime.console.output import TaskLog, output_of
 from rustray._runtime.console.wait_warnings import WaitWarnings
 from rustray._runtime.maps.history.messages import NewHashes, Saved
-from rustray._runtime.maps.job.interface import Job
+from rustray._runtime.maps.job.interface import RunJob
 from rustray._runtime.maps.job.shell import MapJob
 from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import (
@@ -215,7 +215,7 @@ class CellServer:
             self._start(request)
             await self.add_inputs(request.id, chunk)
 
-    def _job(self, run_id: str) -> Job:
+    def _job(self, run_id: str) -> RunJob:
         record = self._records.get(run_id)
         if record is None or not record.delivery.is_in_memory:
             raise RustRayError("The results of this map are no longer available. Run it again.")

@@ -33,7 +33,7 @@ from rustray._runtime.cells.variables.packing import Packer
 from rustray._runtime.cells.variables.random_states import States, continued, state_hashes
 from rustray._runtime.cells.variables.records import Returned
 from rustray._runtime.cells.variables.sharing import report_separation
-from rustray._runtime.cells.workspace_value import Output, format_value
+from rustray._runtime.cells.workspace_value import FormattedValue, format_value
 from rustray._runtime.client.inputs import input_text
 from rustray._runtime.maps.kinds import CellCall
 from rustray._runtime.maps.records import CellReport, decode, encode
@@ -120,7 +120,7 @@ class ReturningCell(CellCall):
         try:
             encoded = encode(value, "the value of the cell")
         except SerializationError:
-            output = format_value(value) or Output({"text/plain": repr(value)}, {})
+            output = format_value(value) or FormattedValue({"text/plain": repr(value)}, {})
             host.publish("display_data", {**output._asdict(), "transient": {}})
             return None, f"the value of the cell cannot be pickled. {HIDE_VALUE}"
         refusal = ""

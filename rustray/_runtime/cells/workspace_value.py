@@ -13,7 +13,7 @@ from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.maps.records import decode, encode
 
 
-class Output(NamedTuple):
+class FormattedValue(NamedTuple):
     """A formatted value: its content and its metadata, by MIME type."""
 
     data: dict[str, Any]
@@ -59,17 +59,17 @@ def pack_value(value: object, is_shown: bool) -> object:
     return OnArrival(_receive, encoded, output)
 
 
-def format_value(value: object) -> Output | None:
+def format_value(value: object) -> FormattedValue | None:
     # Figures of Plotly and widgets display themselves, and need the real frontend for that.
     if hasattr(type(value), "_ipython_display_") or (shell := display_shell()) is None:
         return None
-    return Output(*shell.display_formatter.format(value))
+    return FormattedValue(*shell.display_formatter.format(value))
 
 
 # -- in the notebook -----------------------------------------------------------------------------------------
 
 
-def _receive(encoded: object, output: Output | None) -> object:
+def _receive(encoded: object, output: FormattedValue | None) -> object:
     if output is None or "text/plain" not in output.data:
         return decode(encoded)
     try:
@@ -81,7 +81,7 @@ def _receive(encoded: object, output: Output | None) -> object:
     return value
 
 
-def _show_as(shell: Any, value: object, output: Output) -> None:
+def _show_as(shell: Any, value: object, output: FormattedValue) -> None:
     """Let IPython show this output for the value, until the present cell ends."""
     bundles = shell.display_formatter.mimebundle_formatter.singleton_printers
     texts = shell.display_formatter.formatters["text/plain"].singleton_printers

@@ -50,7 +50,7 @@ class PackedArguments(NamedTuple):
 
 
 @dataclass(eq=False, repr=False)
-class Arguments:
+class ArgumentPacker:
     """Packs the arguments of one session's tasks, and holds back tasks until their arguments are ready.
 
     `waiting` contains the tasks that wait for arguments, by number. Calls of actors wait in the queue of their actor.

@@ -31,7 +31,7 @@ from rustray._base.model import ids
 from rustray._base.model.descriptions import Description
 from rustray._base.model.inspection import Inspection
 from rustray._base.text import text_of
-from rustray._base.text.code import Kind, kind_of, line_of, short_traceback
+from rustray._base.text.code import ErrorKind, kind_of, line_of, short_traceback
 from rustray._base.wire.messages.client_node import TaskDescribed
 from rustray._base.wire.messages.queries import CompleteDescription, InspectWorker, ReportErrors
 from rustray._runtime.client import clock
@@ -158,7 +158,7 @@ class TaskDescriber:
         groups: dict[tuple[str, str, str], ErrorGroup] = {}
         failures = self._tasks.failures
         last = b""
-        kind = Kind("", "")
+        kind = ErrorKind("", "")
         while failures:
             try:
                 task, error, element = failures.popleft()

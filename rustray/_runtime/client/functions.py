@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from rustray._pickling.serialization.annotations import lazy_signature
 from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.process_context import UNCHANGED, Changes
+from rustray._runtime.client.process_context import UNCHANGED, ContextChanges
 
 
 class Code(NamedTuple):
@@ -21,7 +21,7 @@ class Code(NamedTuple):
     pickle: bytes
     name: str
     refs: tuple[ObjectRef, ...] = ()
-    process_context: Changes = UNCHANGED
+    process_context: ContextChanges = UNCHANGED
     """The working directory and the environment variables of its tasks."""
     is_batch: bool = False
     """Whether each task is a batch itself. A worker then gets one task at a time, so none waits behind a long one."""

@@ -26,7 +26,7 @@ from rustray._base.errors.file_names import with_cell_names
 from rustray._base.text import duration, short_duration
 from rustray._base.text.code import line_text
 from rustray._base.wire.messages.specs import JobTime, Position
-from rustray._base.wire.messages.tasks import Failure
+from rustray._base.wire.messages.tasks import TaskFailure
 from rustray._base.wire.page import LeasePage
 from rustray._runtime.client.records import ERROR, PENDING, Entry, Task
 
@@ -178,10 +178,10 @@ def timeout_error(name: str, position: Position, consequence: str = "") -> TaskT
     return error
 
 
-def overdue(task: Task, position: Position, consequence: str = KILLED) -> Failure:
+def overdue(task: Task, position: Position, consequence: str = KILLED) -> TaskFailure:
     """Return the outcome of a task that has not stopped at its time limit."""
     error = timeout_error(task.target.name_of(task), position, consequence)
-    return Failure(error_packing.pack_system_error(error))
+    return TaskFailure(error_packing.pack_system_error(error))
 
 
 def cancelled(task: Task) -> bytes:

@@ -31,7 +31,7 @@ class ProjectState(NamedTuple):
     """For each folder, the text for `project.folders.is_shared`."""
 
 
-class Program(Protocol):
+class DriverFiles(Protocol):
     """The methods are described at `project.program.ProgramFiles`."""
 
     def prepare(self, env: PreparedEnv | None, is_detached: bool) -> None: ...
@@ -59,7 +59,7 @@ class ProjectLink:
     def __init__(self) -> None:
         self.state: ProjectState | None = None
         self.packed: bytes | None = None
-        self.program: Program | None = None
+        self.program: DriverFiles | None = None
         self.before_submit: Callable[[], None] | None = None
         self.explain: Callable[[BaseException], None] = lambda _error: None
         self.is_receiving = False

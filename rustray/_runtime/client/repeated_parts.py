@@ -27,7 +27,7 @@ from rustray._pickling.serialization.hooks import with_bases
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client.objects import ObjectRef, ObjectTable, is_owned
 from rustray._runtime.client.records import BLOCK, ERROR, INLINE_LIMIT, Entry, packed_size
-from rustray._runtime.client.values import Writer
+from rustray._runtime.client.values import ValueWriter
 from rustray._storage.store.copy_on_write import show_same_range
 
 MIN_PART = 16 << 10
@@ -57,7 +57,7 @@ class RepeatedParts:
     """The parts of the stored calls of one session. It keeps no call alive."""
 
     _table: ObjectTable
-    _writer: Writer
+    _writer: ValueWriter
     _stored: dict[tuple[int, bytes], tuple[Entry, int, int]] = field(default_factory=dict)
     """By the `_sample` of a part: its object, its position, and the size of the whole object."""
     _recent: dict[ObjectRef, int] = field(default_factory=dict)
@@ -68,7 +68,7 @@ class RepeatedParts:
     """The objects of `_put_rest`, by the hashes of their contents."""
 
     def put(self, packed: Packed, contained: tuple[Entry, ...]) -> Entry:
-        """Do the same as `Writer.put_packed`, and remember the parts for later calls."""
+        """Do the same as `ValueWriter.put_packed`, and remember the parts for later calls."""
         entry = self._writer.put_packed(packed, contained)
         # A later call must not keep the objects and actors of this one alive.
         if not contained:

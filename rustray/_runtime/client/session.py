@@ -34,7 +34,7 @@ from rustray._runtime.client.runs import RunReporter
 from rustray._runtime.client.snapshots import Snapshots
 from rustray._runtime.client.tasks import Tasks
 from rustray._runtime.client.threads import is_background_thread
-from rustray._runtime.client.values import Reader, Writer
+from rustray._runtime.client.values import Reader, ValueWriter
 from rustray.stable import stable_name
 
 
@@ -95,7 +95,7 @@ class Session:
         objects = self.objects = ObjectTable(link, lambda entry: self.reader.value_of(entry))
         sharing = self.sharing = Sharing(link.send, objects)
         self.store = backend.open_store(self)
-        self.writer = Writer(link, objects, sharing, self.store, reactor.shield)
+        self.writer = ValueWriter(link, objects, sharing, self.store, reactor.shield)
         self.parts = parts = RepeatedParts(objects, self.writer)
         self.code = Snapshots(parts, is_engine=not backend.is_native)
 

@@ -23,7 +23,6 @@ from rustray._base.model.structs import Struct
 from rustray._base.wire.messages.client_node import Publish, Retract, TaskCounts
 from rustray._base.wire.messages.queries import FindLost
 from rustray._base.wire.messages.tasks import (
-    Failure,
     InStore,
     Outcome,
     Pickled,
@@ -35,11 +34,12 @@ from rustray._base.wire.messages.tasks import (
     StreamEnd,
     StreamItem,
     TaskAnswer,
+    TaskFailure,
     Unstarted,
 )
 from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client import clock
-from rustray._runtime.client.arguments import Arguments
+from rustray._runtime.client.arguments import ArgumentPacker
 from rustray._runtime.client.borrowing import Sharing
 from rustray._runtime.client.lineage import CannotRepeat, Lineage, Recipe
 from rustray._runtime.client.losses import cancelled
@@ -84,7 +84,7 @@ def any_arguments(*args: object, **kwargs: object) -> None:
 
 
 class TaskTemplate(Struct, eq=False):
-    """The fields that all calls of one function or method share. `Task` and `Arguments.pack` describe them."""
+    """The fields that all calls of one function or method share. `Task` and `ArgumentPacker.pack` describe them."""
 
     method: str = ""
     returns: Returns = 1
@@ -125,7 +125,7 @@ class Tasks:
         self._visit = visit
         self._running = running
         self._prepare_stream = prepare_stream
-        self.arguments = Arguments(objects, sharing, parts, snapshots, self.fail, awaits_arguments)
+        self.arguments = ArgumentPacker(objects, sharing, parts, snapshots, self.fail, awaits_arguments)
         self._abandoned_streams: deque[Stream] = deque()
         """Streams whose generators were garbage-collected."""
         self.finished = 0  # since the start: see `Target.is_counted`
@@ -296,7 +296,7 @@ class Tasks:
                 self._finish(task, in_store=False)
         elif isinstance(outcome, Unstarted):
             self._wait_for_lost(task, outcome.argument)
-        elif isinstance(outcome, Failure):
+        elif isinstance(outcome, TaskFailure):
             if not self._retry_on(task, outcome.error):
                 self.fail(task, outcome.error)
         else:
@@ -304,7 +304,7 @@ class Tasks:
 
     def _take_results(self, task: Task, results: Sequence[Result], worker: ClientNumber) -> None:
         # A task may have failed after its first values.
-        error = next((result.error for result in results if isinstance(result, Failure)), None)
+        error = next((result.error for result in results if isinstance(result, TaskFailure)), None)
         if error is None:
             task.move(FINISHED)
             self.finished += task.target.is_counted
@@ -614,4 +614,4 @@ def unpack_result(result: Result) -> tuple[int, object, Sequence[bytes]]:
         return VALUE, (result.pickle, result.buffers) if result.buffers else result.pickle, result.contains
     if isinstance(result, InStore):
         return BLOCK, result.location, ()
-    return (ERROR, result.error, ()) if isinstance(result, Failure) else (VALUE, result, ())
+    return (ERROR, result.error, ()) if isinstance(result, TaskFailure) else (VALUE, result, ())

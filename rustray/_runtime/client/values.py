@@ -367,7 +367,7 @@ class _Readable:
 
 
 @dataclass(eq=False, repr=False)
-class Writer:
+class ValueWriter:
     """`put` of one session."""
 
     _link: NodeLink

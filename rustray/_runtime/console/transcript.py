@@ -69,7 +69,7 @@ def source_of(printed: Printed, name: str) -> OutputSource | None:
     return OutputSource(name, printed.pid if printed.element is None else None)
 
 
-class RateLimit:
+class OutputLimit:
     """Hides output that arrives too fast to be read, and counts it.
 
     `burst` characters may arrive at once, and after that `per_second`.
@@ -160,11 +160,11 @@ class Transcript:
         self._width = 0
         self._latest = 0.0
 
-    def _new_limit(self) -> RateLimit:
+    def _new_limit(self) -> OutputLimit:
         if self._is_data:
-            return RateLimit(burst=math.inf, per_second=0)
+            return OutputLimit(burst=math.inf, per_second=0)
         # About 3,000 lines at once, then 30 a second. Longer outputs make the browser slow.
-        return RateLimit(burst=400_000, per_second=4_000)
+        return OutputLimit(burst=400_000, per_second=4_000)
 
     @property
     def waits(self) -> bool:

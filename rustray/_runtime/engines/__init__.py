@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from rustray._base.errors import RustRayError, UnsupportedError
 from rustray._base.wire.messages.specs import ActorSpec, ClassSpec, HandleSpec
-from rustray._runtime.engines.records import EngineJob, EngineNode, Events, LargeValue, Native, Request
+from rustray._runtime.engines.records import EngineJob, EngineNode, Events, LargeValue, Native, TaskRequest
 
 
 class Engine(Protocol):
@@ -58,20 +58,20 @@ class Engine(Protocol):
     def submit(
         self,
         function: Native,
-        payload: Request | list[Request],
+        payload: TaskRequest | list[TaskRequest],
         needs: Sequence[Native],
         returns: int,
         retries: int,
     ) -> EngineJob:
         """Run `engines.worker.run_task` with the payload and the values of `needs`, when all of them are ready."""
 
-    def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
+    def create(self, actor: bytes, spec: ActorSpec, payload: TaskRequest) -> tuple[Native, Native]:
         """Create an actor. Return its handle and a reference.
 
         The value of the reference is the packed error of the constructor, or None if it succeeded.
         """
 
-    def call(self, actor: Native, payload: Request, returns: int) -> EngineJob: ...
+    def call(self, actor: Native, payload: TaskRequest, returns: int) -> EngineJob: ...
     def kill(self, actor: Native, no_restart: bool) -> None: ...
 
     def find(self, name: str, namespace: str) -> tuple[Native, bytes, HandleSpec] | None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, cast
 
 from rustray._base.metrics.errors import ErrorLog
 from rustray._base.metrics.functions import FunctionMetrics, OwnerMetrics
-from rustray._base.metrics.task_events import FAILED, Event, RunningTask, TaskEvents
+from rustray._base.metrics.task_events import FAILED, FinishedTask, RunningTask, TaskEvents
 from rustray._base.metrics.usage_history import UsageHistory
 from rustray._base.model.health import HealthReport
 from rustray._base.model.ids import NodeNumber
@@ -43,7 +43,7 @@ def node_rows(nodes: Iterable[EngineNode]) -> list[NodeRow]:
 
 
 @dataclass
-class Activity:
+class SessionActivity:
     """The tasks of one session, and the load of the nodes.
 
     Attributes
@@ -88,7 +88,7 @@ class Activity:
             self._samples.append(cast(Sample, total))
             self._history.add(self._samples[-1])
 
-    def add(self, event: Event, is_counted: bool) -> None:
+    def add(self, event: FinishedTask, is_counted: bool) -> None:
         """Record a finished task. A batch appears only in the task stream."""
         self._events.add([event])
         if is_counted:

@@ -33,9 +33,9 @@ from rustray._runtime.client.records import QUEUED, SENT, WAITING, Entry, Target
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, check_scheduling, unsupported
-from rustray._runtime.engines.activity import Activity, node_rows, usages_of
+from rustray._runtime.engines.activity import SessionActivity, node_rows, usages_of
 from rustray._runtime.engines.calls import Calls, EngineActor, EngineFunction
-from rustray._runtime.engines.capacity import WORK_OF_SLOT_S, Capacity, Demand
+from rustray._runtime.engines.capacity import WORK_OF_SLOT_S, Capacity, UnfinishedWork
 from rustray._runtime.engines.environment import Environments
 from rustray._runtime.engines.objects import EngineStore
 from rustray._runtime.engines.records import EngineJob, Hosted, Native, Promised
@@ -50,11 +50,11 @@ class EngineBackend:
         self.engine = engine
         self.environments = environments
         self.capacity = Capacity(engine, partial(advise, write=lambda line: cells.writer()("stderr", line)))
-        self._unconstructed: dict[bytes, Demand] = {}
+        self._unconstructed: dict[bytes, UnfinishedWork] = {}
         self._info = info
         self._listens = False
         self._functions: WeakValueDictionary[bytes, EngineFunction] = WeakValueDictionary()
-        self._activity = Activity(lambda: usages_of(engine.nodes()), self.functions)
+        self._activity = SessionActivity(lambda: usages_of(engine.nodes()), self.functions)
         self.capacity.on_nodes.append(lambda nodes: self._activity.add_sample(usages_of(nodes)))
         self._runs = RunLog()
         """Without a head, only the runs of this process are known. The lock guards them."""
@@ -248,7 +248,7 @@ class EngineBackend:
             spec["name"], Call(0), session.objects.entries[actor].contains, environment
         )
         native, failure = self.engine.create(actor, spec, request)
-        self._unconstructed[actor] = Demand(spec["name"], spec["resources"])
+        self._unconstructed[actor] = UnfinishedWork(spec["name"], spec["resources"])
         self.when_done(failure, partial(self._on_constructed, actor))
         with session.objects.lock:
             self.store.sources[actor] = Hosted(native)
@@ -347,7 +347,7 @@ class EngineBackend:
             for function in self.functions():
                 function.send_queue()
         demands = [
-            Demand(function.name, function.resources, function.backlog_s)
+            UnfinishedWork(function.name, function.resources, function.backlog_s)
             for function in self.functions()
             if function.waiting
         ]

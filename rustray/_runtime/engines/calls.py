@@ -22,7 +22,7 @@ from rustray._base.model.ids import NO_CLIENT, is_internal_code
 from rustray._base.system.programs import family_of, send_signal
 from rustray._base.wire.clock_file import GRACE_S, read_deadline, request_stack
 from rustray._base.wire.messages.specs import ClassSpec, HandleSpec, Position
-from rustray._base.wire.messages.tasks import Call, Failure, InStore, TaskAnswer, TaskNotice
+from rustray._base.wire.messages.tasks import Call, InStore, TaskAnswer, TaskFailure, TaskNotice
 from rustray._runtime.client import clock
 from rustray._runtime.client.actor_target import KeepAlive, Method, call_name
 from rustray._runtime.client.functions import Code
@@ -41,23 +41,23 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import results_of
 from rustray._runtime.console import cells
 from rustray._runtime.engines import Engine, check_scheduling
-from rustray._runtime.engines.activity import Activity
+from rustray._runtime.engines.activity import SessionActivity
 from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.objects import EngineStore
 from rustray._runtime.engines.records import (
     EngineJob,
-    Environment,
     Event,
     Events,
+    FinalMessage,
     Hosted,
     Known,
     Native,
     Note,
-    Origin,
     Promised,
-    Request,
+    ReplyAddress,
     Sources,
-    Status,
+    SubmitterContext,
+    TaskRequest,
     Timed,
     Yielded,
 )
@@ -77,7 +77,7 @@ tasks are divided further."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Submission:
+class EngineAttempt:
     """One run of a task on the engine. `sources` keep the engine's objects of its arguments until it has ended."""
 
     task: Task
@@ -85,7 +85,7 @@ class Submission:
     job: EngineJob
     sources: Sources
     received: int = 0  # the number of messages with events that have arrived
-    status: Status | None = None  # if it has arrived before the events
+    status: FinalMessage | None = None  # if it has arrived before the events
     due: float = 0.0  # the time until which `status` waits for the events
     timed: Timed | None = None
 
@@ -97,13 +97,13 @@ class Calls:
     session: Session
     engine: Engine
     store: EngineStore
-    _activity: Activity
+    _activity: SessionActivity
     _when_done: Callable[[Native, Callable[[object], object]], None]
     _listen: Callable[[], None]
-    open: dict[int, Submission] = field(default_factory=dict)
-    _checks: dict[Submission, float] = field(default_factory=dict)
+    open: dict[int, EngineAttempt] = field(default_factory=dict)
+    _checks: dict[EngineAttempt, float] = field(default_factory=dict)
     """When to look whether each one has ignored its time limit."""
-    _early: set[Submission] = field(default_factory=set)  # their status has arrived before their events
+    _early: set[EngineAttempt] = field(default_factory=set)  # their status has arrived before their events
     _noted: set[str] = field(default_factory=set)  # the subjects of the printed notes
 
     def awaited(self) -> list[Native]:
@@ -120,17 +120,19 @@ class Calls:
         with self.session.objects.lock:
             return any(submission.task.parent is None for submission in self.open.values())
 
-    def request(self, name: str, call: Call, entries: Sequence[Entry], environment: Environment) -> Request:
+    def request(
+        self, name: str, call: Call, entries: Sequence[Entry], environment: SubmitterContext
+    ) -> TaskRequest:
         """Return the request for a call that refers to `entries`."""
         if call.timeout:
             self._listen()
         session = self.session
-        origin = Origin(self.engine.event_address, call.number)
+        origin = ReplyAddress(self.engine.event_address, call.number)
         parent = session.hooks.running()
         if origin.address is None and parent is not None and isinstance(parent.channel, EngineChannel):
             # A worker receives events only after it has submitted a generator. Until then, they go to the driver.
             origin = replace(parent.channel.origin, is_nested=True)
-        return Request(
+        return TaskRequest(
             session.client,
             session.info["namespace"],
             origin,
@@ -140,17 +142,17 @@ class Calls:
             environment=environment,
         )
 
-    def track(self, target: EngineTarget, task: Task, job: EngineJob, request: Request) -> Submission:
+    def track(self, target: EngineTarget, task: Task, job: EngineJob, request: TaskRequest) -> EngineAttempt:
         """Record that a task was sent. The caller passes the outcome of its job to `on_outcome`."""
         task.move(SENT, target)
         target.sent[task.number] = task
-        submission = self.open[task.number] = Submission(task, target, job, request.sources)
+        submission = self.open[task.number] = EngineAttempt(task, target, job, request.sources)
         return submission
 
-    def follow(self, submission: Submission) -> None:
+    def follow(self, submission: EngineAttempt) -> None:
         self._when_done(submission.job.status, lambda outcome: self.on_outcome(submission, outcome))
 
-    def follow_batch(self, function: EngineFunction, batch: Sequence[Submission]) -> None:
+    def follow_batch(self, function: EngineFunction, batch: Sequence[EngineAttempt]) -> None:
         def on_outcomes(outcomes: object) -> None:
             for position, submission in enumerate(batch):
                 if isinstance(outcomes, list) or submission.task.cancelled:
@@ -163,18 +165,18 @@ class Calls:
 
         self._when_done(batch[0].job.status, on_outcomes)
 
-    def on_outcome(self, submission: Submission, outcome: object) -> None:
+    def on_outcome(self, submission: EngineAttempt, outcome: object) -> None:
         if self.open.get(submission.task.number) is not submission:
             return  # it has not stopped at its time limit
         if isinstance(outcome, BaseException):
             self._on_lost(submission, outcome)
             return
-        assert isinstance(outcome, Status)
+        assert isinstance(outcome, FinalMessage)
         target = submission.target
         if not target.is_internal:
             name = target.name_of(submission.task)
-            ending = task_events.FAILED if isinstance(outcome.answer.outcome, Failure) else task_events.OK
-            event = task_events.Event(
+            ending = task_events.FAILED if isinstance(outcome.answer.outcome, TaskFailure) else task_events.OK
+            event = task_events.FinishedTask(
                 start=outcome.began,
                 seconds=outcome.seconds,
                 node=outcome.host,
@@ -192,7 +194,7 @@ class Calls:
         else:
             self._finish(submission)
 
-    def _finish(self, submission: Submission) -> None:
+    def _finish(self, submission: EngineAttempt) -> None:
         task = submission.task
         status = submission.status
         assert status is not None
@@ -205,7 +207,7 @@ class Calls:
             self.session.tasks.take_answer(task, status.answer, self.session.client)
             submission.target.dispatch()
 
-    def _on_lost(self, submission: Submission, outcome: BaseException) -> None:
+    def _on_lost(self, submission: EngineAttempt, outcome: BaseException) -> None:
         task = submission.task
         target = submission.target
         if not self._close(submission):
@@ -222,7 +224,7 @@ class Calls:
             target.on_dead(packed)
         target.dispatch()
 
-    def _close(self, submission: Submission) -> bool:
+    def _close(self, submission: EngineAttempt) -> bool:
         """Forget a submission. Return False if its task has ended with the session."""
         number = submission.task.number
         del self.open[number], submission.target.sent[number]
@@ -241,13 +243,13 @@ class Calls:
             check = self.engine.run_on(submission.timed.node, _check_time_limit, submission.timed.path, task)
             self._when_done(check, partial(self._on_checked, submission))
 
-    def _on_checked(self, submission: Submission, outcome: object) -> None:
+    def _on_checked(self, submission: EngineAttempt, outcome: object) -> None:
         if submission in self._checks and isinstance(outcome, Position):
             self._give_up(submission, outcome)
         elif submission in self._checks:
             self._checks[submission] = clock.now() + (outcome if isinstance(outcome, float) else GRACE_S)
 
-    def _give_up(self, submission: Submission, position: Position) -> None:
+    def _give_up(self, submission: EngineAttempt, position: Position) -> None:
         task = submission.task
         target = submission.target
         kills = submission.timed is not None
@@ -383,7 +385,7 @@ class EngineFunction(EngineTarget):
     is_actor = False
 
     def __init__(
-        self, calls: Calls, key: bytes, code: Code, spec: ClassSpec, environment: Environment
+        self, calls: Calls, key: bytes, code: Code, spec: ClassSpec, environment: SubmitterContext
     ) -> None:
         super().__init__(calls, key, code.name)
         check_scheduling(calls.engine, spec)
@@ -541,7 +543,7 @@ class EngineActor(EngineTarget):
 
     def _send(self, task: Task) -> None:
         calls = self._calls
-        request = calls.request(self.name_of(task), task.call(), task.pins, Environment())
+        request = calls.request(self.name_of(task), task.call(), task.pins, SubmitterContext())
         calls.follow(
             calls.track(self, task, calls.engine.call(self._native, request, len(task.entries)), request)
         )

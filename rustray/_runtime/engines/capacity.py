@@ -24,7 +24,7 @@ WORK_OF_SLOT_S = 5.0
 Resources = Mapping[str, float]
 
 
-class Demand(NamedTuple):
+class UnfinishedWork(NamedTuple):
     """A function or an actor with unfinished work, and the resources that one of its tasks needs.
 
     `backlog_s` is the run time of the elements that its map has not submitted yet.
@@ -60,7 +60,7 @@ class Capacity:
     def slots(self, needed: Resources) -> int:
         return slots_of(self._nodes, needed)
 
-    def tick(self, now: float, demands: Sequence[Demand], *, is_working: bool = False) -> None:
+    def tick(self, now: float, demands: Sequence[UnfinishedWork], *, is_working: bool = False) -> None:
         if not demands:
             self._empty_since = None
             self._notes = set()
@@ -73,7 +73,7 @@ class Capacity:
             )
             self._asking.start()
 
-    def ask(self, now: float, demands: Sequence[Demand]) -> None:
+    def ask(self, now: float, demands: Sequence[UnfinishedWork]) -> None:
         """Read the nodes, and print why the `demands` cannot start. Blocks."""
         try:
             nodes = self._engine.nodes()
@@ -100,7 +100,7 @@ class Capacity:
         self._backlog_s = backlog_s
         self._engine.announce(min(sustained_s, most_s))
 
-    def _note(self, now: float, demand: Demand) -> str:
+    def _note(self, now: float, demand: UnfinishedWork) -> str:
         engine = self._engine
         if self.slots(demand.resources):
             return ""

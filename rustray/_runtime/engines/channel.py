@@ -15,18 +15,27 @@ from typing import cast
 
 from rustray._base.errors import RustRayError, error_packing
 from rustray._base.wire.messages.tasks import (
-    Failure,
     InStore,
     Notice,
     Streamed,
     StreamItem,
     TaskAnswer,
+    TaskFailure,
     TaskNotice,
 )
 from rustray._runtime.client.records import Entry
 from rustray._runtime.engines import Engine
 from rustray._runtime.engines.objects import EngineStore
-from rustray._runtime.engines.records import Event, Events, LargeValue, Note, Request, Source, Status, Yielded
+from rustray._runtime.engines.records import (
+    Event,
+    Events,
+    FinalMessage,
+    LargeValue,
+    Note,
+    Source,
+    TaskRequest,
+    Yielded,
+)
 
 SEND_ITEMS_EVERY_S = 0.01
 _HOST_NAME = socket.gethostname()
@@ -35,7 +44,7 @@ _HOST_NAME = socket.gethostname()
 class EngineChannel:
     """The `Submitter` of one task or call. `status` contains the result when the task has finished."""
 
-    def __init__(self, engine: Engine, store: EngineStore, lease: int, request: Request) -> None:
+    def __init__(self, engine: Engine, store: EngineStore, lease: int, request: TaskRequest) -> None:
         self._engine = engine
         self._store = store
         self.lease = lease
@@ -49,7 +58,7 @@ class EngineChannel:
         self._noted: set[str] = set()
         self.resources: dict[str, float] = {}
         self.thread = 0  # 0 for a concurrent call, and for an actor on Ray
-        self.status: Future[Status] = Future()
+        self.status: Future[FinalMessage] = Future()
         self._lock = threading.Lock()
         self._events: list[Event] = []
         self._sources: dict[bytes, Source] = {}  # of the references in the next result
@@ -105,7 +114,7 @@ class EngineChannel:
     def fail(self, error: RustRayError) -> None:
         """Answer with an error. If the task catches it and continues, its results are dropped."""
         self._has_failed = True
-        self.answer(TaskAnswer(self._number, Failure(error_packing.pack_system_error(error))), 0.0)
+        self.answer(TaskAnswer(self._number, TaskFailure(error_packing.pack_system_error(error))), 0.0)
 
     def answer(self, answer: TaskAnswer, spent: float) -> None:
         answer.borrowed = ()  # the engine counts the references
@@ -116,7 +125,7 @@ class EngineChannel:
             events, self._events = self._events, []
             sent = 0 if self.origin.is_nested else self._sent
         self.status.set_result(
-            Status(
+            FinalMessage(
                 answer=answer,
                 sources=self._sources,
                 events=events,

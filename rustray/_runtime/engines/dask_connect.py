@@ -91,13 +91,13 @@ def _prepare(client: distributed.Client) -> None:
     install = package.installer()
 
     # The class is defined here, so that its code is sent.
-    class Package(distributed.WorkerPlugin):  # type: ignore[misc, unused-ignore]
+    class InstallPackage(distributed.WorkerPlugin):  # type: ignore[misc, unused-ignore]
         def setup(self, worker: distributed.Worker) -> None:
             if (os.getpid(), id(sys.modules.get(this_module))) == this_process:
                 raise OSError(_IN_DRIVER)
             install(worker.local_directory, lambda: archive)
 
-    client.register_plugin(Package(), name="rustray")  # replaces the plugin of an earlier driver
+    client.register_plugin(InstallPackage(), name="rustray")  # replaces the plugin of an earlier driver
     if any(threads > 1 for threads in client.nthreads().values()):
         advise(_SHARED_PROCESS)
 

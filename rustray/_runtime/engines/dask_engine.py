@@ -34,7 +34,7 @@ from rustray._runtime.engines.records import (
     Events,
     LargeValue,
     Native,
-    Request,
+    TaskRequest,
 )
 
 MANY_DOWNLOADS = 16
@@ -83,7 +83,7 @@ class _CallResult:
         )
 
 
-class _Function(NamedTuple):
+class _DaskFunction(NamedTuple):
     name: str
     code: bytes
     resources: dict[str, float]
@@ -127,7 +127,7 @@ class DaskEngine:
         # Each further task of a function has a lower priority, so that a new cell does not wait behind a long map.
         # Nested tasks keep the highest priority, because their parents wait for them.
         priorities = itertools.repeat(0) if self._worker else itertools.count(0, -1)
-        return _Function(name, code, self._resources(spec), priorities)
+        return _DaskFunction(name, code, self._resources(spec), priorities)
 
     def _resources(self, spec: ClassSpec) -> dict[str, float]:
         """Return Dask's resources. A task or actor uses one thread of a worker."""
@@ -146,7 +146,7 @@ class DaskEngine:
     def submit(
         self,
         function: Native,
-        payload: Request | list[Request],
+        payload: TaskRequest | list[TaskRequest],
         needs: Sequence[Native],
         returns: int,
         retries: int,
@@ -190,7 +190,7 @@ class DaskEngine:
 
     # -- actors ----------------------------------------------------------------------------------------
 
-    def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
+    def create(self, actor: bytes, spec: ActorSpec, payload: TaskRequest) -> tuple[Native, Native]:
         packed = pickle.dumps((actor, spec, payload), protocol=5)
         key = f"{spec['name']}-{uuid.uuid4().hex}"
         self._graphs.flush()
@@ -216,7 +216,7 @@ class DaskEngine:
         native = _Ref(future)
         return native, self._call_method(native, "failure")
 
-    def call(self, actor: Native, payload: Request, returns: int) -> EngineJob:
+    def call(self, actor: Native, payload: TaskRequest, returns: int) -> EngineJob:
         self._graphs.flush()
         turn = self._turns[actor.future.key]()
         # A call contains its large values. An upload would wait for a free thread, which an actor does not need.

@@ -19,8 +19,8 @@ from rustray._runtime.engines.dask_engine import DaskEngine
 from rustray._runtime.engines.dask_values import DaskValue
 from rustray._runtime.engines.hosted_actor import HostedActor
 from rustray._runtime.engines.records import (
-    Request,
-    Status,
+    FinalMessage,
+    TaskRequest,
 )
 from rustray._runtime.engines.worker import run_task, with_stored_values
 
@@ -52,7 +52,7 @@ def create_actor(package_name: str, packed: bytes) -> _DaskActor:
 class _DaskActor:
     """A Dask actor that contains an actor of RustRay. Its methods run in the event loop of the worker."""
 
-    def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
+    def __init__(self, actor: bytes, spec: ActorSpec, payload: TaskRequest) -> None:
         self._hosted = HostedActor(DaskEngine, actor, spec, payload)
         self._thread = ThreadPoolExecutor(1, "rustray-actor")
         self._next = defaultdict[str, int](int)
@@ -68,7 +68,7 @@ class _DaskActor:
     async def description(self) -> tuple[bytes, HandleSpec]:
         return self._hosted.id, self._hosted.spec["handle"]
 
-    async def call(self, caller: str, turn: int, packed: bytes) -> Status:
+    async def call(self, caller: str, turn: int, packed: bytes) -> FinalMessage:
         async with self._moved:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._moved.wait_for(lambda: self._next[caller] >= turn), TURN_S)

@@ -21,12 +21,12 @@ from typing import Any
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env.variables import OF_MACHINE, for_other_machines
 from rustray._base.system.processes import variables_at_start
-from rustray._base.wire.messages.specs import Changes, ClassSpec
+from rustray._base.wire.messages.specs import ClassSpec, ContextChanges
 from rustray._integrations.settings import call_settings
 from rustray._integrations.settings.task_settings import task_settings
 from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client.process_context import folder_number, working_directory
-from rustray._runtime.engines.records import Environment
+from rustray._runtime.engines.records import SubmitterContext
 from rustray._runtime.project import folders
 
 LONG_WAIT_S = 3.0
@@ -46,7 +46,7 @@ class Environments:
         See `Engine.runtime_env`. Its directory and its variables take precedence.
     """
 
-    start: Environment = field(default_factory=Environment)
+    start: SubmitterContext = field(default_factory=SubmitterContext)
     runtime_env: Mapping[str, Any] = field(default_factory=dict)
     _proofs: dict[tuple[str, int], str] = field(default_factory=dict)
 
@@ -54,9 +54,9 @@ class Environments:
     def of_driver(cls, runtime_env: Mapping[str, Any]) -> Environments:
         variables = for_other_machines(os.environ, variables_at_start())
         folder = "" if runtime_env.get("working_dir") else working_directory()
-        return cls(Environment(folder, variables=tuple(variables.items())), runtime_env)
+        return cls(SubmitterContext(folder, variables=tuple(variables.items())), runtime_env)
 
-    def create(self, changes: Changes, spec: ClassSpec) -> Environment:
+    def create(self, changes: ContextChanges, spec: ClassSpec) -> SubmitterContext:
         start = self.start
         fixed = set(self.runtime_env.get("env_vars", ()))
         if own := spec.get("runtime_env"):
@@ -67,9 +67,9 @@ class Environments:
             if not (name in fixed or OF_MACHINE.fullmatch(name) or name.startswith(_OF_ENGINES))
         )
         if not start.folder:
-            return Environment(variables=variables, settings=changes.settings)
+            return SubmitterContext(variables=variables, settings=changes.settings)
         folder = changes.folder or start.folder
-        return Environment(folder, self._proof(folder), variables, changes.settings)
+        return SubmitterContext(folder, self._proof(folder), variables, changes.settings)
 
     def _proof(self, folder: str) -> str:
         if folder == self.start.folder and self.start.proof:
@@ -81,7 +81,7 @@ class Environments:
 
 
 @functools.lru_cache(maxsize=64)
-def is_shared(environment: Environment) -> bool:
+def is_shared(environment: SubmitterContext) -> bool:
     """In a worker, return whether relative paths mean the same as in the submitter."""
     return bool(environment.folder) and folders.is_shared(environment.folder, environment.proof)
 
@@ -114,7 +114,7 @@ class _Claim:
     """The environment that a task needs. `shared` is process-wide, and `settings` includes per-thread settings."""
 
     turn: Turn
-    shared: Environment
+    shared: SubmitterContext
     settings: str
     has_begun: bool = False
     is_alone: bool = False
@@ -135,15 +135,15 @@ class WorkerEnvironment:
         self._claims: dict[int, _Claim] = {}
         self._running: set[_Claim] = set()
         self._queue: list[_Claim] = []
-        self._applied: Environment | None = Environment()
+        self._applied: SubmitterContext | None = SubmitterContext()
         self._own_folder: str | None = None
         self._own_variables: dict[str, str | None] = {}
 
-    def add(self, task: int, environment: Environment, turn: Turn, *, has_begun: bool = False) -> None:
+    def add(self, task: int, environment: SubmitterContext, turn: Turn, *, has_begun: bool = False) -> None:
         """Add a paused task. With `has_begun`, its thread already has its settings."""
         # Two drivers have different proofs for the same folder.
         folder = environment.folder if is_shared(environment) else ""
-        shared = Environment(
+        shared = SubmitterContext(
             folder, variables=environment.variables, settings=_of_process(environment.settings)
         )
         with self._changed:
@@ -196,7 +196,7 @@ class WorkerEnvironment:
             return []
         return [other.turn for other in (*self._running, *ahead)]
 
-    def _fits(self, wanted: Environment) -> bool:
+    def _fits(self, wanted: SubmitterContext) -> bool:
         """Return whether `wanted` is in effect. For a nested task, it includes the changes that the parent made."""
         applied = self._applied
         if applied is None or wanted == applied:
@@ -216,7 +216,7 @@ class WorkerEnvironment:
                 return
             claim.is_alone |= continues_alone
             claim.settings = _present_settings(claim.settings)
-            claim.shared = Environment(
+            claim.shared = SubmitterContext(
                 folder=claim.shared.folder and working_directory(),
                 variables=tuple((name, os.environ.get(name)) for name, _value in claim.shared.variables),
                 settings=_of_process(claim.settings),
@@ -232,7 +232,7 @@ class WorkerEnvironment:
                 self._changed.notify_all()
             if claim is not None and not self._claims:
                 with contextlib.suppress(Exception):  # the next task tries again, and raises the error
-                    self._apply(Environment())
+                    self._apply(SubmitterContext())
                     task_settings.enter("")
 
     def _use(self, claim: _Claim) -> None:
@@ -245,7 +245,7 @@ class WorkerEnvironment:
             task_settings.enter(claim.settings)
         claim.has_begun = True
 
-    def _apply(self, environment: Environment) -> None:
+    def _apply(self, environment: SubmitterContext) -> None:
         self._applied = None  # it stays after an error
         wanted = self._own_variables | dict(environment.variables)
         self._own_variables = {

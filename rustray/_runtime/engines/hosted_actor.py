@@ -10,12 +10,12 @@ from typing import NoReturn
 from rustray._base.errors import ActorDiedError, RuntimeEnvSetupError, error_packing
 from rustray._base.wire.messages.client_node import ActorConstructed, ActorFailed
 from rustray._base.wire.messages.specs import ActorSpec
-from rustray._base.wire.messages.tasks import Failure, TaskAnswer
+from rustray._base.wire.messages.tasks import TaskAnswer, TaskFailure
 from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client.records import OwnActor
 from rustray._runtime.engines import Engine
 from rustray._runtime.engines.channel import EngineChannel
-from rustray._runtime.engines.records import Request, Status
+from rustray._runtime.engines.records import FinalMessage, TaskRequest
 from rustray._runtime.engines.worker import using_worker
 from rustray._runtime.worker.actor import ActorHost
 from rustray._runtime.worker.channel import running
@@ -25,7 +25,7 @@ class HostedActor:
     """An actor in a process of the engine. `failure` is the packed error of its constructor, or None."""
 
     def __init__(
-        self, make_engine: Callable[[], Engine], actor: bytes, spec: ActorSpec, request: Request
+        self, make_engine: Callable[[], Engine], actor: bytes, spec: ActorSpec, request: TaskRequest
     ) -> None:
         self._lifetime = contextlib.ExitStack()
         self._worker = worker = self._lifetime.enter_context(using_worker(make_engine, request.namespace))
@@ -84,7 +84,7 @@ class HostedActor:
     def _leave(self, _code: int) -> NoReturn:
         raise _ConstructorFailed
 
-    def submit(self, request: Request) -> EngineChannel:
+    def submit(self, request: TaskRequest) -> EngineChannel:
         """Start a call. On Dask, this blocks until its turn. Pass its channel to `finish` when the status is ready."""
         worker = self._worker
         host = self._host
@@ -105,7 +105,7 @@ class HostedActor:
                 f"Actor {host.name} is dead: its constructor failed. {error_packing.error_text(self.failure)}"
             )
             error = error_packing.pack_system_error(ActorDiedError(text, actor_id=self.id), self.failure)
-            channel.answer(TaskAnswer(request.call.number, Failure(error)), 0.0)
+            channel.answer(TaskAnswer(request.call.number, TaskFailure(error)), 0.0)
         elif not host.take(channel, [request.call]):
             if worker.engine.runs_one_task:
                 worker.run(channel, request, host.find, is_alone=True)
@@ -140,11 +140,11 @@ class HostedActor:
     def _killed(self) -> ActorDiedError:
         return ActorDiedError(f"Actor {self._host.name} is dead: it was killed.", actor_id=self.id)
 
-    def finish(self, channel: EngineChannel) -> Status:
+    def finish(self, channel: EngineChannel) -> FinalMessage:
         self._calls.discard(channel)
         return self._worker.close(channel)
 
-    def cancel(self, channel: EngineChannel, request: Request) -> None:
+    def cancel(self, channel: EngineChannel, request: TaskRequest) -> None:
         self._host.cancel(channel, request.call.number)
 
 

@@ -18,7 +18,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.engines.backend import EngineBackend
 from rustray._runtime.engines.calls import EngineActor
 from rustray._runtime.worker.coroutines import run_coroutine
-from rustray._runtime.worker.executor import Executor
+from rustray._runtime.worker.executor import TaskExecutor
 from rustray._runtime.worker.interruption import Interruption
 
 
@@ -42,7 +42,7 @@ class _LocalActor(EngineActor):
             return create()
 
         interruption = Interruption(threading.RLock(), self._session.objects.lock)
-        self._executor = Executor(self._session, interruption, inline_limit=math.inf)
+        self._executor = TaskExecutor(self._session, interruption, inline_limit=math.inf)
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, name="rustray-cells", daemon=True).start()
         self._instance = asyncio.run_coroutine_threadsafe(construct(), self._loop).result()

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from rustray._base.errors import SessionError, error_packing
-from rustray._base.wire.messages.tasks import Failure, InStore, Result
+from rustray._base.wire.messages.tasks import InStore, Result, TaskFailure
 from rustray._pickling import serialization
 from rustray._runtime.client.objects import ObjectTable, entries_of
 from rustray._runtime.client.records import BLOCK, ERROR, VALUE, Entry, Task, small_value
@@ -16,13 +16,13 @@ from rustray._runtime.engines import Engine
 from rustray._runtime.engines.records import (
     Buffer,
     EngineJob,
+    FinalMessage,
     Known,
     LargeValue,
     Native,
     Promised,
     Source,
     Sources,
-    Status,
 )
 from rustray._runtime.engines.views import SharedBuffers
 from rustray._storage.store.copy_on_write import OnRelease
@@ -96,7 +96,7 @@ class EngineStore:
         if entry.state == BLOCK:
             return Known(InStore(entry.payload), self.sources_of(entry.contains))
         if entry.state == ERROR:
-            return Known(Failure(entry.payload), {})
+            return Known(TaskFailure(entry.payload), {})
         task = entry.task
         if task is None or entry not in task.entries or (job := self._job_of(task)) is None:
             raise SessionError(
@@ -137,19 +137,19 @@ class EngineStore:
         elif isinstance(source, Known):
             self.deliver(oid, source)
         else:
-            self.deliver(oid, Known(Failure(error_packing.pack_object_lost(oid)), {}))
+            self.deliver(oid, Known(TaskFailure(error_packing.pack_object_lost(oid)), {}))
 
     def kept(self, promise: Promised, outcome: object) -> Known:
         """Return the result that was promised. `outcome` is the value or the exception of the job's status."""
         job = promise.job
         if isinstance(outcome, BaseException):
             return Known(
-                Failure(error_packing.pack_system_error(self._engine.error(outcome, "the task"))), {}
+                TaskFailure(error_packing.pack_system_error(self._engine.error(outcome, "the task"))), {}
             )
         status = outcome[job.position or 0] if isinstance(outcome, list) else outcome
-        assert isinstance(status, Status)
+        assert isinstance(status, FinalMessage)
         answer = status.answer.outcome
-        result: Result = answer if isinstance(answer, Failure) else results_of(answer)[promise.index]
+        result: Result = answer if isinstance(answer, TaskFailure) else results_of(answer)[promise.index]
         return Known(
             InStore(*job.values) if isinstance(result, InStore) and job.values else result, status.sources
         )

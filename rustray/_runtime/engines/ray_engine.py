@@ -30,7 +30,7 @@ from rustray._runtime.engines.records import (
     Events,
     LargeValue,
     Native,
-    Request,
+    TaskRequest,
 )
 from rustray._runtime.engines.worker import run_task, with_separate_values
 from rustray._runtime.worker.executor import Exit
@@ -132,7 +132,7 @@ class RayEngine:
     def submit(
         self,
         function: Native,
-        payload: Request | list[Request],
+        payload: TaskRequest | list[TaskRequest],
         needs: Sequence[Native],
         returns: int,
         retries: int,
@@ -155,7 +155,7 @@ class RayEngine:
 
     # -- actors ----------------------------------------------------------------------------------------
 
-    def create(self, actor: bytes, spec: ActorSpec, payload: Request) -> tuple[Native, Native]:
+    def create(self, actor: bytes, spec: ActorSpec, payload: TaskRequest) -> tuple[Native, Native]:
         is_concurrent = spec["asynchronous"] or spec["concurrency"] > 1 or bool(spec["groups"])
         options = {
             "max_restarts": spec["max_restarts"],
@@ -170,7 +170,7 @@ class RayEngine:
         native = actor_class.options(**self._apart(options)).remote(actor, spec, payload)
         return native, native.failure.remote()
 
-    def call(self, actor: Native, payload: Request, returns: int) -> EngineJob:
+    def call(self, actor: Native, payload: TaskRequest, returns: int) -> EngineJob:
         return _call(actor.call.options(num_returns=1 + returns).remote(payload, returns), returns)
 
     def kill(self, actor: Native, no_restart: bool) -> None:
@@ -363,7 +363,7 @@ def _nodes() -> list[EngineNode]:
     return rows
 
 
-def _run(code: bytes, payload: Request | list[Request], returns: int, *ready: object) -> object:
+def _run(code: bytes, payload: TaskRequest | list[TaskRequest], returns: int, *ready: object) -> object:
     status = run_task(RayEngine.for_tasks, code, payload, *ready)
     return status if isinstance(status, list) else _returned(with_separate_values(status, returns))
 
@@ -406,7 +406,7 @@ def _options(spec: ClassSpec) -> dict[str, object]:
 class _RayActor:
     """A Ray actor that contains an actor of RustRay. It runs one call after another."""
 
-    def __init__(self, actor: bytes, spec: ActorSpec, payload: Request) -> None:
+    def __init__(self, actor: bytes, spec: ActorSpec, payload: TaskRequest) -> None:
         self.hosted = HostedActor(RayEngine, actor, spec, payload)
 
     def failure(self) -> bytes | None:
@@ -415,7 +415,7 @@ class _RayActor:
     def description(self) -> tuple[bytes, HandleSpec]:
         return self.hosted.id, self.hosted.spec["handle"]
 
-    def call(self, payload: Request, returns: int) -> object:
+    def call(self, payload: TaskRequest, returns: int) -> object:
         try:
             channel = self.hosted.submit(payload)
         except Exit:
@@ -432,7 +432,7 @@ class _ConcurrentRayActor(_RayActor):
     async def description(self) -> tuple[bytes, HandleSpec]:  # type: ignore[override]
         return self.hosted.id, self.hosted.spec["handle"]
 
-    async def call(self, payload: Request, returns: int) -> object:
+    async def call(self, payload: TaskRequest, returns: int) -> object:
         channel = self.hosted.submit(payload)
         try:
             await asyncio.shield(asyncio.wrap_future(channel.status))

@@ -24,7 +24,7 @@ Native = Any
 class EngineJob:
     """A task or a call that was submitted to the engine.
 
-    `status` refers to its `Status`, which contains the small results. `values` contains one reference for each result.
+    `status` refers to its `FinalMessage`, which contains the small results. `values` contains one reference for each result.
     The value of this reference is None for a small result. If `values` is empty, the status also contains the
     references to large results.
     """
@@ -84,7 +84,7 @@ class LargeValue:
 
 
 @dataclass(frozen=True)
-class Origin:
+class ReplyAddress:
     """Events of a task go to the process at `address`, as events of its task `number`.
 
     `is_nested` is True if the running task is not that task, but was submitted by it.
@@ -96,7 +96,7 @@ class Origin:
 
 
 @dataclass(frozen=True)
-class Environment:
+class SubmitterContext:
     """The working directory, environment variables and settings of a task's submitter. See `Changes`.
 
     `folder` is "" if the engine chooses the working directory. `proof` is for `project.folders.is_shared`.
@@ -109,17 +109,17 @@ class Environment:
 
 
 @dataclass
-class Request:
+class TaskRequest:
     """A task, a call, or a constructor. The engine waits for the objects `awaited`, which are `Promised`."""
 
     client: ClientNumber
     namespace: str
-    origin: Origin
+    origin: ReplyAddress
     name: str
     call: Call
     sources: Sources
     awaited: Sequence[bytes] = ()
-    environment: Environment = Environment()  # a call uses the environment of its actor instead
+    environment: SubmitterContext = SubmitterContext()  # a call uses the environment of its actor instead
 
 
 @dataclass(frozen=True)
@@ -152,12 +152,12 @@ Event = TaskNotice | Yielded | Timed | Position | Note
 class Events:
     """A message with events of a running task. The first message may be empty, and only reports the start."""
 
-    origin: Origin
+    origin: ReplyAddress
     events: Sequence[Event]
 
 
 @dataclass(frozen=True)
-class Status:
+class FinalMessage:
     """A task's final message to its submitter. It contains the last `events`, and follows `sent` earlier messages."""
 
     answer: TaskAnswer

@@ -24,7 +24,7 @@ from rustray._base.wire.builds import refuse_changed_modules
 from rustray._base.wire.clock_file import ClockFile
 from rustray._base.wire.messages.queries import ReadLine
 from rustray._base.wire.messages.specs import Position
-from rustray._base.wire.messages.tasks import Failure, InStore, TaskAnswer
+from rustray._base.wire.messages.tasks import InStore, TaskAnswer, TaskFailure
 from rustray._integrations import host
 from rustray._integrations.logging import save_loggers
 from rustray._pickling import serialization
@@ -44,10 +44,18 @@ from rustray._runtime.engines.backend import EngineBackend
 from rustray._runtime.engines.channel import EngineChannel
 from rustray._runtime.engines.environment import Environments, WorkerEnvironment
 from rustray._runtime.engines.files import UnsyncedFiles
-from rustray._runtime.engines.records import LargeValue, Native, Note, Promised, Request, Status, Timed
+from rustray._runtime.engines.records import (
+    FinalMessage,
+    LargeValue,
+    Native,
+    Note,
+    Promised,
+    TaskRequest,
+    Timed,
+)
 from rustray._runtime.engines.views import SharedBuffers
 from rustray._runtime.worker.channel import IDLE_SHARE, running
-from rustray._runtime.worker.executor import Executor, Exit, Find
+from rustray._runtime.worker.executor import Exit, Find, TaskExecutor
 from rustray._runtime.worker.interruption import Interruption
 from rustray._runtime.worker.open_files import OpenFiles
 from rustray._runtime.worker.output import TaskOutput
@@ -76,8 +84,8 @@ class EngineWorker:
         self.users = 0
         """The number of tasks and actors. `_creating` guards it."""
         self._is_closing = False
-        self._small_code = _LoadedCode(SMALL_FUNCTIONS_KEPT)
-        self._large_code = _LoadedCode(LARGE_FUNCTIONS_KEPT)
+        self._small_code = _ThreadFunctions(SMALL_FUNCTIONS_KEPT)
+        self._large_code = _ThreadFunctions(LARGE_FUNCTIONS_KEPT)
         self._idle_since = math.inf
         self._open_files = OpenFiles(is_shared=not engine.runs_one_task)
         self._task_turns: set[Turn] = set()
@@ -112,7 +120,7 @@ class EngineWorker:
         if not engine.runs_one_task:
             hooks.run_alone = self._run_alone
         hooks.clock = self._clocks.of
-        self.executor = Executor(session, self.interruption, self.output, clocks=self._clocks)
+        self.executor = TaskExecutor(session, self.interruption, self.output, clocks=self._clocks)
         session.on_tick.append(self._tick)
         set_current(session)
         session.start(0.0)
@@ -200,7 +208,7 @@ class EngineWorker:
             threading.Thread(target=self._close_if_unused, name="rustray-close", daemon=True).start()
         elif time.monotonic() > self._idle_since + LARGE_CODE_S:
             self._idle_since = math.inf
-            self._large_code = _LoadedCode(LARGE_FUNCTIONS_KEPT)
+            self._large_code = _ThreadFunctions(LARGE_FUNCTIONS_KEPT)
             threading.Thread(target=self._free_if_unused, name="rustray-free", daemon=True).start()
 
     def _free_if_unused(self) -> None:
@@ -220,7 +228,7 @@ class EngineWorker:
                 self.session.close()
                 set_current(None)
                 self._clocks.close()
-                self._small_code = self._large_code = _LoadedCode(0)
+                self._small_code = self._large_code = _ThreadFunctions(0)
                 if (loaded_values := imported("rustray._runtime.worker.loaded_values")) is not None:
                     loaded_values.free_values()
                 if (async_loop := imported("rustray._runtime.maps.worker.async_loop")) is not None:
@@ -263,7 +271,7 @@ class EngineWorker:
 
     # -- tasks -----------------------------------------------------------------------------------------
 
-    def open(self, request: Request) -> EngineChannel:
+    def open(self, request: TaskRequest) -> EngineChannel:
         """Open the channel of a received task, and store the sources of its references."""
         self.session.info["namespace"] = request.namespace
         self._backend.store.add_sources(request.sources)
@@ -287,23 +295,25 @@ class EngineWorker:
     def discard(self, channel: EngineChannel) -> None:
         self._channels.pop(channel.lease, None)
 
-    def close(self, channel: EngineChannel) -> Status:
+    def close(self, channel: EngineChannel) -> FinalMessage:
         self.discard(channel)
         return channel.status.result()
 
-    def run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
+    def run_task(self, code: bytes, request: TaskRequest, ready: Sequence[object]) -> FinalMessage:
         """Run a task. `ready` contains the status of each awaited argument, and then large values that have arrived."""
         with self._backend.store.holding(request.sources):
             return self._run_task(code, request, ready)
 
-    def _run_task(self, code: bytes, request: Request, ready: Sequence[object]) -> Status:
+    def _run_task(self, code: bytes, request: TaskRequest, ready: Sequence[object]) -> FinalMessage:
         channel = self.open(request)
         store = self._backend.store
         for oid, status in zip(request.awaited, ready, strict=False):
             promise = request.sources[oid]
             assert isinstance(promise, Promised)
             known = store.kept(promise, status)
-            if isinstance(known.result, Failure):  # as on RustRay's own nodes, the task fails with this error
+            if isinstance(
+                known.result, TaskFailure
+            ):  # as on RustRay's own nodes, the task fails with this error
                 channel.answer(TaskAnswer(request.call.number, known.result), 0.0)
                 return self.close(channel)
             with self.session.objects.lock:
@@ -314,7 +324,7 @@ class EngineWorker:
             self.run_in_turn(channel, request, lambda _call: self._function(code, request), turn)
         return self.close(channel)
 
-    def _function(self, code: bytes, request: Request) -> Any:
+    def _function(self, code: bytes, request: TaskRequest) -> Any:
         if not request.sources:
             return self._small_code.function(code)
         return self._large_code.function(code)
@@ -331,7 +341,7 @@ class EngineWorker:
                 self._task_turns.remove(turn)
                 self._open_files.release(turn.copies or copies.active_copies(), is_alone=not self._task_turns)
 
-    def run_in_turn(self, channel: EngineChannel, request: Request, find: Find, turn: Turn) -> None:
+    def run_in_turn(self, channel: EngineChannel, request: TaskRequest, find: Find, turn: Turn) -> None:
         channel.thread = threading.get_ident()
         turn.on_blocked = channel.fail
         try:
@@ -343,7 +353,7 @@ class EngineWorker:
         finally:
             self.environment.remove(channel.lease)
 
-    def run(self, channel: EngineChannel, request: Request, find: Find, is_alone: bool) -> None:
+    def run(self, channel: EngineChannel, request: TaskRequest, find: Find, is_alone: bool) -> None:
         """Run a task or a call, and answer it. If it `is_alone`, it also gets the output of other threads."""
         task = Running(channel, request.call.number, request.name)
         if is_alone:
@@ -384,7 +394,7 @@ class _NoLog:
         return "its standard error"
 
 
-class _LoadedCode(threading.local):
+class _ThreadFunctions(threading.local):
     """The last functions of one thread. Tasks that run at the same time must not share their variables."""
 
     def __init__(self, limit: int) -> None:
@@ -421,10 +431,10 @@ def using_worker(make_engine: Callable[[], Engine], namespace: str) -> Iterator[
 
 
 def run_task(
-    make_engine: Callable[[], Engine], code: bytes, payload: Request | list[Request], *ready: object
-) -> Status | list[Status]:
+    make_engine: Callable[[], Engine], code: bytes, payload: TaskRequest | list[TaskRequest], *ready: object
+) -> FinalMessage | list[FinalMessage]:
     """Run a task of an `EngineFunction`, or a batch of tasks. The large results of a batch are stored."""
-    if isinstance(payload, Request):
+    if isinstance(payload, TaskRequest):
         with using_worker(make_engine, payload.namespace) as worker:
             return worker.run_task(code, payload, ready)
     with using_worker(make_engine, payload[0].namespace) as worker:
@@ -433,7 +443,7 @@ def run_task(
         ]
 
 
-def with_stored_values(put: Callable[[LargeValue], Native], status: Status) -> Status:
+def with_stored_values(put: Callable[[LargeValue], Native], status: FinalMessage) -> FinalMessage:
     """Store the large results of a task. The status gets the references to them."""
     for result in results_of(status.answer.outcome):
         if isinstance(result, InStore):
@@ -441,7 +451,7 @@ def with_stored_values(put: Callable[[LargeValue], Native], status: Status) -> S
     return status
 
 
-def with_separate_values(status: Status, returns: int) -> list[object]:
+def with_separate_values(status: FinalMessage, returns: int) -> list[object]:
     """Return a status without its large results, followed by each result that is large, or None: see `EngineJob`."""
     values: list[Native] = [None] * returns
     for index, result in enumerate(results_of(status.answer.outcome)):

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from rustray._base.errors.error_packing import error_text, read_summary
 from rustray._base.errors.short_values import rounded
-from rustray._base.text.code import Kind, kind_of, short_traceback
+from rustray._base.text.code import ErrorKind, kind_of, short_traceback
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.maps.records import Point
 
@@ -61,7 +61,7 @@ def traceback_text(error: bytes) -> str:
     return short_traceback(error_text(error))
 
 
-class Row(NamedTuple):
+class CardLine(NamedTuple):
     """A line of a card: some `inputs`, and a `text` about what has happened to them.
 
     `failed` contains the indices of the first failed elements of the row, whose tracebacks the user can open. With
@@ -105,7 +105,7 @@ class FailureGroups:
     """The failed elements of a map, grouped by the kind of their error: its type and its line."""
 
     def __init__(self) -> None:
-        self._groups: dict[Kind, dict[int, str]] = {}
+        self._groups: dict[ErrorKind, dict[int, str]] = {}
 
     def add(self, errors: Mapping[int, bytes]) -> None:
         for index, error in errors.items():
@@ -114,7 +114,9 @@ class FailureGroups:
     def __len__(self) -> int:
         return len(self._groups)
 
-    def rows(self, name_of: Callable[[int], str], pattern_of: Callable[[Collection[int]], str]) -> list[Row]:
+    def rows(
+        self, name_of: Callable[[int], str], pattern_of: Callable[[Collection[int]], str]
+    ) -> list[CardLine]:
         """Return the inputs with their errors. Inputs with the same message, or with a pattern, share a row."""
         rows = []
         groups = sorted(self._groups.items(), key=lambda group: min(group[1]))
@@ -124,13 +126,15 @@ class FailureGroups:
             more = f"and {len(lines) - len(named):,} more" if len(lines) > len(named) else ""
             if pattern := pattern_of(lines):
                 text = lines[named[0]] if has_one_message else f"for example {lines[named[0]]}"
-                rows.append(Row(pattern, text, named, is_pattern=True))
+                rows.append(CardLine(pattern, text, named, is_pattern=True))
             elif has_one_message:
-                rows.append(Row(f"{', '.join(map(name_of, named))} {more}".rstrip(), lines[named[0]], named))
+                rows.append(
+                    CardLine(f"{', '.join(map(name_of, named))} {more}".rstrip(), lines[named[0]], named)
+                )
             else:
-                rows += [Row(name_of(index), lines[index], [index]) for index in named]
+                rows += [CardLine(name_of(index), lines[index], [index]) for index in named]
                 if more:
-                    rows.append(Row(more, f"{kind.type}, at {kind.line}" if kind.line else kind.type))
+                    rows.append(CardLine(more, f"{kind.type}, at {kind.line}" if kind.line else kind.type))
         if others := sum(len(lines) for _kind, lines in groups[MAX_GROUPS:]):
-            rows.append(Row(f"and {others:,} more", "with other errors"))
+            rows.append(CardLine(f"and {others:,} more", "with other errors"))
         return rows

@@ -164,7 +164,7 @@ class Splitter:
                 split.restore()
 
 
-class Repeats:
+class RepeatedGenerators:
     """Detects a random generator that is in the pickles of two consecutive inputs.
 
     Their elements would get equal copies of it, and draw the same numbers. So the card warns the user.

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from rustray._base.errors.file_names import with_cell_names
 from rustray._base.model.rows import MapRow
 from rustray._base.model.runs import MAX_FAILURES, Failure, Run, RunDetails, RunReport, RunState, RunUsage
-from rustray._base.text.code import Kind, kind_of, short_traceback
+from rustray._base.text.code import ErrorKind, kind_of, short_traceback
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._runtime.client.records import Sink, Task
 from rustray._runtime.client.session import Session
@@ -97,7 +97,7 @@ class RunTracker:
         self.started = time.time()
         self._ended: float | None = None
         self._failures: list[Failure] = []
-        self._kinds = Counter[Kind]()
+        self._kinds = Counter[ErrorKind]()
         self._output = ""
         self._notes: Sequence[str] = ()
         self._reported_details: RunDetails | None = None

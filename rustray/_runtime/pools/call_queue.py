@@ -29,7 +29,7 @@ RESIZE_S = 0.5
 """Seconds between two checks of whether the cluster has grown. Each check is a query to the head."""
 
 
-class Work(Protocol):
+class QueueEntry(Protocol):
     """An entry of the queue. The queue calls either `run` or `cancel`, and neither may raise."""
 
     def run(self) -> None: ...
@@ -67,7 +67,7 @@ class CallQueue:
 
     def __init__(self, limit: int, find_limit: Callable[[], int] | None = None) -> None:
         self.limit = limit
-        self.waiting: deque[Work] = deque()
+        self.waiting: deque[QueueEntry] = deque()
         self._find_limit = find_limit
         self._lock = threading.RLock()
         self._has_work = threading.Condition(self._lock)
@@ -82,14 +82,14 @@ class CallQueue:
         self.add(call)
         return call.future
 
-    def add(self, work: Work) -> None:
+    def add(self, work: QueueEntry) -> None:
         with self._lock:
             if self._is_closed:
                 raise RuntimeError("cannot schedule new futures after shutdown")
             self.waiting.append(work)
             self._wake()
 
-    def resume(self, work: Work) -> None:
+    def resume(self, work: QueueEntry) -> None:
         """Queue a further part of running work, even after `close`. It was submitted earlier, so it comes first."""
         with self._lock:
             self.waiting.appendleft(work)
@@ -135,7 +135,7 @@ class CallQueue:
             work.run()
             del work  # an idle thread must not keep the values of its last call alive
 
-    def _take(self) -> Work | None:
+    def _take(self) -> QueueEntry | None:
         """Wait for the next work of this thread. Return None if the thread should end."""
         with self._lock:
             self._busy.discard(threading.get_ident())

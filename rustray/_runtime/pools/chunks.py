@@ -75,7 +75,7 @@ class CallChunk(NamedTuple):
     part: slice = slice(None)
 
 
-class Answer(NamedTuple):
+class ChunkResult(NamedTuple):
     """The result of a chunk.
 
     Attributes

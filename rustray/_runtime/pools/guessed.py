@@ -9,7 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 
-from rustray._runtime.pools.chunks import Answer
+from rustray._runtime.pools.chunks import ChunkResult
 from rustray._runtime.pools.sending import PackedChunk
 
 PARTS = 64
@@ -23,21 +23,21 @@ class GuessedChunk:
     """
 
     def __init__(
-        self, start: Callable[[PackedChunk], Future[Answer]], packed: PackedChunk, seconds: float
+        self, start: Callable[[PackedChunk], Future[ChunkResult]], packed: PackedChunk, seconds: float
     ) -> None:
-        self.future: Future[Answer] = Future()
+        self.future: Future[ChunkResult] = Future()
         self._start = start
         self._packed = packed
         self._count = len(packed.chunk.positions)
         self._lock = threading.Lock()
-        self._answers: dict[int, Answer] = {}  # by the position of their first call in the chunk
+        self._answers: dict[int, ChunkResult] = {}  # by the position of their first call in the chunk
         self._run(slice(0, self._count), seconds)
 
     def _run(self, part: slice, seconds: float | None = None) -> None:
         chunk = self._packed.chunk._replace(part=part, seconds=seconds)
         self._start(self._packed._replace(chunk=chunk)).add_done_callback(partial(self._on_done, part.start))
 
-    def _on_done(self, first: int, done: Future[Answer]) -> None:
+    def _on_done(self, first: int, done: Future[ChunkResult]) -> None:
         try:
             answer = done.result()
             if first == 0:
@@ -53,4 +53,4 @@ class GuessedChunk:
             answers = [self._answers[position] for position in sorted(self._answers)]
         values = [value for part in answers for value in part.values]
         if len(values) == self._count:
-            self.future.set_result(Answer(values, sum(part.seconds for part in answers), changed=""))
+            self.future.set_result(ChunkResult(values, sum(part.seconds for part in answers), changed=""))

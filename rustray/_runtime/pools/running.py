@@ -18,7 +18,7 @@ from rustray._pickling.serialization.copies import Copy, add_cache
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import Elements, Outcome
 from rustray._runtime.maps.worker.batch import ElementLoop
-from rustray._runtime.pools.chunks import Answer, Call, CallChunk
+from rustray._runtime.pools.chunks import Call, CallChunk, ChunkResult
 from rustray._runtime.pools.variables import WorkerVariables
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.executor import arguments_text
@@ -46,7 +46,7 @@ class ChunkRunner:
     # By thread, because a Dask worker runs tasks in several threads.
     _variables: dict[int, WorkerVariables] = field(default_factory=dict)
 
-    def __call__(self, work: CallChunk | Elements) -> Answer | Outcome:
+    def __call__(self, work: CallChunk | Elements) -> ChunkResult | Outcome:
         """Run a chunk, or a batch whose items are chunks."""
         thread = threading.get_ident()
         variables = self._variables.get(thread)
@@ -88,7 +88,7 @@ class PoolProcess:
     def start(self, initializer: CallChunk) -> None:
         self._run(initializer, is_initializer=True)
 
-    def run(self, chunk: CallChunk) -> Answer:
+    def run(self, chunk: CallChunk) -> ChunkResult:
         return self._run(chunk, is_initializer=False)
 
     def exit(self) -> None:
@@ -100,7 +100,7 @@ class PoolProcess:
         request.start()
         request.join()
 
-    def _run(self, chunk: CallChunk, *, is_initializer: bool) -> Answer:
+    def _run(self, chunk: CallChunk, *, is_initializer: bool) -> ChunkResult:
         try:
             with _command_line(self._argv):
                 return _run_chunk(chunk, self._variables, is_initializer=is_initializer)
@@ -139,7 +139,7 @@ def _run_batch(batch: Elements, variables: WorkerVariables) -> Outcome:
     return loop.outcome
 
 
-def _run_chunk(chunk: CallChunk, variables: WorkerVariables, *, is_initializer: bool = False) -> Answer:
+def _run_chunk(chunk: CallChunk, variables: WorkerVariables, *, is_initializer: bool = False) -> ChunkResult:
     """Unpickle the calls of a chunk, and run them in order. The first error ends the chunk."""
     task = running.get()
     assert task is not None
@@ -168,8 +168,8 @@ def _run_chunk(chunk: CallChunk, variables: WorkerVariables, *, is_initializer: 
                 break
     seconds = perf_counter() - began
     if is_initializer:
-        return Answer(values, seconds, changed="")
-    return Answer(values, seconds, variables.change())
+        return ChunkResult(values, seconds, changed="")
+    return ChunkResult(values, seconds, variables.change())
 
 
 def _load(

@@ -26,7 +26,7 @@ from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import auto_init, is_connected
 from rustray._runtime.maps.records import Elements, Outcome
 from rustray._runtime.pools import sizes
-from rustray._runtime.pools.chunks import Answer
+from rustray._runtime.pools.chunks import ChunkResult
 from rustray._runtime.pools.running import ChunkRunner, PoolProcess
 from rustray._runtime.pools.sending import PackedChunk, Sender, Submission
 
@@ -60,7 +60,7 @@ class Workers:
         self._running: set[ObjectRef] = set()
         self._noted: set[str] = set()
 
-    def run(self, stops: int, packed: PackedChunk) -> Answer:
+    def run(self, stops: int, packed: PackedChunk) -> ChunkResult:
         """Run a chunk and wait for its result. `stops` is the value of `self.stops` when the chunk was submitted."""
         raise NotImplementedError
 
@@ -81,7 +81,7 @@ class Workers:
                 raise errors.TaskCancelledError("The call did not start, because its pool was stopped.")
             self._running.add(ref := start())
         try:
-            result: Answer | Outcome = get(ref)
+            result: ChunkResult | Outcome = get(ref)
         except (errors.TaskCancelledError, errors.SessionError) as error:
             # The stop button and `rustray.shutdown` see only the running calls. The waiting calls must end, too.
             is_raised_by_call = isinstance(error, errors.TaskError)
@@ -148,8 +148,8 @@ class TaskWorkers(Workers):
             checked.retry_exceptions or checked.max_calls or checked.timeout or checked.max_concurrency
         )
 
-    def run(self, stops: int, packed: PackedChunk) -> Answer:
-        answer: Answer = self._wait(stops, packed, partial(self._task_for(packed).remote, packed.chunk))
+    def run(self, stops: int, packed: PackedChunk) -> ChunkResult:
+        answer: ChunkResult = self._wait(stops, packed, partial(self._task_for(packed).remote, packed.chunk))
         return answer
 
     def run_batch(self, stops: int, chunks: Sequence[PackedChunk], seconds: float, output: Sink) -> Outcome:
@@ -242,7 +242,7 @@ class ActorWorkers(Workers):
         # An actor takes no call before it has started, because its resources may never be free.
         self.started[actor].future().add_done_callback(lambda _future: idle.put((actor, 0)))
 
-    def run(self, stops: int, packed: PackedChunk) -> Answer:
+    def run(self, stops: int, packed: PackedChunk) -> ChunkResult:
         actor, chunks = self._idle.get()
         is_alive = True
         try:
@@ -251,7 +251,7 @@ class ActorWorkers(Workers):
             except errors.TaskError as error:
                 raise BrokenProcessPool(f"The initializer has failed: {error}") from error
             chunks += 1
-            answer: Answer = self._wait(stops, packed, partial(actor.run.remote, packed.chunk))
+            answer: ChunkResult = self._wait(stops, packed, partial(actor.run.remote, packed.chunk))
             return answer
         except (errors.ActorError, errors.OutOfMemoryError) as error:
             is_alive = isinstance(error, errors.TaskError)  # the call has raised it, about another actor

@@ -23,7 +23,7 @@ SPARE_BYTES = 64 << 10
 """The changes may exceed the size of the state by this much, so that a small file is rarely replaced."""
 
 
-class Journal(Generic[T]):
+class StateJournal(Generic[T]):
     """The state and its changes have the same type. A writer must call `read` after it takes the lock."""
 
     def __init__(self, path: str) -> None:

@@ -10,7 +10,7 @@ from rustray._base.errors import SessionError
 from rustray._base.model.ids import node_of
 from rustray._base.runtime_env import versions
 from rustray._base.system.processes import file_system_view
-from rustray._base.wire.messages.queries import ListMachines, Machine
+from rustray._base.wire.messages.queries import ListMachines, NodeMachine
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
 
@@ -26,7 +26,7 @@ class OtherMachines:
         self.is_gateway = False
         self._installed = versions.installed()
         self._known: list[int] = []
-        self._others: list[Machine] = []
+        self._others: list[NodeMachine] = []
         self._shown: set[tuple[str, str, str | None]] = set()
         self._lock = threading.Lock()
         self._due = time.monotonic() + ASK_EVERY_S
@@ -51,7 +51,7 @@ class OtherMachines:
             self._due = time.monotonic() + ANSWER_S
             self._session.requests.query_soon(ListMachines(list(self._known)), self._on_answer)
 
-    def _on_answer(self, machines: list[Machine]) -> None:
+    def _on_answer(self, machines: list[NodeMachine]) -> None:
         with self._lock:
             self._due = time.monotonic() + ASK_EVERY_S
             for machine in machines:

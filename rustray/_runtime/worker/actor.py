@@ -18,20 +18,20 @@ from rustray._base.errors import ActorDiedError, error_packing
 from rustray._base.errors.error_packing import pack_error
 from rustray._base.wire.messages.client_node import ActorConstructed, ActorEnded, ActorFailed, ActorUnstarted
 from rustray._base.wire.messages.specs import ActorSpec
-from rustray._base.wire.messages.tasks import Call, Failure, TaskAnswer
+from rustray._base.wire.messages.tasks import Call, TaskAnswer, TaskFailure
 from rustray._pickling import serialization
 from rustray._runtime.client.actor_target import CALL, READY, TERMINATE, call_name, group_of
 from rustray._runtime.client.records import Entry, OutputChannel, Running
 from rustray._runtime.client.snapshots import ReceivedCode
 from rustray._runtime.worker import local_modules
-from rustray._runtime.worker.channel import Channel, Submitter, running
-from rustray._runtime.worker.executor import ArgumentLost, Executor, Exit, arguments_text, cancellation
+from rustray._runtime.worker.channel import ResultSender, Submitter, running
+from rustray._runtime.worker.executor import ArgumentLost, Exit, TaskExecutor, arguments_text, cancellation
 from rustray._runtime.worker.failures import kept_failures
 from rustray._runtime.worker.output import TaskOutput
 from rustray.actor import ActorExit
 
 
-class Phase(enum.IntEnum):
+class ActorPhase(enum.IntEnum):
     SERVING = 0
     DRAINING = 1
     """No handle is left. The process ends after the calls that have arrived."""
@@ -90,9 +90,11 @@ class ConcurrentCalls(ABC):
         # Usually the caller waits for the end of the process, because open files are written then. Other running calls
         # could delay this end. In this case, the caller receives the error now. Callers of TERMINATE always wait.
         answers_now = end.code == 0 and len(self.running) > 1 and not task.name.endswith(TERMINATE)
-        if answers_now and isinstance(task.channel, Channel):
+        if answers_now and isinstance(task.channel, ResultSender):
             error = ActorDiedError(f"Actor {self.host.name} is dead: {end.text}", actor_id=self.host.id)
-            task.channel.answer(TaskAnswer(task.number, Failure(error_packing.pack_system_error(error))), 0.0)
+            task.channel.answer(
+                TaskAnswer(task.number, TaskFailure(error_packing.pack_system_error(error))), 0.0
+            )
         task.channel.flush()
         self.host.end_by(end)
 
@@ -119,7 +121,7 @@ class ActorHost:
         actor: bytes,
         spec: ActorSpec,
         send: Callable[..., None],
-        executor: Executor,
+        executor: TaskExecutor,
         output: TaskOutput,
         owner: OutputChannel,
         leave: Callable[[int], NoReturn],
@@ -137,7 +139,7 @@ class ActorHost:
         self.name: str = spec["name"]
         self.instance: Any = None
         self.background = Running(owner, 0, self.name)
-        self.phase = Phase.SERVING
+        self.phase = ActorPhase.SERVING
         self.context = contextvars.Context()
         """The variables that the constructor has set. Each concurrent call starts with a copy."""
         self._calls: ConcurrentCalls | None = None
@@ -256,7 +258,7 @@ class ActorHost:
         if self._calls is None:
             return False
         with self._lock:
-            if self.phase >= Phase.ENDED:
+            if self.phase >= ActorPhase.ENDED:
                 return True  # the calls fail together with the actor
             if not self._constructed:
                 self._early.append((channel, calls))
@@ -292,14 +294,14 @@ class ActorHost:
     def on_finished(self, count: int = 1) -> None:
         with self._lock:
             self._unfinished -= count
-        if self.phase is not Phase.SERVING:
+        if self.phase is not ActorPhase.SERVING:
             self._leave_if_idle()
 
     def exit_when_idle(self) -> bool:
         """End the actor after the calls that have arrived. Return False if the main thread must do this."""
         if self._calls is None:
             return False
-        self.phase = max(self.phase, Phase.DRAINING)
+        self.phase = max(self.phase, ActorPhase.DRAINING)
         self._leave_if_idle()
         return True
 
@@ -314,8 +316,8 @@ class ActorHost:
         """Start no further calls, because a concurrent call has ended the actor."""
         assert self._calls is not None
         with self._lock:
-            is_first = self.phase < Phase.ENDED
-            self.phase = max(self.phase, Phase.ENDED)
+            is_first = self.phase < ActorPhase.ENDED
+            self.phase = max(self.phase, ActorPhase.ENDED)
         if is_first:
             self._send(ActorEnded(self.id, text))
             self.on_finished(self._calls.drop_waiting())
@@ -331,7 +333,7 @@ class ActorHost:
 
     def _leave_if_idle(self) -> None:
         with self._lock:
-            idle = self.phase is not Phase.SERVING and self._constructed and self._unfinished == 0
+            idle = self.phase is not ActorPhase.SERVING and self._constructed and self._unfinished == 0
         if idle:
             self._exit_soon(0)
 
@@ -344,7 +346,7 @@ class ActorHost:
     def stop_serving(self) -> None:
         """Start no new calls, and release the main thread so that it can end the process."""
         with self._lock:
-            self.phase = Phase.STOPPING
+            self.phase = ActorPhase.STOPPING
         if self._calls is not None:
             self._calls.stop()
 
@@ -399,7 +401,7 @@ class Threads(ConcurrentCalls):
 
     def _run(self, channel: Submitter, call: Call) -> None:
         host = self.host
-        if host.phase >= Phase.ENDED:
+        if host.phase >= ActorPhase.ENDED:
             host.on_finished()
             return
         task = self.begin(channel, call)

@@ -37,7 +37,7 @@ from rustray._base.wire.messages.tasks import (
     size_of,
 )
 from rustray._base.wire.page import LeasePage
-from rustray._runtime.client.process_context import UNCHANGED, Changes
+from rustray._runtime.client.process_context import UNCHANGED, ContextChanges
 from rustray._runtime.client.records import Entry, Running, WorkerHooks
 from rustray._runtime.console.repeated_warnings import warning_category
 from rustray._runtime.console.transcript import STREAMS
@@ -54,7 +54,7 @@ LINES_PER_S = 100.0
 
 
 class Submitter(Protocol):
-    """Takes the results of tasks to the process that has submitted them: a `Channel`, or the channel of an engine.
+    """Takes the results of tasks to the process that has submitted them: a `ResultSender`, or the channel of an engine.
 
     It is also an `OutputChannel`.
     """
@@ -79,7 +79,7 @@ class Submitter(Protocol):
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Channel:
+class ResultSender:
     """Sends results and output in batches to the holder of a worker's lease, or to a caller of its actor.
 
     `client` is the submitter, which owns the results. `resources` are reserved for each task, such as {"CPU": 1.0}.
@@ -98,7 +98,7 @@ class Channel:
     """How many values of each generator were taken, by the number of its task."""
     function: bytes = b""  # the key of the function of a lease
     name: str = ""  # the name of this function
-    process_context: Changes = UNCHANGED
+    process_context: ContextChanges = UNCHANGED
     """The working directory and the variables of its tasks. Each lease has its own object."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
     # Any thread appends to these two lists without the lock: first a run time, then its result.
@@ -244,7 +244,7 @@ class Inbox(Waiters):
         super().__init__()
         self.lock = threading.RLock()
         """Guards `queue`, and the decision which task the main thread runs."""
-        self.queue: deque[tuple[Channel, Call]] = deque()
+        self.queue: deque[tuple[ResultSender, Call]] = deque()
         self.creates_actor = False  # whether the main thread must run the constructor of an actor next
         self.ending: list[int] = []  # the leases that end when the queue is empty: see `EndLease`
         self.exit_when_idle = False  # whether the main thread ends the process when the queue is empty
@@ -257,25 +257,25 @@ class Inbox(Waiters):
             or self.exit_code is not None
         )
 
-    def return_tasks(self, channel: Channel | None) -> None:
+    def return_tasks(self, channel: ResultSender | None) -> None:
         """Return the tasks of `channel` to their submitter. With None, return all tasks."""
-        returned: dict[Channel, list[int]] = {}
+        returned: dict[ResultSender, list[int]] = {}
         for sender, task in self._remove(lambda sender: channel is None or sender is channel):
             returned.setdefault(sender, []).append(task.number)
         for sender, numbers in returned.items():
             sender.send(TasksReturned(numbers))
 
-    def drop(self, channel: Channel) -> None:
+    def drop(self, channel: ResultSender) -> None:
         self._remove(lambda sender: sender is channel)
 
-    def _remove(self, selects: Callable[[Channel], bool]) -> list[tuple[Channel, Call]]:
+    def _remove(self, selects: Callable[[ResultSender], bool]) -> list[tuple[ResultSender, Call]]:
         with self.lock:
             items = list(self.queue)
             self.queue.clear()
             self.queue.extend((channel, call) for channel, call in items if not selects(channel))
         return [(channel, call) for channel, call in items if selects(channel)]
 
-    def take_out(self, channel: Channel, number: int) -> Call | None:
+    def take_out(self, channel: ResultSender, number: int) -> Call | None:
         """Remove one task and return it. Return None if it has started."""
         with self.lock:
             for position, (sender, call) in enumerate(self.queue):
@@ -302,7 +302,7 @@ class SlotLending:
     _send: Callable[..., None]
     _shield: AbstractContextManager[None]
     _inbox: Inbox
-    _channels: Mapping[int, Channel]
+    _channels: Mapping[int, ResultSender]
     _hooks: WorkerHooks
     _awaits_results: Callable[[], bool]
     waits: set[object] = field(default_factory=set)

@@ -9,16 +9,16 @@ import threading
 from collections.abc import Iterator
 from typing import Any, TypeVar
 
-from rustray._base.wire.messages.tasks import Call, Failure, Outcome, Pickled, Stored, TaskAnswer
+from rustray._base.wire.messages.tasks import Call, Outcome, Pickled, Stored, TaskAnswer, TaskFailure
 from rustray._runtime.client.actor_target import group_of
 from rustray._runtime.client.records import Entry, Running
-from rustray._runtime.worker.actor import ActorHost, ConcurrentCalls, Phase
+from rustray._runtime.worker.actor import ActorHost, ActorPhase, ConcurrentCalls
 from rustray._runtime.worker.channel import Submitter, running
 from rustray._runtime.worker.executor import (
     CONGESTED_PAUSE_S,
-    Executor,
     Exit,
     Find,
+    TaskExecutor,
     arguments_text,
     cancellation,
     check_generator,
@@ -145,7 +145,7 @@ class _Group:
         async with self._slots:
             if self._waiting.pop(key, None) is None:
                 return  # the call was cancelled or dropped while it waited
-            if self._host.phase >= Phase.ENDED:
+            if self._host.phase >= ActorPhase.ENDED:
                 self._host.on_finished()
                 return
             current = asyncio.current_task()
@@ -165,7 +165,7 @@ class _Group:
         except Exit as end:
             self._calls.end_by(end, task)
             return
-        if host.phase is Phase.STOPPING and isinstance(answer.outcome, Failure):
+        if host.phase is ActorPhase.STOPPING and isinstance(answer.outcome, TaskFailure):
             return  # the end of the process has cancelled the call, so it is lost with the actor
         if len(self.tasks) > 1:
             channel.answer(answer, 0.0)
@@ -177,9 +177,9 @@ class _Group:
 
 
 async def run_coroutine(
-    executor: Executor, channel: Submitter, call: Call, task: Running, find: Find
+    executor: TaskExecutor, channel: Submitter, call: Call, task: Running, find: Find
 ) -> tuple[TaskAnswer, float]:
-    """Do the same as `Executor.run` in an event loop. Each call needs its own `asyncio.Task`."""
+    """Do the same as `TaskExecutor.run` in an event loop. Each call needs its own `asyncio.Task`."""
     lent: list[Entry] = []
     cancelled = False
     running.set(task)
@@ -201,7 +201,7 @@ async def run_coroutine(
 
 
 async def _attempt(
-    executor: Executor, channel: Submitter, call: Call, task: Running, find: Find, lent: list[Entry]
+    executor: TaskExecutor, channel: Submitter, call: Call, task: Running, find: Find, lent: list[Entry]
 ) -> Outcome:
     # This is a separate function, so that arguments and result are released before `end` checks the refs in use.
     if (

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 
 from rustray._base.system.programs import Programs
 from rustray._runtime.client.records import Running
-from rustray._runtime.worker.channel import Channel
+from rustray._runtime.worker.channel import ResultSender
 
 
 class WorkerStopped(SystemExit):
@@ -48,7 +48,7 @@ class Interruption:
             signal.signal(signal.SIGURG, lambda _number, _frame: None)
         signal.signal(signal.SIGINT, self._on_signal)
 
-    def cancel(self, channel: Channel, number: int) -> None:
+    def cancel(self, channel: ResultSender, number: int) -> None:
         with self._inbox_lock:
             current = self.current
             if current is None or current.channel is not channel or current.number != number:

@@ -20,7 +20,7 @@ from operator import sub
 
 from rustray._base.metrics.functions import Ran
 from rustray._base.metrics.histogram import SECONDS
-from rustray._base.metrics.task_events import BUDGET, CANCELLED, FAILED, OK, Event, RunningTask
+from rustray._base.metrics.task_events import BUDGET, CANCELLED, FAILED, OK, FinishedTask, RunningTask
 from rustray._base.model import ids
 from rustray._base.system.processes import own_memory, peak_memory, set_process_title
 from rustray._base.wire.messages.client_node import TasksRan
@@ -224,7 +224,7 @@ class RunMetrics:
         for _ in range(len(self._events)):
             start, spent, name, outcome, client, number, text = self._events.popleft()
             events.append(
-                Event(
+                FinishedTask(
                     start=start,
                     seconds=spent,
                     node="",

@@ -25,7 +25,7 @@ from rustray._base.system.modules import imported
 from rustray._base.wire.messages.tasks import Logged, Notice, Printed
 from rustray._integrations import worker_setup
 from rustray._runtime.client.records import OutputChannel, Running, Task
-from rustray._runtime.console.transcript import UNENDED, RateLimit, counted
+from rustray._runtime.console.transcript import UNENDED, OutputLimit, counted
 from rustray._runtime.worker import displays
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.screen import Screen
@@ -45,7 +45,7 @@ class _Printed:
         self.screen = Screen()
         self.line = OpenLine()
         self.element: int | None = None  # the element of a map that has printed this line
-        self.limit = RateLimit(burst=burst, per_second=256 << 10)
+        self.limit = OutputLimit(burst=burst, per_second=256 << 10)
 
 
 class _Buffer(io.BufferedIOBase):
@@ -228,7 +228,7 @@ class TaskOutput:
         self._forked = False
         self._main_task = main_task
         self._channels = channels
-        self._displays = RateLimit(burst=64 << 20, per_second=4 << 20)
+        self._displays = OutputLimit(burst=64 << 20, per_second=4 << 20)
         self._updates: dict[str, tuple[str, dict[str, Any], Running]] = {}
         """The latest update of each display, as type, content and task. `tick` sends them about ten times a second."""
         self._had_displays = False

@@ -56,15 +56,15 @@ from rustray._runtime.client import snapshots
 from rustray._runtime.client.actor_target import call_name
 from rustray._runtime.client.cancellation import awaits_results
 from rustray._runtime.client.node_backend import NodeBackend
-from rustray._runtime.client.process_context import Changes, ProcessContext
+from rustray._runtime.client.process_context import ContextChanges, ProcessContext
 from rustray._runtime.client.records import OwnActor, Running, WorkerHooks
 from rustray._runtime.client.session import Session, set_current
 from rustray._runtime.console import wait_warnings
 from rustray._runtime.console.output import Output
 from rustray._runtime.worker import main_module
 from rustray._runtime.worker.actor import ActorHost
-from rustray._runtime.worker.channel import FLUSH_S, Channel, Inbox, OwnerChannel, SlotLending, running
-from rustray._runtime.worker.executor import Executor, Exit, Find, cancellation
+from rustray._runtime.worker.channel import FLUSH_S, Inbox, OwnerChannel, ResultSender, SlotLending, running
+from rustray._runtime.worker.executor import Exit, Find, TaskExecutor, cancellation
 from rustray._runtime.worker.failures import kept_failures
 from rustray._runtime.worker.function_cache import FUNCTIONS_KEPT, LoadedFunctions
 from rustray._runtime.worker.idle import IdleSleep
@@ -91,7 +91,7 @@ class Worker:
     """Creates the parts of one worker process, receives its tasks, and runs them in the main thread."""
 
     def __init__(self, sock: socket.socket) -> None:
-        self._channels: dict[int, Channel] = {}
+        self._channels: dict[int, ResultSender] = {}
         self._actor: ActorHost | None = None
         self._functions = LoadedFunctions()
         self._open_files = OpenFiles()
@@ -108,7 +108,7 @@ class Worker:
         """The function of the last task."""
         self._function = b""
         """The key of the function of the lease whose task ran last."""
-        self._process_context: Changes | None = None
+        self._process_context: ContextChanges | None = None
         """The process context of the lease whose task ran last."""
         self._inbox = Inbox()
         self._output = TaskOutput(self._main_task, self._channels)
@@ -145,7 +145,7 @@ class Worker:
         )
         self._metrics = RunMetrics(session.send)
         self._clocks: Clocks = Clocks(self._interruption, self._open_clock_file)
-        self._executor = Executor(
+        self._executor = TaskExecutor(
             session, self._interruption, self._output, self._metrics, clocks=self._clocks
         )
         self._idle_sleep = IdleSleep(
@@ -248,10 +248,10 @@ class Worker:
         if (task := running.get() or self._main_task()) is not None:
             task.notify(notice)
 
-    def _enter(self, changes: Changes) -> None:
+    def _enter(self, changes: ContextChanges) -> None:
         if self._actor is not None and is_internal_code(self._actor.name):
             self._executor.files = self._session.project.before_submit = None
-            changes = changes if not self._session.info["is_elsewhere"] else Changes()
+            changes = changes if not self._session.info["is_elsewhere"] else ContextChanges()
         files = self._executor.files
         self._state.enter(changes if files is None else files.enter(changes))
 
@@ -313,7 +313,7 @@ class Worker:
         self._found = None
         self._open_files.release(copies.active_copies())
 
-    def _switch_to(self, channel: Channel) -> None:
+    def _switch_to(self, channel: ResultSender) -> None:
         """Prepare for the tasks of another lease."""
         self._hooks.placement_group = channel.group
         self._function = channel.function
@@ -333,7 +333,7 @@ class Worker:
             task_settings.restore()  # only now, because loading the function may have imported a module
         return function
 
-    def _run_task(self, channel: Channel, call: Call, task: Running) -> None:
+    def _run_task(self, channel: ResultSender, call: Call, task: Running) -> None:
         is_task = self._actor is None
         function = call.method or channel.function
         if self._durations.get(function, 1.0) > FLUSH_S:
@@ -370,7 +370,7 @@ class Worker:
         if is_task:
             self._state.restore()
 
-    def _refuse_tasks(self, channel: Channel) -> None:
+    def _refuse_tasks(self, channel: ResultSender) -> None:
         """Give up the lease. This precedes the last answer, which may make the submitter send another task."""
         self._session.send(client_node.WorkerSpent())
         with self._inbox.lock:
@@ -378,7 +378,7 @@ class Worker:
             channel.send(TaskWaits(waits=True))
             self._inbox.return_tasks(None)
 
-    def _exit_after(self, end: Exit, channel: Channel, task: Running) -> NoReturn:
+    def _exit_after(self, end: Exit, channel: ResultSender, task: Running) -> NoReturn:
         self._output.end_of(task)
         if self._actor is not None:
             self._actor.leave(end)
@@ -397,7 +397,7 @@ class Worker:
         node = self._node
         connection = Connection(socket.socket(fileno=node.take_fd()), FromSubmitter)
         page = LeasePage.received(node.take_fd(), writable=True)
-        channel = Channel(
+        channel = ResultSender(
             serve.lease,
             serve.client,
             connection,
@@ -414,7 +414,7 @@ class Worker:
             lambda: self._on_closed(channel),
         )
 
-    def _on_messages(self, channel: Channel, messages: Sequence[object]) -> None:
+    def _on_messages(self, channel: ResultSender, messages: Sequence[object]) -> None:
         for message in messages:
             match message:
                 case RunTasks():
@@ -432,7 +432,7 @@ class Worker:
                 case Invalid():
                     raise FieldError(message.problem)
 
-    def _add_function(self, channel: Channel, function: UseFunction) -> None:
+    def _add_function(self, channel: ResultSender, function: UseFunction) -> None:
         channel.function = function.key
         channel.name = function.name
         channel.process_context = pickle.loads(function.process_context)
@@ -441,7 +441,7 @@ class Worker:
             if len(self._durations) > 2 * FUNCTIONS_KEPT:
                 self._durations.clear()
 
-    def _receive(self, channel: Channel, tasks: list[Call]) -> None:
+    def _receive(self, channel: ResultSender, tasks: list[Call]) -> None:
         if self._actor is not None and self._actor.take(channel, tasks):
             return
         with self._inbox.lock:
@@ -452,7 +452,7 @@ class Worker:
             self._inbox.queue.extend(zip(repeat(channel), tasks))
         self._inbox.wake()
 
-    def _on_closed(self, channel: Channel) -> None:
+    def _on_closed(self, channel: ResultSender) -> None:
         self._channels.pop(channel.lease, None)
         calls = self._hooks.cancelled_calls
         self._hooks.cancelled_calls = {call for call in calls if call[0] != channel.client}
@@ -466,7 +466,7 @@ class Worker:
             gc.collect()
         self._lease_has_ended = self._actor is None
 
-    def _cancel(self, channel: Channel, number: int, recursive: bool) -> None:
+    def _cancel(self, channel: ResultSender, number: int, recursive: bool) -> None:
         if recursive:
             self._session.tasks.cancel_children(channel.lease, number)
         if self._actor is not None and self._actor.cancel(channel, number):

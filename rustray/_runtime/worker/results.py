@@ -12,7 +12,6 @@ from rustray._base.model.option_checks import type_text
 from rustray._base.text import counted
 from rustray._base.wire.messages.specs import Location
 from rustray._base.wire.messages.tasks import (
-    Failure,
     InStore,
     NeededResult,
     Outcome,
@@ -24,6 +23,7 @@ from rustray._base.wire.messages.tasks import (
     Streamed,
     StreamEnd,
     StreamItem,
+    TaskFailure,
 )
 from rustray._pickling import serialization
 from rustray._runtime.client.records import INLINE_LIMIT, Running, packed_size
@@ -113,7 +113,7 @@ class Results:
             f"{counted(self.count, 'value')}. Let it yield the same values in each run."
         )
 
-    def with_failure(self, failure: Failure, values: Mapping[int, object]) -> Several:
+    def with_failure(self, failure: TaskFailure, values: Mapping[int, object]) -> Several:
         """Return the results of a failed task: the values that it has yielded, `values` by position, else `failure`."""
         for needed in self._needed()[len(self.packed) :]:
             result: Result = failure

@@ -24,7 +24,7 @@ from rustray._base.errors.sources import as_imported
 from rustray._base.errors.task_error import Frame, is_own_file, is_rustray_file, is_standard_file
 from rustray._base.model.ids import is_internal_code
 from rustray._base.wire.messages.tasks import Samples
-from rustray._integrations.py_spy import Recording, Stack
+from rustray._integrations.py_spy import Stack, StackRecording
 from rustray._runtime.client.records import DEBUGGER, Running
 from rustray._runtime.worker.time_limits import frame_of
 
@@ -48,7 +48,7 @@ class _Sampled:
     began: float
     seen: float
     samples: dict[Stack, float] = field(default_factory=lambda: defaultdict(float))
-    recording: Recording | None = None
+    recording: StackRecording | None = None
 
 
 class Sampler:
@@ -120,7 +120,7 @@ class Sampler:
         # Only one py-spy can watch a process, and it does not see which coroutine runs.
         is_alone = len(self._tasks) == 1 and sampled.top.f_code.co_name == "run"
         if sampled.recording is None and now > sampled.began + SPY_AFTER_S and is_alone:
-            sampled.recording = Recording(os.getpid(), sampled.native_thread, sampled.samples)
+            sampled.recording = StackRecording(os.getpid(), sampled.native_thread, sampled.samples)
 
 
 def _shown(stack: Stack) -> list[tuple[str, int, str, str]]:

@@ -104,7 +104,7 @@ class RankResults(NamedTuple):
     variables: list[ObjectRef]
 
 
-class Repeats:
+class RepeatedOutput:
     """Hides the output that another rank has already shown. A rank may still repeat its own lines."""
 
     def __init__(self) -> None:
@@ -138,7 +138,7 @@ class RanksJob(SavingJob):
         self._output = self._tracker.recording(output)
         self.saver = RunSaver(session, request, self._tracker)
         self._on_end = on_end
-        self._repeats = Repeats()
+        self._repeats = RepeatedOutput()
         self._tasks: list[Task] = []  # only those of running ranks are certain to exist
         self._results: list[RankResults] = []
         self._ended: list[int] = []  # ranks, in the order of their ends

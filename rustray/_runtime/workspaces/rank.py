@@ -45,7 +45,7 @@ class RankMachine(NamedTuple):
     gpus: list[int | str]
 
 
-class Names(NamedTuple):
+class RankNames(NamedTuple):
     """`own` hides variables of the notebook. `read` has the global names that the existing functions use."""
 
     own: set[str]
@@ -112,7 +112,7 @@ class WorkspaceRank:
             os.environ.setdefault("GLOO_SOCKET_IFNAME", socket.if_indextoname(1))  # the loopback interface
             listen_on_loopback()
 
-    def prepare(self, module_folders: list[str]) -> Names:
+    def prepare(self, module_folders: list[str]) -> RankNames:
         """Drop the notebook's variables of the last cell, and return what the kernel needs for the next one."""
         # Other workers are replaced if the notebook finds modules in a new folder.
         sys.path.extend(folder for folder in module_folders if folder not in sys.path)
@@ -126,7 +126,7 @@ class WorkspaceRank:
             probe.bind(("", 0))
             machine = self._machine._replace(port=probe.getsockname()[1])
         imported = [local.name for local in modules.all_local()]
-        return Names(self._recorded | own_names(), read, imported, machine)
+        return RankNames(self._recorded | own_names(), read, imported, machine)
 
     def attributes(self, path: str) -> list[str]:
         """Return the attributes of a dotted name such as "model.layer", for the Tab key."""

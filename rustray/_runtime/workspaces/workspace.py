@@ -56,8 +56,8 @@ from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import RanksJob, stop_patiently
 from rustray._runtime.workspaces.rank import (
     FunctionInWorkspace,
-    Names,
     RankMachine,
+    RankNames,
     WorkspaceRank,
     recorded_names,
 )
@@ -85,7 +85,7 @@ _used: dict[str, Options] = {}
 
 
 class Prepared(NamedTuple):
-    """A workspace that is ready for a run. `own`, `read` and `modules` are described at `Names`."""
+    """A workspace that is ready for a run. `own`, `read` and `modules` are described at `RankNames`."""
 
     ranks: Ranks
     own: set[str]
@@ -158,7 +158,7 @@ class Workspace:
         layout = Layout(name, 1, (), ("value",), expected=1, kind=PLAIN_CELL)
         refs: list[ObjectRef] = []
 
-        class Job(RanksJob):
+        class WorkspaceJob(RanksJob):
             def drop_results(self) -> None:
                 if self.refs:
                     refs.append(CellResults.from_list(self.refs).value)
@@ -168,7 +168,7 @@ class Workspace:
 
         def start(session: Session, request: MapRequest, _state: object) -> RanksJob:
             show = output_of(session).sink or (lambda *_output: None)
-            return Job(session, replace(request, ranks=ranks), show, lambda: None, keeps=False)
+            return WorkspaceJob(session, replace(request, ranks=ranks), show, lambda: None, keeps=False)
 
         subject = Subject(name, function, settings=read_settings())
         with ranks.receiving():
@@ -337,7 +337,7 @@ def _prepare_ranks(name: str, options: Options, group: PlacementGroup, is_new: b
             actors.append(core.remote(**placed)(WorkspaceRank).remote(key))
     refs = [actor.prepare.remote(magic_folders()) for actor in actors]
     _explain_wait(name, group, refs)
-    names: list[Names] = core.get(refs)
+    names: list[RankNames] = core.get(refs)
     if ranks.gives_lists:
         # Each run gets a new port. On the old one, `init_process_group` would read the addresses of the old group.
         machines = [rank_names.machine for rank_names in names]

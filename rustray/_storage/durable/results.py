@@ -28,7 +28,7 @@ from rustray._base.advice import advise
 from rustray._base.errors import DurableStoreError
 from rustray._base.system.files import sync_folder
 from rustray._storage.durable import sorted_files
-from rustray._storage.durable.sorted_files import Extent, Function, Row, short_hash
+from rustray._storage.durable.sorted_files import ByteRange, Function, IndexRow, short_hash
 from rustray._storage.durable.store import DurableStore
 from rustray._storage.durable.tree import Tree, TreeView
 
@@ -78,8 +78,8 @@ class ResultTable:
         self._folder = folder
 
     @property
-    def _state(self) -> _State:
-        return _states.get(self._folder) or _states.setdefault(self._folder, _State(self._folder))
+    def _state(self) -> _Memtable:
+        return _states.get(self._folder) or _states.setdefault(self._folder, _Memtable(self._folder))
 
     def load(self, function: bytes, keys: Sequence[bytes]) -> dict[bytes, CacheEntry]:
         """Return the entries that exist, and record their use."""
@@ -192,7 +192,7 @@ class ResultTable:
                 state.tree.run(TreeView.clean)
 
 
-class _State:
+class _Memtable:
     """The rows of this process that are not yet on disk (the memtable). `lock` guards the attributes."""
 
     def __init__(self, folder: str) -> None:
@@ -201,7 +201,7 @@ class _State:
         # The locks are reentrant, because a signal handler may save and flush.
         self.lock = threading.RLock()
         self.compacting = threading.RLock()
-        self.rows: dict[bytes, Row] = {}
+        self.rows: dict[bytes, IndexRow] = {}
         self.functions: dict[int, Function] = {}
         self.size = 0
         self._stamp = 0
@@ -237,7 +237,7 @@ class _State:
             size = self.size
             for at in range(start, len(entries)):
                 entry = entries[at]
-                rows[entry.key] = Row(entry.key, stamp, name, number, entry.seconds, entry.data)
+                rows[entry.key] = IndexRow(entry.key, stamp, name, number, entry.seconds, entry.data)
                 size += len(entry.data) + _ROW_BYTES
                 if size >= full:
                     break
@@ -251,7 +251,7 @@ class _State:
         self,
         digest: bytes,
         keys: Sequence[bytes],
-        unwritten: Mapping[bytes, Row],
+        unwritten: Mapping[bytes, IndexRow],
         functions: Mapping[int, Function],
         snapshot: TreeView,
     ) -> dict[bytes, CacheEntry]:
@@ -266,7 +266,7 @@ class _State:
         entries = {}
         for key, row in rows.items():
             if sorted_files.is_live(row, snapshot.cleared):
-                data = snapshot.read(files[key], row.value) if isinstance(row.value, Extent) else row.value
+                data = snapshot.read(files[key], row.value) if isinstance(row.value, ByteRange) else row.value
                 if data is not None:
                     entries[key] = CacheEntry(key, data, row.seconds)
         if entries:
@@ -287,7 +287,7 @@ class _State:
             if function.digest == digest:
                 key = os.urandom(16)
                 self.functions[number] = replace(function, used=stamp)
-                self.rows[key] = Row(key, stamp, short_hash(function.name), number, saved, None)
+                self.rows[key] = IndexRow(key, stamp, short_hash(function.name), number, saved, None)
 
     def flush_later(self) -> bool:
         """Return False if that is not possible, because the process is ending or has no thread left."""
@@ -357,7 +357,7 @@ def _encoded(name: str) -> bytes:
     return name.encode(errors="surrogatepass")
 
 
-_states: dict[str, _State] = {}
+_states: dict[str, _Memtable] = {}
 _is_exiting = False
 # The parent writes its own rows, and its threads may hold the locks.
 os.register_at_fork(after_in_child=_states.clear)

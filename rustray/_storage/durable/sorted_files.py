@@ -32,7 +32,7 @@ KEPT = 0.9
 """Eviction keeps this share of the limit, so that it is rare."""
 
 
-class Extent(Struct, array_like=True, frozen=True, gc=False):
+class ByteRange(Struct, array_like=True, frozen=True, gc=False):
     """A range of a file."""
 
     offset: int
@@ -40,7 +40,7 @@ class Extent(Struct, array_like=True, frozen=True, gc=False):
     checksum: int
 
 
-class Row(Struct, array_like=True, frozen=True, gc=False):
+class IndexRow(Struct, array_like=True, frozen=True, gc=False):
     """Of all rows with one key, the one with the highest `stamp` counts. `name` and `function` are short hashes.
 
     A row without a value hides the older rows of its key. Its `seconds` are time that hits have saved.
@@ -51,13 +51,13 @@ class Row(Struct, array_like=True, frozen=True, gc=False):
     name: int
     function: int
     seconds: float
-    value: bytes | Extent | None
+    value: bytes | ByteRange | None
 
     @property
     def size(self) -> int:
-        return self.value.size if isinstance(self.value, Extent) else len(self.value or b"")
+        return self.value.size if isinstance(self.value, ByteRange) else len(self.value or b"")
 
-    def tombstone(self) -> Row:
+    def tombstone(self) -> IndexRow:
         return replace(self, seconds=0.0, value=None)
 
 
@@ -73,17 +73,17 @@ class Function(Struct, array_like=True, frozen=True, gc=False):
 
 class Index(Struct, array_like=True):
     first_keys: list[bytes] = []
-    blocks: list[Extent] = []
+    blocks: list[ByteRange] = []
     functions: dict[int, Function] = {}
 
 
-Read = Callable[[Extent], bytes | None]
+Read = Callable[[ByteRange], bytes | None]
 """Returns the bytes of a range, or None if they are damaged."""
 Cleared = Mapping[int, int]
 """The stamp of the last `clear`, by the short hash of a name."""
 
 decode_index = msgpack.Decoder(Index).decode
-_decode_rows = msgpack.Decoder(list[Row]).decode
+_decode_rows = msgpack.Decoder(list[IndexRow]).decode
 by_key = attrgetter("key")
 _by_stamp = attrgetter("stamp")
 
@@ -92,7 +92,7 @@ def short_hash(data: bytes) -> int:
     return int.from_bytes(hashlib.blake2b(data, digest_size=8).digest())
 
 
-def is_live(row: Row, cleared: Cleared) -> bool:
+def is_live(row: IndexRow, cleared: Cleared) -> bool:
     return row.stamp > cleared.get(row.name, 0)
 
 
@@ -101,19 +101,19 @@ def is_cleared(function: Function, cleared: Cleared) -> bool:
 
 
 def encode(
-    rows: Iterable[Row], functions: Mapping[int, Function], write: Callable[[int, bytes], object]
-) -> Extent | None:
+    rows: Iterable[IndexRow], functions: Mapping[int, Function], write: Callable[[int, bytes], object]
+) -> ByteRange | None:
     """Write sorted rows with `write(offset, data)`. Return the place of the index, or None if there are no rows."""
     index = Index()
     sizes: dict[int, int] = defaultdict(int)
-    block: list[Row] = []
+    block: list[IndexRow] = []
     end = 0
 
-    def append(data: bytes) -> Extent:
+    def append(data: bytes) -> ByteRange:
         nonlocal end
         write(end, data)
         end += len(data)
-        return Extent(end - len(data), len(data), zlib.crc32(data))
+        return ByteRange(end - len(data), len(data), zlib.crc32(data))
 
     def end_block() -> None:
         index.first_keys.append(block[0].key)
@@ -142,13 +142,13 @@ def encode(
     return extent
 
 
-def scan(index: Index, read: Read) -> Iterator[Row]:
+def scan(index: Index, read: Read) -> Iterator[IndexRow]:
     for extent in index.blocks:
         if data := read(extent):
             yield from _decode_rows(data)
 
 
-def search(index: Index, keys: Sequence[bytes], read: Read) -> Iterator[Row]:
+def search(index: Index, keys: Sequence[bytes], read: Read) -> Iterator[IndexRow]:
     """Yield the rows of these sorted keys."""
     start = bisect.bisect_left(keys, index.first_keys[0]) if index.blocks else len(keys)
     while start < len(keys):
@@ -162,7 +162,7 @@ def search(index: Index, keys: Sequence[bytes], read: Read) -> Iterator[Row]:
             yield from [row for row in _decode_rows(data) if row.key in wanted]
 
 
-def merge(sources: Iterable[Iterable[Row]], cleared: Cleared) -> Iterator[Row]:
+def merge(sources: Iterable[Iterable[IndexRow]], cleared: Cleared) -> Iterator[IndexRow]:
     """Yield the newest row of each key in sorted sources, unless it was cleared."""
     for _key, rows in groupby(heapq.merge(*sources, key=by_key), by_key):
         newest = max(rows, key=_by_stamp)
@@ -179,7 +179,7 @@ def last_uses(tables: Iterable[Mapping[int, Function]]) -> dict[int, Function]:
 # -- compaction ----------------------------------------------------------------------------------------------
 
 
-class File(NamedTuple):
+class FileUsage(NamedTuple):
     """`used` is the time of the last save or hit."""
 
     name: str
@@ -193,7 +193,7 @@ def full_size(limit: int) -> int:
     return min(MAX_FULL, limit // 32)
 
 
-def choose_evicted(files: Sequence[File], limit: int) -> list[File]:
+def choose_evicted(files: Sequence[FileUsage], limit: int) -> list[FileUsage]:
     total = sum(file.size for file in files)
     evicted = []
     if total > limit:
@@ -204,7 +204,7 @@ def choose_evicted(files: Sequence[File], limit: int) -> list[File]:
     return evicted
 
 
-def choose_wasteful(files: Sequence[File], cleared: Cleared) -> list[File]:
+def choose_wasteful(files: Sequence[FileUsage], cleared: Cleared) -> list[FileUsage]:
     """Return the files of which a quarter was cleared. Those that need the least space for the rest are first."""
     rests = []
     for file in files if cleared else ():
@@ -216,9 +216,9 @@ def choose_wasteful(files: Sequence[File], cleared: Cleared) -> list[File]:
     return [file for _rest, file in sorted(rests, key=lambda pair: pair[0])]
 
 
-def choose_merged(files: Sequence[File], limit: int) -> list[File]:
+def choose_merged(files: Sequence[FileUsage], limit: int) -> list[FileUsage]:
     """Return files of one tier, or none. Each tier has four times the size of the one before."""
-    tiers: dict[int, list[File]] = defaultdict(list)
+    tiers: dict[int, list[FileUsage]] = defaultdict(list)
     for file in sorted(files, key=attrgetter("size")):
         if file.size < full_size(limit):
             tier = tiers[(file.size // PAGE).bit_length() // 2]

@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from rustray._base.advice import advise
 from rustray._base.system.files import sync_file, sync_folder, write_at
 from rustray._storage.durable import sorted_files
-from rustray._storage.durable.sorted_files import Extent, File, Function, Index, Row, short_hash
+from rustray._storage.durable.sorted_files import ByteRange, FileUsage, Function, Index, IndexRow, short_hash
 from rustray._storage.durable.store import ABANDONED_AFTER_S
 
 _ROWS = re.compile(r"(\d+)-[0-9a-f]{16}-(\d+)-(\d+)-(\d+)\.rows")
@@ -71,7 +71,11 @@ class Tree:
                     raise
 
     def add(
-        self, rows: Iterable[Row], functions: Mapping[int, Function], used: int, inputs: Sequence[File] = ()
+        self,
+        rows: Iterable[IndexRow],
+        functions: Mapping[int, Function],
+        used: int,
+        inputs: Sequence[FileUsage] = (),
     ) -> None:
         """Write sorted rows as a new file. Then delete `inputs`."""
         unique = os.urandom(8).hex()
@@ -127,12 +131,12 @@ class TreeView:
         self._tree = tree
         self._names = names
         self._open: dict[str, int] = {}
-        self._places: dict[str, Extent] = {}
+        self._places: dict[str, ByteRange] = {}
         self.cleared: dict[int, int] = {}
         self.stamp = 0
         for name in sorted(names, reverse=True):
             if match := _ROWS.fullmatch(name):
-                self._places[name] = Extent(*map(int, match.groups()[1:]))
+                self._places[name] = ByteRange(*map(int, match.groups()[1:]))
             elif match := _CLEARED.fullmatch(name):
                 self.cleared[int(match[2])] = max(int(match[1]), self.cleared.get(int(match[2]), 0))
             else:
@@ -152,17 +156,17 @@ class TreeView:
         self._tree.indexes = indexes
         return indexes
 
-    def files(self) -> list[File]:
+    def files(self) -> list[FileUsage]:
         files = []
         for name, index in self.indexes().items():
             status = os.stat(f"{self._tree.path}/{name}")
-            files.append(File(name, status.st_size, status.st_mtime_ns, index))
+            files.append(FileUsage(name, status.st_size, status.st_mtime_ns, index))
         return files
 
-    def scan(self, name: str, index: Index) -> Iterator[Row]:
+    def scan(self, name: str, index: Index) -> Iterator[IndexRow]:
         return sorted_files.scan(index, partial(self.read, name))
 
-    def read(self, name: str, extent: Extent) -> bytes | None:
+    def read(self, name: str, extent: ByteRange) -> bytes | None:
         """Return checked bytes. Report damage once for each file, and return None."""
         fd = self._open.get(name)
         if fd is None:
@@ -211,12 +215,12 @@ class TreeView:
                     if os.stat(f"{self._tree.path}/{name}").st_mtime < time.time() - ABANDONED_AFTER_S:
                         self._tree.remove(name)
 
-    def merge(self, files: Sequence[File]) -> bool:
+    def merge(self, files: Sequence[FileUsage]) -> bool:
         """Replace files with one. Return whether there were any."""
         self._replace(files, sorted_files.merge(map(self._with_values, files), self.cleared))
         return bool(files)
 
-    def evict(self, files: Sequence[File]) -> None:
+    def evict(self, files: Sequence[FileUsage]) -> None:
         """Remove files. A tombstone stays for each key whose older value would return otherwise."""
         if not files:
             return
@@ -231,14 +235,14 @@ class TreeView:
         }
         self._replace(files, [evicted[key] for key in sorted(needed)])
 
-    def _replace(self, files: Sequence[File], rows: Iterable[Row]) -> None:
+    def _replace(self, files: Sequence[FileUsage], rows: Iterable[IndexRow]) -> None:
         if files:
             functions = sorted_files.last_uses(file.contents.functions for file in files)
             self._tree.add(rows, functions, used=max(file.used for file in files), inputs=files)
 
-    def _with_values(self, file: File) -> Iterator[Row]:
+    def _with_values(self, file: FileUsage) -> Iterator[IndexRow]:
         for row in self.scan(file.name, file.contents):
-            if isinstance(row.value, Extent) and sorted_files.is_live(row, self.cleared):
+            if isinstance(row.value, ByteRange) and sorted_files.is_live(row, self.cleared):
                 data = self.read(file.name, row.value)
                 yield row.tombstone() if data is None else replace(row, value=data)
             else:

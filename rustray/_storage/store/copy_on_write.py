@@ -45,10 +45,10 @@ def private_view(fd: int, offset: int, size: int, on_release: OnRelease) -> memo
     `on_release` is called once, when the view and everything made from it (slices, arrays) are gone. The call may come
     from any thread between any two instructions. It must not block, take a lock, or raise.
     """
-    if len(_View.addresses) < (MAX_SMALL_VIEWS if size < SMALL_BYTES else MAX_VIEWS):
+    if len(_ViewMapping.addresses) < (MAX_SMALL_VIEWS if size < SMALL_BYTES else MAX_VIEWS):
         before = offset % mmap.PAGESIZE
         with suppress(OSError):  # the system allows no further mapping, so try a copy
-            view = _View(fd, offset - before, before + size, on_release)
+            view = _ViewMapping(fd, offset - before, before + size, on_release)
             window = _window_type(size.bit_length()).from_address(view.address + before)
             window.view = view
             return memoryview(window).cast("B")[:size]
@@ -58,7 +58,7 @@ def private_view(fd: int, offset: int, size: int, on_release: OnRelease) -> memo
         on_release(False)  # noqa: FBT003
 
 
-class Origin(NamedTuple):
+class MappedRange(NamedTuple):
     """The range of a file that some memory shows. `view` is a number that no other view of this process gets."""
 
     view: int
@@ -67,13 +67,13 @@ class Origin(NamedTuple):
     size: int
 
 
-def origin_of(buffer: memoryview) -> Origin | None:
+def origin_of(buffer: memoryview) -> MappedRange | None:
     """Return the origin of a large buffer that is an unwritten part of a view. Return None in all other cases."""
     size = buffer.nbytes
-    if size < SMALL_BYTES or not _View.large:
+    if size < SMALL_BYTES or not _ViewMapping.large:
         return None
     address = address_of(buffer)
-    for start, whole in _View.large.copy().items():
+    for start, whole in _ViewMapping.large.copy().items():
         if start <= address and address + size <= start + whole.size and is_unwritten(address, size):
             return whole._replace(offset=whole.offset + address - start, size=size)
     return None
@@ -87,7 +87,7 @@ def show_same_range(first: memoryview, second: memoryview) -> bool:
 
 
 def has_views() -> bool:
-    return bool(_View.addresses)
+    return bool(_ViewMapping.addresses)
 
 
 def _copy(fd: int, offset: int, size: int) -> memoryview:
@@ -123,14 +123,14 @@ _forks = _Forks()
 os.register_at_fork(before=_forks.begin, after_in_parent=_forks.end, after_in_child=_forks.reset)
 
 
-class _View:
+class _ViewMapping:
     """The mapping of one view. It exists as long as the view does."""
 
     __slots__ = ("_earlier_forks", "_on_release", "_size", "address")
 
     addresses: ClassVar[set[int]] = set()
     """The addresses of all views of this process."""
-    large: ClassVar[dict[int, Origin]] = {}
+    large: ClassVar[dict[int, MappedRange]] = {}
     """The views with at least `SMALL_BYTES`, by their addresses."""
     _numbers = itertools.count()
     # `__del__` needs these, and the module's globals may be gone at exit.
@@ -146,7 +146,9 @@ class _View:
         self.addresses.add(self.address)
         if size >= SMALL_BYTES:
             file = os.fstat(fd)
-            self.large[self.address] = Origin(next(self._numbers), (file.st_dev, file.st_ino), offset, size)
+            self.large[self.address] = MappedRange(
+                next(self._numbers), (file.st_dev, file.st_ino), offset, size
+            )
 
     def __del__(self) -> None:
         if hasattr(self, "address") and not self._is_exiting():

@@ -11,7 +11,7 @@ import pytest
 import rustray
 from rustray._base.wire.messages.queries import LoseObject
 from rustray._runtime.client.session import current
-from rustray._runtime.worker.channel import Channel
+from rustray._runtime.worker.channel import ResultSender
 from rustray.exceptions import RustRayError, TaskCancelledError
 from tests.support import Gate, eventually, tick, ticks
 from tests.support.leaks import cluster as cluster  # a fixture
@@ -253,7 +253,7 @@ def test_actors_killed_before_they_send_their_result():
             def die(*_answer):
                 os.kill(os.getpid(), signal.SIGKILL)
 
-            Channel.answer = die  # at this time, the result is already in the store
+            ResultSender.answer = die  # at this time, the result is already in the store
             return big._function()
 
     actors = [Last.remote(), Last.options(max_concurrency=2).remote()]
@@ -269,7 +269,7 @@ def test_workers_killed_before_they_send_their_result(tmp_path):
             os.kill(os.getpid(), signal.SIGKILL)
 
         if tick(path) == 1:
-            Channel.answer = die
+            ResultSender.answer = die
             return big._function()
         raise ValueError
 

@@ -200,7 +200,7 @@ def test_a_progress_bar_names_its_straggler(gate: Gate, monkeypatch: pytest.Monk
     monkeypatch.setattr(progress, "SLOW_S", 0.0)
     monkeypatch.setattr(progress, "SLOW_FACTOR", 0.0)
     shown: list[str] = []
-    monkeypatch.setattr(progress.Screen, "show", lambda _screen, bar: shown.append(bar.text()))
+    monkeypatch.setattr(progress.BarDisplay, "show", lambda _screen, bar: shown.append(bar.text()))
     function = rustray.remote(read)
     rustray.get([function.remote("early.csv") for _ in range(5)])
     ref = rustray.progress(function.remote("late.csv"), block=False)

@@ -160,7 +160,7 @@ def test_the_receiver_refuses_a_changed_file(path: Path, change: Any, text: str)
 
 
 def test_a_new_file_with_the_old_inode_is_another_file(path: Path) -> None:
-    def identity() -> mapped_files.FileIdentity:
+    def identity() -> mapped_files.MappedFileId:
         with path.open() as file:
             return mapped_files.file_identity(file.fileno())
 

@@ -6,7 +6,7 @@ The node passes some of them on to the head. If such a message has the fields `c
 from typing import Literal
 
 from rustray._base.metrics.functions import Measured, OwnerMetrics, Ran
-from rustray._base.metrics.task_events import Event, RunningTask
+from rustray._base.metrics.task_events import FinishedTask, RunningTask
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_CLIENT, NO_JOB, ClientNumber, JobNumber, LeaseNumber, NodeNumber
 from rustray._base.model.inspection import TaskView, ThreadStack
@@ -24,8 +24,8 @@ from rustray._base.wire.messages.queries import AnyDriverQuery, AnyQuery
 from rustray._base.wire.messages.specs import (
     ActorSpec,
     Amounts,
-    Changes,
     ClassSpec,
+    ContextChanges,
     InGroup,
     JobSpec,
     JobTime,
@@ -142,7 +142,7 @@ class ProgramImports(ClientToNode, Reported, HeadToNode):
     modules: list[str]
     own: list[str]
     """The program's own packages: see `client.imports.used_modules`."""
-    changes: Changes
+    changes: ContextChanges
     key: bytes
     job: JobNumber = NO_JOB
 
@@ -383,7 +383,7 @@ class TasksRan(ClientToNode):
     """The runs of a worker since its last report, and its long-running tasks. `skipped` runs have no event."""
 
     rows: list[Ran]
-    events: list[Event]
+    events: list[FinishedTask]
     skipped: Count
     running: list[RunningTask]
     last: Count = 0

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from rustray._base.metrics.functions import OwnerMetrics, Ran
-from rustray._base.metrics.task_events import Event, RunningTask
+from rustray._base.metrics.task_events import FinishedTask, RunningTask
 from rustray._base.model.durable import DurableRecord, Write
 from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber
 from rustray._base.model.rows import GpuRow, NodeSample, StoreRow, WorkerLoad
@@ -459,7 +459,7 @@ class TaskReport(Reported):
 
     ran: list[Ran]
     owned: list[OwnerMetrics]
-    ended: list[Event]
+    ended: list[FinishedTask]
     skipped: Count
     running: list[RunningTask]
 

@@ -39,14 +39,14 @@ class InStore(_Part):
     location: Location
 
 
-class Failure(_Part):
+class TaskFailure(_Part):
     """A packed error."""
 
     error: bytes
 
 
 Value = bytes | Pickled | Stored
-Result = bytes | Pickled | InStore | Failure
+Result = bytes | Pickled | InStore | TaskFailure
 
 
 # -- a call ------------------------------------------------------------------------------------------------

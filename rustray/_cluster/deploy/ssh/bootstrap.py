@@ -162,7 +162,7 @@ def _is_running(folder: str) -> bool:
 
 def prepare(request: Message, script: str) -> None:
     """Install what is missing, and name the packages that cannot be installed."""
-    environment = Environment(request)
+    environment = PythonEnvironment(request)
     needs = {"files": not os.path.exists(script), "packages": not environment.is_current()}
     if any(needs.values()):
         markers = {"sys_platform": sys.platform, "platform_system": platform.system()}
@@ -215,7 +215,7 @@ def install_files(archive: str, script: str, environment: "Environment") -> None
     write(script, os.fsencode("\n".join(lines)), 0o700)
 
 
-class Environment:
+class PythonEnvironment:
     """A virtual environment with the laptop's packages, or the user's own environment, which is never changed.
 
     For the user's own environment, RustRay's missing dependencies are installed in the subfolder "additions". The file

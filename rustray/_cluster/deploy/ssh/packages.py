@@ -31,7 +31,7 @@ REQUIREMENTS = (
 """The dependencies in pyproject.toml. RustRay may run from a folder, without metadata."""
 
 
-class Plan(TypedDict):
+class InstallPlan(TypedDict):
     """What the server installs."""
 
     # The requirement of each package, without dependencies. "" if no index has the package.
@@ -61,7 +61,7 @@ def stamp(packages: Mapping[str, str]) -> str:
 
 def plan(
     packages: Mapping[str, str], there: Mapping[str, str], here: Mapping[str, str] | None = None
-) -> Plan:
+) -> InstallPlan:
     """Return the plan for a copy of the `installed` packages.
 
     `there` and `here` are markers of the two platforms, such as {"sys_platform": "linux"}. Packages that are required
@@ -88,7 +88,7 @@ def plan(
             needed_there |= {name} if is_there else set()
             if is_there and not is_here and name not in found:
                 additions.append(text)
-    result = Plan(pins={}, origins={}, additions=list(dict.fromkeys(additions)))
+    result = InstallPlan(pins={}, origins={}, additions=list(dict.fromkeys(additions)))
     for name in sorted(found.keys() - (needed_here - needed_there)):
         result["pins"][name], result["origins"][name] = _pin(name, found[name])
     return result
@@ -110,7 +110,7 @@ def _pin(name: str, package: Distribution) -> tuple[str, str]:
     return f"{name} @ {url}{folder}", ""
 
 
-def plan_for_existing(there: Mapping[str, str], present: Mapping[str, str]) -> Plan:
+def plan_for_existing(there: Mapping[str, str], present: Mapping[str, str]) -> InstallPlan:
     """Return the plan for an environment that the user has built: only RustRay's own missing dependencies."""
     from packaging.requirements import Requirement
 
@@ -120,4 +120,4 @@ def plan_for_existing(there: Mapping[str, str], present: Mapping[str, str]) -> P
         if (requirement.marker is None or requirement.marker.evaluate(dict(there)))
         and not requirement.specifier.contains(present.get(requirement.name, "0"), prereleases=True)
     ]
-    return Plan(pins={}, origins={}, additions=missing)
+    return InstallPlan(pins={}, origins={}, additions=missing)

@@ -1,6 +1,6 @@
 """The state of the local modules at the end of their imports. Each later difference is an edit.
 
-The baseline is a graph with one `Node` for each object that an import has created. Nodes are found by the ids of their
+The baseline is a graph with one `ObjectNode` for each object that an import has created. Nodes are found by the ids of their
 objects, so the baseline keeps these objects alive: Python reuses the id of a freed object. The exceptions are the
 driver's arrays and large variables, which users must be able to free (`large_data`).
 """
@@ -34,8 +34,8 @@ from rustray._pickling.serialization.local.nodes import (
     CODE_KINDS,
     UNKNOWN,
     Kind,
-    Node,
-    State,
+    ObjectNode,
+    ObjectState,
     dict_of,
     kind_of,
     layout_of,
@@ -56,7 +56,7 @@ groups: list[NodeGroup] = []
 version = 0
 """Increases with each change of the baseline. Caches of paths and scopes have it in their keys."""
 clearings = 0
-"""Counts the calls of `cache_clear()` in local modules. Workers must repeat them, but no `State` shows them."""
+"""Counts the calls of `cache_clear()` in local modules. Workers must repeat them, but no `ObjectState` shows them."""
 
 
 os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock._at_fork_reinit)  # type: ignore[attr-defined]
@@ -69,12 +69,12 @@ class NodeGroup:
     check covers the whole group. Only after a change are the nodes compared one by one.
     """
 
-    def __init__(self, members: Sequence[Node]) -> None:
+    def __init__(self, members: Sequence[ObjectNode]) -> None:
         self.nodes = members
         self._identities: Identities | None = None
-        self._changed: dict[Node, State] = {}
+        self._changed: dict[ObjectNode, ObjectState] = {}
 
-    def changed(self) -> Mapping[Node, State]:
+    def changed(self) -> Mapping[ObjectNode, ObjectState]:
         """Return the present states that differ from the baseline. The result is a new object only after a change."""
         with lock:
             if self._identities is None or self._identities.may_have_changed():
@@ -115,7 +115,7 @@ class _DataModuleGroup(NodeGroup):
         super().__init__([node])
         self._node = node
 
-    def changed(self) -> Mapping[Node, State]:
+    def changed(self) -> Mapping[ObjectNode, ObjectState]:
         with lock:
             return self._node.changed()
 
@@ -127,7 +127,7 @@ class _DataModuleGroup(NodeGroup):
         """Do nothing, because the node compares its variables itself."""
 
 
-def changed_states() -> dict[Node, State]:
+def changed_states() -> dict[ObjectNode, ObjectState]:
     """Return the present state of each node that differs from the baseline, in all local modules."""
     return {node: state for group in groups for node, state in group.changed().items()}
 
@@ -160,11 +160,11 @@ def add_modules(added: Sequence[LocalModule], leftovers: Mapping[str, Iterable[s
     does not create them, so they are left out of the baseline, and become edits.
     """
     with _changing():
-        new: list[Node] = []
+        new: list[ObjectNode] = []
         for local in added:
             local.has_baseline = True
         for local in added:
-            node = Node(local.module, Kind.MODULE, local.name, read_state(local.module, Kind.MODULE))
+            node = ObjectNode(local.module, Kind.MODULE, local.name, read_state(local.module, Kind.MODULE))
             for name in leftovers.get(local.name, ()):
                 node.state.attributes.pop(name, None)
             if not host.is_worker and local.is_plain:
@@ -178,7 +178,7 @@ def add_modules(added: Sequence[LocalModule], leftovers: Mapping[str, Iterable[s
                 group.record()
 
 
-def _without_large_data(node: Node) -> Node:
+def _without_large_data(node: ObjectNode) -> ObjectNode:
     variables = node.state.attributes
     counted: set[int] = set()
     deferred = [name for name, value in variables.items() if exceeds_budget(value, counted)]
@@ -202,7 +202,7 @@ def record_deferred(local: LocalModule) -> list[str]:
         present = read_state(local.module, Kind.MODULE).attributes
         variables = node.state.attributes | {name: present.get(name, UNKNOWN) for name in names}
         # In another order, the module would count as changed.
-        node.state = State({name: variables[name] for name in present if name in variables} | variables)
+        node.state = ObjectState({name: variables[name] for name in present if name in variables} | variables)
         _add_groups(_add_parts(node, local))
         return names
 
@@ -227,7 +227,9 @@ def adopt_unseen() -> None:
             add_modules(unseen, leftovers={})
 
 
-def absorb(before: Mapping[Node, State], author: str | None, *, is_in_doubt: bool = False) -> None:
+def absorb(
+    before: Mapping[ObjectNode, ObjectState], author: str | None, *, is_in_doubt: bool = False
+) -> None:
     """Add to the baseline what has changed since `changed_states` returned `before`.
 
     An import may change an earlier module, for example to register a plugin with `core.PLUGINS.append(...)`. A worker
@@ -267,7 +269,7 @@ def absorb(before: Mapping[Node, State], author: str | None, *, is_in_doubt: boo
                 prune()
 
 
-def _add_parts(root: Node, local: LocalModule) -> list[Node]:
+def _add_parts(root: ObjectNode, local: LocalModule) -> list[ObjectNode]:
     """Record all new objects that a node leads to, and return their nodes."""
     new = []
     waiting = deque([(root, False)])
@@ -294,7 +296,7 @@ def _on_cleared(function: object) -> None:
         node.cleared_at = clearings
 
 
-def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> Node:
+def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> ObjectNode:
     """Record one object. `is_picklable` means that it is a part of an object which was already pickled as a test."""
     cls = type(value)
     if cls is MEMOISED:
@@ -306,17 +308,17 @@ def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> Nod
         and cls.__module__ not in ("types", "argparse")
     ) and not modules.is_local(cls.__module__)
     if not (kind is Kind.OPAQUE or is_large or (is_library_object and not is_picklable)):
-        return Node(value, kind, module, read_state(value, kind))
+        return ObjectNode(value, kind, module, read_state(value, kind))
 
     if is_large:
         is_flat = ATOMS.issuperset(map(type, value.values() if cls is dict else value))
         if is_flat or not is_plain_data(value):
-            return Node(value, kind, module, read_state(value, kind))
+            return ObjectNode(value, kind, module, read_state(value, kind))
         kind = Kind.OPAQUE
     contents = read_contents(value)
     if contents.digest is None:
         kind = Kind.HANDLE
-    node = Node(value, kind, module, read_state(value, kind))
+    node = ObjectNode(value, kind, module, read_state(value, kind))
     if kind is Kind.OPAQUE and not host.is_worker and is_held_weakly(value):
         node = ArrayNode(value, module, _on_freed)
     node.digest = contents.digest
@@ -327,13 +329,13 @@ def _create_node(value: Any, kind: Kind, module: str, is_picklable: bool) -> Nod
     return node
 
 
-def _is_mutable(node: Node) -> bool:
+def _is_mutable(node: ObjectNode) -> bool:
     if type(node.value) is FunctionType:  # `%autoreload` also changes the wrappers of a library's decorators
         return True
     return node.kind in _MUTABLE_KINDS and type(node.value) not in (tuple, frozenset)
 
 
-def _add_groups(new: Sequence[Node]) -> list[NodeGroup]:
+def _add_groups(new: Sequence[ObjectNode]) -> list[NodeGroup]:
     mutable = [node for node in new if _is_mutable(node) and not isinstance(node, DataModuleNode)]
     added = [NodeGroup(mutable[start : start + GROUP_NODES]) for start in range(0, len(mutable), GROUP_NODES)]
     added += [_DataModuleGroup(node) for node in new if isinstance(node, DataModuleNode)]
@@ -350,8 +352,8 @@ def prune() -> None:
 
 def _remove_unreached() -> None:
     """Remove objects such as the old functions of a reloaded module. Each remaining node gets a group."""
-    reached: dict[int, Node] = {}
-    packages: dict[str, list[Node]] = {}
+    reached: dict[int, ObjectNode] = {}
+    packages: dict[str, list[ObjectNode]] = {}
     for local in modules.all_local():
         if (root := nodes.get(id(local.module))) is None:
             continue

@@ -23,7 +23,7 @@ from rustray._pickling.serialization.bindings import Bindings
 from rustray._pickling.serialization.local import baseline, notes, origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.labels import describe_leaf
-from rustray._pickling.serialization.local.nodes import Kind, Node
+from rustray._pickling.serialization.local.nodes import Kind, ObjectNode
 from rustray._pickling.serialization.local.reach import Reach
 
 MAX_PARTS = 1000
@@ -34,7 +34,7 @@ _Variable = tuple[str, str]
 """The names of a module and of its variable."""
 
 
-def _text_of(value: Any, edited: Collection[Node] = ()) -> str | None:
+def _text_of(value: Any, edited: Collection[ObjectNode] = ()) -> str | None:
     """Describe small data as the import has left it. Return None for other values."""
     texts = []
     parts = [value]

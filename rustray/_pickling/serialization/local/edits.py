@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from types import CellType, FunctionType
 from typing import Any
 
-from rustray._pickling.serialization.local.nodes import UNKNOWN, State, dict_of, layout_of
+from rustray._pickling.serialization.local.nodes import UNKNOWN, ObjectState, dict_of, layout_of
 
 MAX_SINGLE_ITEMS = 100
 """A dict with more changed items gets one `ReplaceItems` instead of an edit for each item."""
@@ -112,7 +112,9 @@ def target_of(edit: Edit) -> tuple[int, bool, object]:
     return id(edit.owner), isinstance(edit, AttributeEdit), edit.key
 
 
-def difference(owner: object, old: State, new: State, replaced: Collection[int] = ()) -> list[Edit]:
+def difference(
+    owner: object, old: ObjectState, new: ObjectState, replaced: Collection[int] = ()
+) -> list[Edit]:
     """Return the edits that lead from one state of `owner` to another.
 
     `replaced` contains the ids of objects that cannot be edited in place, such as a changed DataFrame. An entry with
@@ -155,25 +157,25 @@ def difference(owner: object, old: State, new: State, replaced: Collection[int] 
     return [*edits, ReplaceItems(owner, new.items)]
 
 
-def is_identical(old: State, new: State) -> bool:
+def is_identical(old: ObjectState, new: ObjectState) -> bool:
     """Return whether two states have the very same entries. This is much faster than `difference`."""
     before = [*old.attributes, *old.parts()]
     now = [*new.attributes, *new.parts()]
     return len(before) == len(now) and all(map(operator.is_, before, now))
 
 
-def merged(base: State, before: State, now: State) -> State:
+def merged(base: ObjectState, before: ObjectState, now: ObjectState) -> ObjectState:
     """Return `base` with the changes from `before` to `now`, but without the changes from `base` to `before`.
 
     An import may add a plugin to a registry that the driver has already edited. Only the plugin joins the baseline.
     """
     attributes = _merged_entries(base.attributes, before.attributes, now.attributes)
-    if is_identical(State({}, base.items), State({}, before.items)):
-        return State(attributes, now.items)
+    if is_identical(ObjectState({}, base.items), ObjectState({}, before.items)):
+        return ObjectState(attributes, now.items)
     if isinstance(base.items, dict) and isinstance(before.items, dict) and isinstance(now.items, dict):
-        return State(attributes, _merged_entries(base.items, before.items, now.items))
+        return ObjectState(attributes, _merged_entries(base.items, before.items, now.items))
     # The two changes of a list cannot be told apart, so all its items remain an edit.
-    return State(attributes, base.items)
+    return ObjectState(attributes, base.items)
 
 
 def _merged_entries(base: dict[Any, Any], before: dict[Any, Any], now: dict[Any, Any]) -> dict[Any, Any]:

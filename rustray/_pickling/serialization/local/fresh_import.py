@@ -32,7 +32,7 @@ from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.local import baseline, dependencies, importer, inputs, origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.labels import Step, describe_leaf, label_of, members, named_parts
-from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, Node, State
+from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, ObjectNode, ObjectState
 from rustray._pickling.serialization.modules import LocalModule
 
 Token = int | str | None
@@ -60,7 +60,7 @@ class _FreshNode(NamedTuple):
 
     label: str
     cls: str
-    state: State
+    state: ObjectState
     digest: bytes | None
     named: dict[Step, int]
     members: dict[Step, int]
@@ -90,18 +90,18 @@ class _Answer(NamedTuple):
     changed_by: dict[str, set[str]]
 
 
-def _with_tokens(state: State, token: Callable[[object], Token]) -> State:
+def _with_tokens(state: ObjectState, token: Callable[[object], Token]) -> ObjectState:
     attributes = {name: token(part) for name, part in state.attributes.items()}
     if isinstance(state.items, dict):
-        return State(attributes, {token(key): token(part) for key, part in state.items.items()})
-    return State(attributes, None if state.items is None else list(map(token, state.items)))
+        return ObjectState(attributes, {token(key): token(part) for key, part in state.items.items()})
+    return ObjectState(attributes, None if state.items is None else list(map(token, state.items)))
 
 
 def _is_leaf(value: object) -> bool:
     return id(value) not in origins.nodes or origins.nodes[id(value)].kind is Kind.MODULE
 
 
-def _digest(node: Node) -> bytes | None:
+def _digest(node: ObjectNode) -> bytes | None:
     # The pickle of an annotation has a random identity.
     if node.kind is Kind.CONSTANT and not type(node.value).__module__.startswith("typ"):
         return read_contents(node.value).digest
@@ -200,14 +200,16 @@ def complete(incomplete: Sequence[LocalModule], names: Sequence[str], sources: b
             baseline.prune()
 
 
-def _correct_variables(module: Node, names: Sequence[str], answer: _Answer, pairs: dict[Node, int]) -> bool:
+def _correct_variables(
+    module: ObjectNode, names: Sequence[str], answer: _Answer, pairs: dict[ObjectNode, int]
+) -> bool:
     """Correct some variables of a module, and the objects in them. Return whether anything has differed."""
     variables = module.state.attributes
     expected = {}
     if module in pairs:  # otherwise its import has failed
         expected = answer.descriptions[pairs[module]].state.attributes
     replaced = [name for name in names if _token(variables[name], pairs) != expected.get(name, UNKNOWN)]
-    module.state = State(variables | dict.fromkeys(replaced, UNKNOWN))
+    module.state = ObjectState(variables | dict.fromkeys(replaced, UNKNOWN))
     has_differed = bool(replaced)
     parts = [variables[name] for name in names]
     seen = set()
@@ -223,7 +225,7 @@ def _correct_variables(module: Node, names: Sequence[str], answer: _Answer, pair
     return has_differed
 
 
-def _token(value: object, pairs: dict[Node, int]) -> Token:
+def _token(value: object, pairs: dict[ObjectNode, int]) -> Token:
     if _is_leaf(value):
         return describe_leaf(value)
     return pairs.get(origins.nodes[id(value)])
@@ -255,7 +257,7 @@ def _ask_new_process(subject: LocalModule, names: Sequence[str], sources: bytes,
     return described
 
 
-def _pair(roots: dict[str, int], descriptions: dict[int, _FreshNode]) -> dict[Node, int]:
+def _pair(roots: dict[str, int], descriptions: dict[int, _FreshNode]) -> dict[ObjectNode, int]:
     """Match the objects of the two imports one to one, by their paths."""
     pairs = {}
     for name, key in roots.items():
@@ -263,7 +265,7 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _FreshNode]) -> dict[No
             pairs[origins.nodes[id(local.module)]] = key
     taken = set(pairs.values())
     waiting = deque(pairs)
-    containers: deque[Node] = deque()
+    containers: deque[ObjectNode] = deque()
     while waiting or containers:
         if waiting:
             parent = waiting.popleft()
@@ -283,7 +285,7 @@ def _pair(roots: dict[str, int], descriptions: dict[int, _FreshNode]) -> dict[No
     return pairs
 
 
-def _correct_node(node: Node, fresh: _FreshNode, pairs: dict[Node, int]) -> None:
+def _correct_node(node: ObjectNode, fresh: _FreshNode, pairs: dict[ObjectNode, int]) -> None:
     """Put `UNKNOWN` into each entry of a node's baseline that differs from the `fresh` import."""
 
     def token(value: object) -> Token:
@@ -296,7 +298,7 @@ def _correct_node(node: Node, fresh: _FreshNode, pairs: dict[Node, int]) -> None
         return
     if _digest(node) != fresh.digest:
         node.is_unique = True
-        node.state = State({})  # a worker has only a hash of this object, and no paths to its parts
+        node.state = ObjectState({})  # a worker has only a hash of this object, and no paths to its parts
         return
     ours = _with_tokens(node.state, token)
     items: Any = node.state.items
@@ -320,6 +322,6 @@ def _correct_node(node: Node, fresh: _FreshNode, pairs: dict[Node, int]) -> None
     elif not has_same_items:
         known = set(expected)
         items = [*(item for item in items if token(item) in known), UNKNOWN]
-    node.state = State(attributes, items)
+    node.state = ObjectState(attributes, items)
     if node.is_immutable:
         node.is_unique = True

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from rustray._base.model.atoms import ATOMS
 from rustray._integrations import class_name
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local.nodes import Kind, Node
+from rustray._pickling.serialization.local.nodes import Kind, ObjectNode
 from rustray.stable import stable_name
 
 
@@ -68,7 +68,7 @@ def describe_leaf(value: Any) -> str:
     return class_name(cls)
 
 
-def label_of(node: Node) -> str:
+def label_of(node: ObjectNode) -> str:
     """Return what an object is, such as "class Town". An edit applies only if both imports give the same label."""
     if node.kind is Kind.FUNCTION:
         code = node.state.attributes["__code__"]
@@ -86,7 +86,7 @@ def label_of(node: Node) -> str:
     return class_name(cls)
 
 
-def _describe_member(value: object, nodes: Mapping[int, Node], depth: int = 2) -> str:
+def _describe_member(value: object, nodes: Mapping[int, ObjectNode], depth: int = 2) -> str:
     node = nodes.get(id(value))
     if node is None:
         return describe_leaf(value)
@@ -101,7 +101,7 @@ def _describe_member(value: object, nodes: Mapping[int, Node], depth: int = 2) -
     return f"{label_of(node)} {zlib.crc32(ascii(texts).encode())}"
 
 
-def named_parts(node: Node, nodes: Mapping[int, Node]) -> dict[Step, Node]:
+def named_parts(node: ObjectNode, nodes: Mapping[int, ObjectNode]) -> dict[Step, ObjectNode]:
     """Return the parts that are attributes, or that a dict contains under a simple key such as a string."""
     attributes, items = node.state
     parts = {
@@ -114,7 +114,7 @@ def named_parts(node: Node, nodes: Mapping[int, Node]) -> dict[Step, Node]:
     return parts
 
 
-def members(node: Node, nodes: Mapping[int, Node]) -> dict[Step, Node]:
+def members(node: ObjectNode, nodes: Mapping[int, ObjectNode]) -> dict[Step, ObjectNode]:
     """Return the parts that have no name, such as the items of a list. Their steps describe their content."""
     items = node.state.items or ()
     pairs = [(Via.MEMBER, member, member) for member in items if id(member) in nodes]

@@ -19,7 +19,14 @@ from typing import Any
 from rustray._base.model.atoms import ATOMS
 from rustray._pickling.serialization.local import origins
 from rustray._pickling.serialization.local.edits import is_identical
-from rustray._pickling.serialization.local.nodes import UNKNOWN, Kind, Node, State, kind_of, read_state
+from rustray._pickling.serialization.local.nodes import (
+    UNKNOWN,
+    Kind,
+    ObjectNode,
+    ObjectState,
+    kind_of,
+    read_state,
+)
 
 MAX_OBJECTS = 5_000
 MAX_ENTRIES = 100_000
@@ -72,20 +79,20 @@ class _Weak(weakref.ref[Any]):
 class _WeakState:
     """The state of a module, with weak references to its arrays."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: ObjectState) -> None:
         self._weak = {name: _Weak(part) for name, part in state.attributes.items() if is_held_weakly(part)}
         self._attributes = state.attributes | self._weak
 
-    def read(self) -> State:
-        return State(self._attributes | {name: weak.read() for name, weak in self._weak.items()})
+    def read(self) -> ObjectState:
+        return ObjectState(self._attributes | {name: weak.read() for name, weak in self._weak.items()})
 
 
-class ArrayNode(Node):
+class ArrayNode(ObjectNode):
     """The node of an array, which does not keep the array alive. `on_freed` is called with its id, in any thread."""
 
     def __init__(self, value: object, module: str, on_freed: Callable[[int], None]) -> None:
         self._on_freed = on_freed
-        super().__init__(value, Kind.OPAQUE, module, State({}))
+        super().__init__(value, Kind.OPAQUE, module, ObjectState({}))
 
     @property
     def value(self) -> Any:
@@ -104,26 +111,28 @@ class ArrayNode(Node):
         self._value = _Weak(value, report)
 
 
-class DataModuleNode(Node):
+class DataModuleNode(ObjectNode):
     """The node of a module with arrays or with `deferred` variables. Its states leave out the deferred variables."""
 
-    def __init__(self, plain: Node, deferred: list[str]) -> None:
+    def __init__(self, plain: ObjectNode, deferred: list[str]) -> None:
         self.deferred = deferred
-        self.last_changed: Mapping[Node, State] = {}
+        self.last_changed: Mapping[ObjectNode, ObjectState] = {}
         super().__init__(plain.value, Kind.MODULE, plain.module, self._without_deferred(plain.state))
 
     @property
-    def state(self) -> State:
+    def state(self) -> ObjectState:
         return self._state.read()
 
     @state.setter
-    def state(self, state: State) -> None:
+    def state(self, state: ObjectState) -> None:
         self._state = _WeakState(state)
 
-    def _without_deferred(self, state: State) -> State:
-        return State({name: part for name, part in state.attributes.items() if name not in self.deferred})
+    def _without_deferred(self, state: ObjectState) -> ObjectState:
+        return ObjectState(
+            {name: part for name, part in state.attributes.items() if name not in self.deferred}
+        )
 
-    def changed(self) -> Mapping[Node, State]:
+    def changed(self) -> Mapping[ObjectNode, ObjectState]:
         """Return the present state if it differs from the baseline. The result is a new object only after a change.
 
         This replaces `baseline.NodeGroup.changed`, which would keep the values of all variables alive.
@@ -137,14 +146,14 @@ class DataModuleNode(Node):
         return self.last_changed
 
 
-class _ChangedModule(Mapping[Node, State]):
-    def __init__(self, node: Node, state: State) -> None:
+class _ChangedModule(Mapping[ObjectNode, ObjectState]):
+    def __init__(self, node: ObjectNode, state: ObjectState) -> None:
         self._states = {node: _WeakState(state)}
 
-    def __getitem__(self, node: Node) -> State:
+    def __getitem__(self, node: ObjectNode) -> ObjectState:
         return self._states[node].read()
 
-    def __iter__(self) -> Iterator[Node]:
+    def __iter__(self) -> Iterator[ObjectNode]:
         return iter(self._states)
 
     def __len__(self) -> int:

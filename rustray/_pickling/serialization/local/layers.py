@@ -29,7 +29,7 @@ from rustray._pickling.serialization.local.arrays import EditedArrays
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import Edit, difference
 from rustray._pickling.serialization.local.imports import Imports
-from rustray._pickling.serialization.local.nodes import Node, State
+from rustray._pickling.serialization.local.nodes import ObjectNode, ObjectState
 from rustray._pickling.serialization.local.scopes import Path, Scope, scope_of
 from rustray._pickling.serialization.local.settings_watch import SettingsWatch
 from rustray._pickling.serialization.local.unplaced import Unplaced, placeable
@@ -281,19 +281,19 @@ def _without_edits(scope: Scope) -> Iterator[None]:
             edit.apply()
 
 
-def _undo(node: Node, state: State) -> None:
+def _undo(node: ObjectNode, state: ObjectState) -> None:
     for edit in difference(node.value, state, node.state):
         edit.apply()
 
 
-def _restore(scope: Scope, kept: Collection[Node]) -> None:
+def _restore(scope: Scope, kept: Collection[ObjectNode]) -> None:
     """Return all objects in a scope to their baseline, except the `kept` ones."""
     for node, state in scope.changed_states().items():
         if node not in kept:
             _undo(node, state)
 
 
-def clear_caches(scope: Scope, kept: Collection[Node], *, only_dispatchers: bool = False) -> None:
+def clear_caches(scope: Scope, kept: Collection[ObjectNode], *, only_dispatchers: bool = False) -> None:
     """Empty the caches of `functools.cache` and `singledispatch` functions, which may depend on earlier edits.
 
     With `only_dispatchers`, the results of `functools.cache` stay.
@@ -332,7 +332,7 @@ def _remove(layers: Iterable[Layer], protected: Collection[str] = ()) -> None:
             import_again(spoiled, protected)
 
 
-def _beyond_repair(layer: Layer) -> list[Node]:
+def _beyond_repair(layer: Layer) -> list[ObjectNode]:
     """Return the objects that only a new import can restore, such as compiled functions and changed arrays."""
     scope = layer.scope
     spoiled = [node for node in scope.wrappers if type(node.value).__module__.partition(".")[0] in _COMPILERS]
@@ -418,12 +418,12 @@ def _repeat_setup(imported: Collection[str]) -> None:
             baseline.absorb(before, author=None)
 
 
-def read_states(layers: Iterable[Layer]) -> dict[Node, State]:
+def read_states(layers: Iterable[Layer]) -> dict[ObjectNode, ObjectState]:
     """Save the edited states of the layers' modules, before another task of a Dask worker gets its turn."""
     return {node: state for layer in layers for node, state in layer.scope.changed_states().items()}
 
 
-def write_states(layers: Iterable[Layer], states: Mapping[Node, State]) -> None:
+def write_states(layers: Iterable[Layer], states: Mapping[ObjectNode, ObjectState]) -> None:
     """Return the modules to the states that `read_states` has saved."""
     for scope in [layer.scope for layer in layers]:
         present = scope.changed_states()

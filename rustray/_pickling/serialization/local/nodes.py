@@ -97,7 +97,7 @@ class Kind(enum.IntEnum):
 CODE_KINDS = frozenset({Kind.MODULE, Kind.CLASS, Kind.FUNCTION, Kind.WRAPPER})
 
 
-class State(NamedTuple):
+class ObjectState(NamedTuple):
     """A shallow copy of an object: its attributes, and its items if it is a container."""
 
     attributes: dict[str, Any]
@@ -112,7 +112,7 @@ class State(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class Node:
+class ObjectNode:
     """An object as an import has left it.
 
     Attributes
@@ -136,7 +136,7 @@ class Node:
     value: Any
     kind: Kind
     module: str
-    state: State
+    state: ObjectState
     digest: bytes | None = None
     generators: Sequence[object] = ()
     is_unique: bool = False
@@ -287,35 +287,35 @@ def _is_installed(code: Any) -> bool:
 # -- states --------------------------------------------------------------------------------------------------
 
 
-def read_state(value: Any, kind: Kind) -> State:
+def read_state(value: Any, kind: Kind) -> ObjectState:
     """Return the present attributes and items of an object. Opaque objects and constants have an empty state."""
     match kind:
         case Kind.FUNCTION:
             slots = {name: getattr(value, name) for name in FUNCTION_SLOTS}
             cells = {_cell_key(name): cell for name, cell in _cells(value)}
-            return State(slots | cells | vars(value))
+            return ObjectState(slots | cells | vars(value))
         case Kind.OBJECT:
             return _read_object(value)
         case Kind.CELL:
             with contextlib.suppress(ValueError):  # the variable has no value
-                return State({"cell_contents": value.cell_contents})
+                return ObjectState({"cell_contents": value.cell_contents})
         case Kind.CLASS:
-            return State(_read_namespace(vars(value).copy()) | {"__bases__": value.__bases__})
+            return ObjectState(_read_namespace(vars(value).copy()) | {"__bases__": value.__bases__})
         case Kind.MODULE:
-            return State(_read_module(value))
+            return ObjectState(_read_module(value))
         case Kind.WRAPPER:
-            return State(_read_wrapper(value))
+            return ObjectState(_read_wrapper(value))
         case Kind.FIXED if type(value) is MappingProxyType:
-            return State({"__mapping__": gc.get_referents(value)[0]})
+            return ObjectState({"__mapping__": gc.get_referents(value)[0]})
         case Kind.FIXED:
-            return State({name: getattr(value, name) for name in _FIXED_PARTS[type(value)]})
+            return ObjectState({name: getattr(value, name) for name in _FIXED_PARTS[type(value)]})
         case Kind.HANDLE:
             public = {name: part for name, part in dict_of(value).copy().items() if name[:1] != "_"}
-            return State({name: part for name, part in public.items() if type(part) in _READABLE_BASES})
-    return State({})
+            return ObjectState({name: part for name, part in public.items() if type(part) in _READABLE_BASES})
+    return ObjectState({})
 
 
-def _read_object(value: Any) -> State:
+def _read_object(value: Any) -> ObjectState:
     layout = layout_of(type(value))
     attributes = dict(dict.items(dict_of(value))) if layout.dict_descriptor else {}
     for name, slot in layout.slots.items():
@@ -328,12 +328,12 @@ def _read_object(value: Any) -> State:
     if layout.is_local:  # a lazy object may change its class when it is first used
         attributes["__class__"] = type(value)
     if layout.container is None:
-        return State(attributes)
+        return ObjectState(attributes)
     if layout.container is OrderedDict:
-        return State(attributes, {key: dict.get(value, key) for key in list(OrderedDict.keys(value))})
+        return ObjectState(attributes, {key: dict.get(value, key) for key in list(OrderedDict.keys(value))})
     if layout.container is dict:
-        return State(attributes, value.copy() if type(value) is dict else dict(list(dict.items(value))))
-    return State(attributes, list(layout.container.__iter__(value)))
+        return ObjectState(attributes, value.copy() if type(value) is dict else dict(list(dict.items(value))))
+    return ObjectState(attributes, list(layout.container.__iter__(value)))
 
 
 def _is_cached_hash(owner: object, name: str, part: object) -> bool:
@@ -379,7 +379,7 @@ def _read_wrapper(wrapper: Any) -> dict[str, Any]:
 
 
 def _cell_key(name: str) -> str:
-    """Return the name of a closure's variable in a `State`. `is_identical` compares such names by their identity."""
+    """Return the name of a closure's variable in a `ObjectState`. `is_identical` compares such names by their identity."""
     return sys.intern(f"<{name}>")
 
 

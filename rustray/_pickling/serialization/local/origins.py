@@ -11,12 +11,12 @@ from rustray._base.system.modules import imported
 from rustray._integrations import Reduced
 from rustray._integrations.cloudpickle import is_importable
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.local.nodes import CODE_KINDS, Kind, Node
+from rustray._pickling.serialization.local.nodes import CODE_KINDS, Kind, ObjectNode
 from rustray._pickling.serialization.modules import LocalModule
 
-nodes: dict[int, Node] = {}
+nodes: dict[int, ObjectNode] = {}
 """All nodes of the baseline, by the ids of their objects."""
-reduce_imported: Callable[[Node], Reduced | None] | None = None
+reduce_imported: Callable[[ObjectNode], Reduced | None] | None = None
 """Pickles an object of an import as its path.
 
 `references` sets this function. The pickler cannot import that module, because the baseline needs the pickler.
@@ -62,7 +62,7 @@ def shared_by(function: FunctionType) -> LocalModule | None:
     return local if local.is_plain or id(function) in nodes else None
 
 
-def belongs_to_library(node: Node) -> bool:
+def belongs_to_library(node: ObjectNode) -> bool:
     """Return whether a local module only has another name for a library's object, such as `rcParams`.
 
     Changes of such an object are not edits. The worker's library must keep its own object.

@@ -26,7 +26,7 @@ from rustray._pickling.serialization.local.nodes import (
     CODE_KINDS,
     UNKNOWN,
     Kind,
-    Node,
+    ObjectNode,
     dict_of,
     layout_of,
     read_state,
@@ -38,7 +38,7 @@ from rustray.stable import stable_name
 
 
 @dataclass
-class Imported:
+class ImportedObject:
     """A reference to an object of the import. With `generator`, it refers to that random generator in the object."""
 
     path: Path
@@ -86,7 +86,7 @@ def reduce_library_marker(value: object) -> Reduced | None:
     return None
 
 
-def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
+def refer_to_data(node: ObjectNode, scope: Scope) -> ImportedObject | ImportedData:
     """Return a reference to an object of the import, with a copy of its data if a copy could replace it."""
     path = scope.path_of(node)
     if node.kind in (Kind.OBJECT, Kind.OPAQUE) and not scope.belongs_to_library(node):
@@ -97,10 +97,10 @@ def refer_to_data(node: Node, scope: Scope) -> Imported | ImportedData:
                     return ImportedData(
                         path, signature, packed.pickle, list(map(pickle_buffer, packed.buffers))
                     )
-    return Imported(path)
+    return ImportedObject(path)
 
 
-def signature_of(root: Node, *, is_for_copy: bool = False) -> bytes | None:
+def signature_of(root: ObjectNode, *, is_for_copy: bool = False) -> bytes | None:
     """Hash the data that the import has put into an object. Return None if a copy could not replace it.
 
     With `is_for_copy`, also return None if the copy would contain a memory map.
@@ -136,7 +136,7 @@ def signature_of(root: Node, *, is_for_copy: bool = False) -> bytes | None:
 # -- in arguments, results and stored values -----------------------------------------------------------------
 
 
-def reduce_imported(node: Node) -> Reduced | None:
+def reduce_imported(node: ObjectNode) -> Reduced | None:
     """Reduce an object whose identity matters: a marker, or a class without a name. Return None for other objects."""
     value = node.value
     if node.kind in CODE_KINDS:
@@ -158,7 +158,7 @@ def reduce_imported(node: Node) -> Reduced | None:
     return _load_marker, (scope.path_of(node), type(value), attributes)
 
 
-def _attributes_of_marker(node: Node) -> dict[str, object] | None:
+def _attributes_of_marker(node: ObjectNode) -> dict[str, object] | None:
     """Return the attributes of a marker such as `UNSET = object()`, or None for another object.
 
     A marker is compared by its identity, so a copy would fail `value is UNSET`. It contains only numbers and strings.

@@ -15,7 +15,7 @@ from rustray._pickling.serialization.local import baseline, importer, origins
 from rustray._pickling.serialization.local.contents import read_contents
 from rustray._pickling.serialization.local.edits import AttributeEdit, Edit, difference
 from rustray._pickling.serialization.local.labels import Step, Via, label_of, members, named_parts
-from rustray._pickling.serialization.local.nodes import Kind, Node, State, is_internal
+from rustray._pickling.serialization.local.nodes import Kind, ObjectNode, ObjectState, is_internal
 from rustray.stable import stable_name
 
 
@@ -49,7 +49,7 @@ class Path(NamedTuple):
         """Whether the path has neither a private name such as `_cache` nor a variable of a closure."""
         return not any(name[:1] == "<" or (name[:1] == "_" and not is_internal(name)) for name in self.names)
 
-    def resolve(self) -> Node:
+    def resolve(self) -> ObjectNode:
         """Find the object in this process. Raises DeserializationError."""
         importer.import_all([self.module], required=[self.module])
         node = None
@@ -70,12 +70,12 @@ class Path(NamedTuple):
 
 
 class _Parts(NamedTuple):
-    by_step: dict[Step, Node]
-    steps: dict[Node, Step]
+    by_step: dict[Step, ObjectNode]
+    steps: dict[ObjectNode, Step]
 
 
 @functools.lru_cache(maxsize=1024)
-def _parts(node: Node, are_named: bool, _version: int) -> _Parts:
+def _parts(node: ObjectNode, are_named: bool, _version: int) -> _Parts:
     by_step = named_parts(node, origins.nodes) if are_named else members(node, origins.nodes)
     return _Parts(by_step, {part: step for step, part in reversed(by_step.items())})
 
@@ -95,7 +95,7 @@ class Generator(NamedTuple):
     """A random generator of the import. `number` is its position among the generators in the opaque `node`."""
 
     value: object
-    node: Node
+    node: ObjectNode
     number: int
 
 
@@ -110,8 +110,8 @@ class Scope:
 
     def __init__(self, names: Collection[str]) -> None:
         self.modules = [local for local in modules.all_local() if local.name in names]
-        self.parents: dict[Node, Node | None] = {}
-        self._paths: dict[Node, Path] = {}
+        self.parents: dict[ObjectNode, ObjectNode | None] = {}
+        self._paths: dict[ObjectNode, Path] = {}
         self._search()
         self.opaque = [node for node in self.parents if node.kind is Kind.OPAQUE]
         self.wrappers = [node for node in self.parents if node.kind is Kind.WRAPPER]
@@ -122,7 +122,7 @@ class Scope:
         nodes = origins.nodes
         waiting = deque(filter(None, (nodes.get(id(local.module)) for local in self.modules)))
         self.parents.update(dict.fromkeys(waiting))
-        containers: deque[Node] = deque()
+        containers: deque[ObjectNode] = deque()
         while waiting or containers:
             parts: Iterable[object]
             if waiting:
@@ -141,14 +141,14 @@ class Scope:
                     self.parents[node] = parent
                     waiting.append(node)
 
-    def _lineage(self, node: Node) -> list[Node]:
+    def _lineage(self, node: ObjectNode) -> list[ObjectNode]:
         """Return the nodes on a path, beginning with the module."""
         lineage = [node]
         while (parent := self.parents[lineage[-1]]) is not None:
             lineage.append(parent)
         return lineage[::-1]
 
-    def path_of(self, node: Node) -> Path:
+    def path_of(self, node: ObjectNode) -> Path:
         if node not in self._paths:
             lineage = self._lineage(node)
             steps = []
@@ -171,14 +171,16 @@ class Scope:
         classes = (node.value if node.kind is Kind.CLASS else type(node.value) for node in lineage)
         return [base for cls in classes for base in cls.__mro__]
 
-    def belongs_to_library(self, node: Node) -> bool:
+    def belongs_to_library(self, node: ObjectNode) -> bool:
         return any(map(origins.belongs_to_library, self._lineage(node)))
 
-    def revisions(self) -> list[Mapping[Node, State]]:
+    def revisions(self) -> list[Mapping[ObjectNode, ObjectState]]:
         """Return the edited states of each group. Each mapping stays the same object until its group changes."""
         return [group.changed() for group in self._groups]
 
-    def changed_states(self, revisions: Iterable[Mapping[Node, State]] | None = None) -> dict[Node, State]:
+    def changed_states(
+        self, revisions: Iterable[Mapping[ObjectNode, ObjectState]] | None = None
+    ) -> dict[ObjectNode, ObjectState]:
         """Return the present state of each edited node, from `revisions` if the caller already has them."""
         return {
             node: state
@@ -237,7 +239,7 @@ class Scope:
         return {id(value) for value in values if type(value) is str and value.isidentifier()}
 
     @functools.cached_property
-    def stateful(self) -> list[Node]:
+    def stateful(self) -> list[ObjectNode]:
         """The objects whose changes can be neither seen nor undone, such as a database connection or a generator."""
         handles = [node for node in self.parents if node.kind is Kind.HANDLE]
         ignored = (
@@ -267,14 +269,14 @@ class Scope:
         }
 
     @functools.cached_property
-    def unique(self) -> list[Node]:
+    def unique(self) -> list[ObjectNode]:
         """The objects that another import creates differently, such as actor handles. A worker needs copies."""
         return [node for node in self.parents if node.is_unique]
 
     @functools.cached_property
-    def _holders(self) -> dict[Node, list[Node]]:
+    def _holders(self) -> dict[ObjectNode, list[ObjectNode]]:
         """For each node, the nodes that contain it directly."""
-        holders: dict[Node, list[Node]] = {}
+        holders: dict[ObjectNode, list[ObjectNode]] = {}
         for holder in self.parents:
             for node in filter(None, map(origins.nodes.get, map(id, holder.state.parts()))):
                 holders.setdefault(node, []).append(holder)

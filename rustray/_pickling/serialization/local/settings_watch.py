@@ -24,7 +24,7 @@ from rustray._pickling.serialization.local.edits import (
     difference,
     target_of,
 )
-from rustray._pickling.serialization.local.nodes import UNKNOWN, Node, State
+from rustray._pickling.serialization.local.nodes import UNKNOWN, ObjectNode, ObjectState
 from rustray._pickling.serialization.local.scopes import Scope
 from rustray._pickling.serialization.local.writers import functions_around, is_lazy, name_uses, writers_of
 
@@ -42,7 +42,7 @@ class SettingsWatch:
 
     def __init__(self, scope: Scope, applied: Sequence[Edit], generators: Sequence[object]) -> None:
         self.task_names: set[str] = set()
-        self._revisions: list[Mapping[Node, State]] = scope.revisions()
+        self._revisions: list[Mapping[ObjectNode, ObjectState]] = scope.revisions()
         self._expected = scope.changed_states()
         applied = [edit for edit in applied if origins.nodes.get(id(edit.owner)) in scope.parents]
         self._targets = set(map(target_of, applied))
@@ -50,7 +50,7 @@ class SettingsWatch:
         self._values = Watch(public, generators, in_worker=True) if public else None
         self._is_disturbed = False
 
-    def is_disturbed(self, scope: Scope, ignored: Collection[Node]) -> bool:
+    def is_disturbed(self, scope: Scope, ignored: Collection[ObjectNode]) -> bool:
         """Return whether a task has changed a setting, or anything that the driver has set."""
         if not self._is_disturbed:
             self._is_disturbed = (
@@ -63,7 +63,7 @@ class SettingsWatch:
     def has_applied(self, edit: Edit) -> bool:
         return target_of(edit) in self._targets
 
-    def changed_by_tasks(self, scope: Scope) -> list[Node]:
+    def changed_by_tasks(self, scope: Scope) -> list[ObjectNode]:
         """Return the opaque objects that a task has written to, as in `model.WEIGHTS[0] = 1`."""
         if not self.task_names:
             return []
@@ -71,7 +71,7 @@ class SettingsWatch:
         changed = [node for node in named if read_contents(node.value).digest != node.digest]
         return [node for node in changed if not scope.belongs_to_library(node)]
 
-    def _has_changed_entry(self, scope: Scope, ignored: Collection[Node]) -> bool:
+    def _has_changed_entry(self, scope: Scope, ignored: Collection[ObjectNode]) -> bool:
         revisions = scope.revisions()
         if len(revisions) == len(self._revisions) and all(map(operator.is_, revisions, self._revisions)):
             return False
@@ -86,7 +86,7 @@ class SettingsWatch:
                     return True
         return False
 
-    def _is_setting(self, edit: Edit, before: State, scope: Scope) -> bool:
+    def _is_setting(self, edit: Edit, before: ObjectState, scope: Scope) -> bool:
         """Guess whether a change in the worker is a task's change of a setting, and not the module's own work."""
         place = scope.place_of(edit)
         name = place.names[-1]
@@ -107,7 +107,7 @@ class SettingsWatch:
         return not writers_of(name, functions_around(edit, scope))
 
 
-def _comes_from_setter(edit: Edit, before: State, scope: Scope) -> bool:
+def _comes_from_setter(edit: Edit, before: ObjectState, scope: Scope) -> bool:
     """Return whether a function such as `set_rate` has replaced a value. Lazy loads and counters do not count."""
     if isinstance(edit, SetAttribute):
         old = before.attributes.get(edit.key, UNKNOWN)

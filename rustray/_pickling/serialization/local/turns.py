@@ -24,7 +24,7 @@ from weakref import WeakSet
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._pickling.serialization.local import layers
 from rustray._pickling.serialization.local.layers import Layer, PackedModules
-from rustray._pickling.serialization.local.nodes import Node, State
+from rustray._pickling.serialization.local.nodes import ObjectNode, ObjectState
 
 if TYPE_CHECKING:
     from rustray._pickling.serialization.copies import Copy
@@ -104,7 +104,7 @@ class Turn:
         self.on_blocked: Callable[[RuntimeEnvSetupError], object] = lambda _error: None
         self._calls = 0
         self._claims: list[PackedModules] = []
-        self._saved: dict[Node, State] | None = None
+        self._saved: dict[ObjectNode, ObjectState] | None = None
 
     def wait(self, changed: threading.Condition, rivals: Callable[[], Sequence[Turn]], need: str) -> None:
         """Wait until there are no `rivals`. Raises RuntimeEnvSetupError if they may be waiting for this task."""

@@ -14,7 +14,7 @@ from rustray._integrations import class_name
 from rustray._pickling.serialization.local.baseline import changed_states
 from rustray._pickling.serialization.local.edits import difference
 from rustray._pickling.serialization.local.importer import working_directory
-from rustray._pickling.serialization.local.nodes import Kind, Node, State, is_internal
+from rustray._pickling.serialization.local.nodes import Kind, ObjectNode, ObjectState, is_internal
 
 
 class ProcessWatch:
@@ -52,7 +52,7 @@ class ProcessWatch:
         return self._shell.display_settings()
 
 
-def _variables(node: Node, old: State, new: State) -> Iterator[str]:
+def _variables(node: ObjectNode, old: ObjectState, new: ObjectState) -> Iterator[str]:
     if old is new or not (edits := difference(node.value, old, new)):
         return
     if node.kind is Kind.MODULE:

@@ -16,11 +16,11 @@ from rustray._base.text import clock, colours, launch_lines, state_and_time
 from rustray._base.text.usage import usage_lines
 from rustray._base.wire.messages.queries import ListLaunches
 from rustray._integrations.ipykernel import kernel_shell
-from rustray._runtime.api.progress import EVERY_S, Screen
+from rustray._runtime.api.progress import EVERY_S, BarDisplay
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.console import cells, output
 from rustray._runtime.console.bars import Bar, colour_bar, laid_out
-from rustray._runtime.maps.failures import Row, traceback_text
+from rustray._runtime.maps.failures import CardLine, traceback_text
 from rustray._runtime.maps.records import Origin, Report, Status
 from rustray._runtime.maps.state import MapState
 
@@ -107,7 +107,7 @@ class MapCard:
         dot = f'<span style="color:{colours.OF_RUNS[self.state.run_state]}">&#9679;</span>'
         return f"{dot} <b>{escape(self._label)}</b> {escape(self._line())}"
 
-    def _row(self, row: Row, width: int) -> str:
+    def _row(self, row: CardLine, width: int) -> str:
         """Return the HTML of a row, with `width` characters for its inputs. A click opens its output and tracebacks."""
         state = self.state
         look = f"background:none;padding:0;display:inline-block;min-width:{width}ch;margin-right:1.5em"
@@ -223,7 +223,7 @@ class MapBar:
     def __init__(self, state: MapState, session: Session, is_blocking: bool) -> None:
         self._state = state
         self._is_blocking = is_blocking
-        self._screen = Screen(session)
+        self._screen = BarDisplay(session)
         self._printed: set[str] = set()
         self._shown = time.monotonic()
         self._spinner: Any = None

@@ -31,7 +31,7 @@ from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps.failures import label
 from rustray._runtime.maps.plan import whole_groups
-from rustray._runtime.maps.random_numbers import Repeats
+from rustray._runtime.maps.random_numbers import RepeatedGenerators
 from rustray._runtime.maps.records import KEPT_BYTES, Item, Point, Rows, are_plain, decode, encode
 
 MAX_CHUNK = 65_536
@@ -216,7 +216,7 @@ class Inputs:
         self.hides_column = any("name" in getattr(group.table, "columns", ()) for group in first_groups)
         self.count = 0
         self.group = 1
-        self.repeats = Repeats()
+        self.repeats = RepeatedGenerators()
         self._pickler = InputPickler()
         self.describe: Callable[..., Key] | None = None
         self.is_exhausted = self.total == 0

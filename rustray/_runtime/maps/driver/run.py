@@ -36,7 +36,7 @@ from rustray._runtime.client.class_cache import LARGE_CODE_BYTES
 from rustray._runtime.client.functions import LimitedCalls
 from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.objects import ObjectRef, definitions_of, fetch
-from rustray._runtime.client.process_context import Changes
+from rustray._runtime.client.process_context import ContextChanges
 from rustray._runtime.client.program_identity import PROCESS_ID, this_program
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.repeated_parts import Keep
@@ -223,7 +223,7 @@ class _Setting(NamedTuple):
     map_options: MapOptions
     rules: CallRules
     environment: ClassEnvironment
-    process_context: Changes
+    process_context: ContextChanges
     is_copy: bool
     destination: Destination
 

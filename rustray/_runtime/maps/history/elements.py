@@ -23,7 +23,7 @@ from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.cache import CacheSink
 from rustray._runtime.maps.history.cell_results import CellRecorder, stored_item
 from rustray._runtime.maps.history.messages import Identity, NewHashes, WatchedFiles
-from rustray._runtime.maps.history.segments import Attachment, Segment
+from rustray._runtime.maps.history.segments import Attachment, ValueSegment
 from rustray._runtime.maps.history.writer import RunWriter
 from rustray._runtime.maps.records import (
     KEPT_BYTES,
@@ -45,7 +45,7 @@ SEGMENT_ELEMENTS = 10_000
 
 
 @dataclass
-class _Inputs:
+class _ChunkInputs:
     """What the owner knows about the inputs of one chunk, which begins at the index `first`.
 
     `labels` arrive with the chunk. `names` (each a `Key.name`) arrive when the driver has hashed the inputs, so this
@@ -105,13 +105,13 @@ class ElementSaver:
         self.reasons: dict[str, None] = {}
         self._session = session
         self._writer = writer
-        self._chunks: list[_Inputs] = []
+        self._chunks: list[_ChunkInputs] = []
         self._count = 0
         self._saved: list[Sequence[int]] = []
         self._manifests: dict[bytes, Manifest] = {}
 
     def add_labels(self, labels: Sequence[object] | Rows) -> None:
-        self._chunks.append(_Inputs(self._count, labels))
+        self._chunks.append(_ChunkInputs(self._count, labels))
         self._count += len(labels)
 
     def identify(self, identity: Identity, access: FileAccess, recorder: CellRecorder | None = None) -> None:
@@ -146,7 +146,7 @@ class ElementSaver:
                 if files.stamps or files.folders:
                     self.stamper.files.add_saved(index, files)
 
-    def _inputs_of(self, index: int) -> _Inputs:
+    def _inputs_of(self, index: int) -> _ChunkInputs:
         return self._chunks[bisect_right(self._chunks, index, key=lambda inputs: inputs.first) - 1]
 
     def all_addresses(self) -> Counter[bytes]:
@@ -309,10 +309,10 @@ class ElementSaver:
             self._saved.append(part.indices)
             self.can_resume |= len(segment.names) > len(segment.unusable)
 
-    def _segment(self, piece: Piece, outcome: Outcome) -> Segment:
+    def _segment(self, piece: Piece, outcome: Outcome) -> ValueSegment:
         indices = piece.indices
         positions = slice(piece.offset, piece.offset + len(indices))
-        segment = Segment(
+        segment = ValueSegment(
             indices=indices,
             labels=self._labels(indices),
             values=outcome.values[positions],
@@ -334,7 +334,7 @@ class ElementSaver:
                     self.has_omitted = True
         return segment
 
-    def _add_hashes(self, segment: Segment, finished: Finished, files: Sequence[Evidence]) -> None:
+    def _add_hashes(self, segment: ValueSegment, finished: Finished, files: Sequence[Evidence]) -> None:
         piece, report, keys = finished
         indices = piece.indices
         inputs = self._inputs_of(indices[0])
@@ -369,7 +369,7 @@ class ElementSaver:
                     labels[at] = f"element {indices[at]}"
         return labels
 
-    def _save_rows(self, inputs: _Inputs, rows: Rows) -> None:
+    def _save_rows(self, inputs: _ChunkInputs, rows: Rows) -> None:
         if inputs.has_saved_rows or not isinstance(rows.array, ObjectRef):
             return
         inputs.has_saved_rows = True

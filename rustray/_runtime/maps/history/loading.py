@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from rustray._base.wire.messages.tasks import Printed
 from rustray._pickling.serialization import serialize
 from rustray._runtime.maps.history import segments
-from rustray._runtime.maps.history.segments import Segment
+from rustray._runtime.maps.history.segments import ValueSegment
 from rustray._runtime.maps.kinds import PLAIN_CELL, CellResults
 from rustray._runtime.maps.records import Item, Layout, Outcome, Piece, Report, Rows, Status
 from rustray._storage.durable.runs import RELEASED, VALUES, RunStore, StoredRun
@@ -54,7 +54,7 @@ def load_run(stored: StoredRun) -> LoadedRun:
     results: Sequence[Item | bytes] = ()
     output = [Printed("stdout", stored.state.details.output)]
     for record in segments.read_values(stored.folder):
-        if isinstance(record, Segment):
+        if isinstance(record, ValueSegment):
             positions = [
                 at
                 for at, index in enumerate(record.indices)
@@ -104,7 +104,7 @@ def _upgraded_cell(loaded: LoadedRun) -> LoadedRun:
     return loaded._replace(results=results.to_list())
 
 
-def _piece(segment: Segment, positions: list[int]) -> Piece:
+def _piece(segment: ValueSegment, positions: list[int]) -> Piece:
     indices = [segment.indices[at] for at in positions]
     values = [segment.values[at] for at in positions]
     seconds = array("d", [segment.seconds[at] for at in positions])

@@ -26,7 +26,7 @@ from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.repairs import Attempt, can_be_repair
 from rustray._runtime.maps.history.scripts import Call, this_script
-from rustray._runtime.maps.history.segments import Segment
+from rustray._runtime.maps.history.segments import ValueSegment
 from rustray._runtime.maps.records import Origin
 from rustray._runtime.maps.saved import with_identities
 from rustray._storage.durable.record_file import FileRecord
@@ -472,8 +472,10 @@ def _is_latest_unfinished(series: str, store: RunStore) -> bool:
     return any(not stored.is_finished for stored in read_all(store.attempts(series)[:1]))
 
 
-def _segments(folder: RunFolder, _store: RunStore) -> list[Segment]:
-    return [record for record in segments.read_values(folder) if isinstance(record, Segment) and record.names]
+def _segments(folder: RunFolder, _store: RunStore) -> list[ValueSegment]:
+    return [
+        record for record in segments.read_values(folder) if isinstance(record, ValueSegment) and record.names
+    ]
 
 
 def _inputs_of(folders: list[RunFolder], _store: RunStore) -> list[dict[bytes, bytes]]:

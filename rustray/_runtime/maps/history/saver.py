@@ -56,7 +56,7 @@ CHEAP_S = 1.0
 """Less work than this is not worth keeping: neither after a success with `resume`, nor beyond `MAX_ATTEMPTS`."""
 
 
-class Copies(Enum):
+class CopyState(Enum):
     """Whether a run has taken values from earlier attempts. It may replace these once its copies are on the disk."""
 
     NONE = auto()
@@ -94,7 +94,7 @@ class RunSaver:
         self._needs_fetch = request.layout.is_background_cell
         self._is_settled = False
         self._is_complete = False  # whether the disk has all values
-        self._copies = Copies.NONE
+        self._copies = CopyState.NONE
         self._exhausted: Collection[str] | None = None  # the runs whose values it has all taken over
         self._refused: dict[RunFolder, set[bytes]] = {}  # the attempts that it may dismiss, with their inputs
         self._previous: StoredRun | None = None  # the attempt before this one, once the job has ended
@@ -113,7 +113,7 @@ class RunSaver:
 
     @property
     def _has_resumed(self) -> bool:
-        return self._copies is not Copies.NONE
+        return self._copies is not CopyState.NONE
 
     @property
     def _watches_files(self) -> bool:
@@ -167,7 +167,7 @@ class RunSaver:
         if seconds > 0:  # the time of a crashed element is NaN
             self._writer.work_s += seconds
         if piece.origin in (Origin.RESUMED, Origin.EARLIER):
-            self._copies = Copies.UNSAVED
+            self._copies = CopyState.UNSAVED
         if piece.indices and (self._watches_files or not self.problem):
             with self._lock:
                 self._elements.waiting.append((piece, report))
@@ -231,8 +231,8 @@ class RunSaver:
             if time.monotonic() > deadline and not identity.is_urgent:
                 self._due = 0.0
                 break
-        if self._copies is Copies.UNSAVED and elements.has_all_inputs and not elements.has_unsaved:
-            self._copies = Copies.SAVED
+        if self._copies is CopyState.UNSAVED and elements.has_all_inputs and not elements.has_unsaved:
+            self._copies = CopyState.SAVED
             self._replace_older(is_success=False)
 
     def end(self) -> bool:

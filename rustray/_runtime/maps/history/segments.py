@@ -35,7 +35,7 @@ def input_id(name: Any) -> bytes:
 
 
 @dataclass
-class Segment:
+class ValueSegment:
     """One record in the file of a run's values. It stores ended elements as columns, and its dicts are by index.
 
     A run of tiny calls cannot afford an object for each element.
@@ -89,7 +89,7 @@ ROWS = "rows"
 _ELEMENTS = "elements"
 
 
-def pack(content: Segment | Attachment) -> FileRecord:
+def pack(content: ValueSegment | Attachment) -> FileRecord:
     """Return the record for the disk. The head of a segment is enough for a search that needs no values."""
     blobs: list[Any] = []
     if isinstance(content, Attachment):
@@ -121,7 +121,7 @@ def pack(content: Segment | Attachment) -> FileRecord:
     return FileRecord(head, [*blobs, marshal.dumps(body, MARSHAL_VERSION)])
 
 
-def read_values(folder: RunFolder) -> Iterator[Segment | Attachment]:
+def read_values(folder: RunFolder) -> Iterator[ValueSegment | Attachment]:
     """Yield the records of a run. Two segments may have the same element."""
     for head, blobs in folder.records(VALUES):
         kind = head.pop("kind")
@@ -136,7 +136,7 @@ def read_values(folder: RunFolder) -> Iterator[Segment | Attachment]:
         body["labels"] = _with_items(body["labels"], blobs)
         body["values"] = _with_items(body["values"], blobs)
         body["origin"] = Origin[body["origin"]]
-        yield Segment(**head, **body)
+        yield ValueSegment(**head, **body)
 
 
 def has_hashes(folder: RunFolder) -> bool:

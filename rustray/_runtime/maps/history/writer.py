@@ -16,7 +16,7 @@ from rustray._runtime.maps.records import Layout
 from rustray._runtime.maps.tracker import RunTracker
 from rustray._storage.durable import record_file
 from rustray._storage.durable.record_file import FileRecord
-from rustray._storage.durable.runs import VALUES, Process, RunFolder, RunStore, SavedState, Signature
+from rustray._storage.durable.runs import VALUES, ProcessIdentity, RunFolder, RunStore, SavedState, Signature
 
 STATE_EVERY_S = 2.0
 SMALL_BYTES = 256 << 10
@@ -132,7 +132,7 @@ class RunWriter:
             state = SavedState(
                 run=run,
                 details=details,
-                owner=Process.current(),
+                owner=ProcessIdentity.current(),
                 layout={name: getattr(self._layout, name) for name in _LAYOUT_FIELDS},
                 status=self._tracker.status.name,
                 notebook=self._destination.notebook,

@@ -182,7 +182,7 @@ class AsyncTasks(BatchTasks):
         assert isinstance(event, events.BatchLost)
         if event.is_crash and isinstance(error := unpack_error(packed), ActorError):
             if error.__cause__ is not None:  # the constructor has failed
-                return events.SetupFailed(batch, packed)
+                return events.BatchSetupFailed(batch, packed)
             # The user has not created an actor, so the error speaks of a worker.
             name = self._request.layout.name
             reason = str(error).removeprefix(f"Actor {name} is dead: ")

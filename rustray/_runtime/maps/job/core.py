@@ -147,7 +147,7 @@ class MapCore:
                 self._on_lost(event, now)
             case events.ThreadsEnded():
                 self.plan.lingering -= 1
-            case events.SetupFailed():
+            case events.BatchSetupFailed():
                 self._on_setup_failed(event)
             case events.InputsAdded():
                 self._on_inputs(event.chunk)
@@ -354,7 +354,7 @@ class MapCore:
         else:
             self.plan.release(batch)  # the scheduler now knows its size, and lets it run alone
 
-    def _on_setup_failed(self, event: events.SetupFailed) -> None:
+    def _on_setup_failed(self, event: events.BatchSetupFailed) -> None:
         # One element shows the error. The others count as stopped.
         if self.status is not Status.NOT_LOADED:
             batch = event.batch
@@ -431,7 +431,7 @@ class MapCore:
         piece = Piece(
             chunk.indices[part], ref or outcome, offset=positions.start - batch.first, errors=errors
         )
-        self._actions.append(events.Deliver(piece, outcome, chunk))
+        self._actions.append(events.DeliverElements(piece, outcome, chunk))
 
 
 def changed_note(name: str) -> str:

@@ -114,7 +114,7 @@ class ThreadsEnded:
 
 
 @dataclass(slots=True)
-class SetupFailed:
+class BatchSetupFailed:
     """The worker could not prepare for the batch. All other batches would fail in the same way."""
 
     batch: Batch[Chunk]
@@ -150,7 +150,7 @@ Event = (
     | BatchLost
     | ThreadsEnded
     | Aborted
-    | SetupFailed
+    | BatchSetupFailed
     | StopRequested
     | TasksStopped
 )
@@ -171,7 +171,7 @@ class Submit:
 
 
 @dataclass(slots=True)
-class Deliver:
+class DeliverElements:
     """Pass ended elements to the driver, and save them. `chunk` contains their inputs."""
 
     piece: Piece
@@ -200,4 +200,4 @@ class StopTasks:
     unfinished: int
 
 
-Action = Submit | Deliver | DeliverKnown | Note | StopTasks
+Action = Submit | DeliverElements | DeliverKnown | Note | StopTasks

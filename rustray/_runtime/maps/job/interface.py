@@ -15,7 +15,7 @@ from rustray._runtime.maps.records import Chunk, Layout, Report, Rows
 from rustray._runtime.maps.tracker import Conclusion, RunTracker
 
 
-class Job(Protocol):
+class RunJob(Protocol):
     """One cell or map in its owner: a `MapJob`, a `RanksJob` or an `EndedJob`. Any thread may call the methods.
 
     The methods here are right for a job that has no tasks, and nothing to save.
@@ -97,7 +97,7 @@ class Job(Protocol):
         self.labels = self.refs = ()
 
 
-class SavingJob(Job):
+class SavingJob(RunJob):
     """The base of the jobs that run tasks. They are in the list of runs, and save their values."""
 
     _tracker: RunTracker

@@ -270,7 +270,7 @@ class MapJob(SavingJob):
             case events.Submit():
                 self.refs = self.layout.kind.user_refs(self._tasks.submit(action))
                 self._has_started.set()
-            case events.Deliver():
+            case events.DeliverElements():
                 self._counter.add_piece(action.piece)
                 piece = self._tasks.stored(action)
                 self._outbox.add(piece)

@@ -250,7 +250,7 @@ class BatchTasks:
         started = stopped.interrupted + stopped.killed + stopped.left
         return dataclasses.replace(stopped, dropped=max(0, unfinished - started))
 
-    def stored(self, delivery: events.Deliver) -> Piece:
+    def stored(self, delivery: events.DeliverElements) -> Piece:
         """Return the piece of a delivery. Its values move to the object store if a background map has many results."""
         piece = delivery.piece
         size = delivery.outcome.size
@@ -387,7 +387,7 @@ class BatchTasks:
             if is_cancelled:
                 return events.StopRequested(Status.STOPPED)
             if self._request.layout.kind.has_several_tasks and _is_setup_error(outcome):
-                return events.SetupFailed(batch, outcome)
+                return events.BatchSetupFailed(batch, outcome)
             return self._lost(batch, outcome, sent.task)
         if sent.task is not None:
             self._report_errors(sent.task, batch, outcome)

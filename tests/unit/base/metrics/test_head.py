@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from rustray._base.errors.error_packing import unpack_error
-from rustray._base.metrics.task_events import Event, RunningTask
+from rustray._base.metrics.task_events import FinishedTask, RunningTask
 from rustray._base.wire.messages import queries
 from rustray._base.wire.messages.client_node import Answer, Ask
 from rustray._base.wire.messages.node_head import (
@@ -17,7 +17,7 @@ from rustray._base.wire.messages.node_head import (
     TaskReport,
     ToClient,
 )
-from rustray._cluster.head.metrics import Samples
+from rustray._cluster.head.metrics import RecentSamples
 from rustray._cluster.head.queries import NODES_ANSWER_S, QUICK_ANSWER_S
 from tests.support.head import DRIVER, GIB, Bench, ask_head, node_spec, to_clients
 from tests.support.metrics import SCHEDULED, owned, ran, sample
@@ -39,7 +39,7 @@ def ask(bench: Bench, query: Any) -> Any:
 
 
 def test_oldest_node_sets_the_rate_of_cluster_samples() -> None:
-    metrics = Samples()
+    metrics = RecentSamples()
     metrics.add("a", sample(1.0, cpu=100.0, cpus=1, busy=2, tasks_per_s=5), lambda: SCHEDULED)
     metrics.add("b", sample(1.1, machine="other", cpu=0.0, cpus=3, busy=1, tasks_per_s=7), lambda: SCHEDULED)
     metrics.add("a", sample(1.5, cpu=100.0, cpus=1, busy=2, tasks_per_s=5), lambda: SCHEDULED)
@@ -54,7 +54,7 @@ def test_oldest_node_sets_the_rate_of_cluster_samples() -> None:
 
 
 def test_nodes_on_one_machine_count_its_resources_once() -> None:
-    metrics = Samples()
+    metrics = RecentSamples()
     flow = dict.fromkeys(("disk_read_per_s", "disk_write_per_s", "net_in_per_s", "net_out_per_s"), 10.0)
     for node, machine, memory in (("b", "m", 5), ("c", "other", 7), ("a", "m", 6)):
         own = {
@@ -80,7 +80,7 @@ def test_nodes_on_one_machine_count_its_resources_once() -> None:
 
 
 def test_gateway_contributes_only_its_submitted_tasks() -> None:
-    metrics = Samples()
+    metrics = RecentSamples()
     own = {
         "workers": 2,
         "store": 3,
@@ -103,7 +103,7 @@ def test_gateway_contributes_only_its_submitted_tasks() -> None:
 
 
 def test_tasks_are_counted_at_the_node_that_ran_them() -> None:
-    metrics = Samples()
+    metrics = RecentSamples()
     gpus = [{"index": 0, "utilisation": 5.0, "memory": 1, "memory_total": 2}]
     metrics.add(
         "a", sample(1.0, tasks_per_s=5, ran_per_s=8, ran_failed_per_s=1, gpus=gpus), lambda: SCHEDULED
@@ -124,7 +124,7 @@ def test_queries_return_the_reports_of_nodes() -> None:
     bench = two_nodes()
     bench.send(sample(5.0, links=[LinkUsage(2, 0.001, 500.0)]))
     bench.head.metrics.head_rtt["n2"] = 0.004
-    event = Event(4.0, 0.5, "", 77, "f", "ok", "aa")
+    event = FinishedTask(4.0, 0.5, "", 77, "f", "ok", "aa")
     bench.send(
         TaskReport(
             [ran()], [owned(waiting=2, running={1: 1})], [event], 3, [RunningTask(6.0, "", 78, "g", "bb")]
@@ -212,7 +212,7 @@ def test_a_complete_list_of_objects_waits_for_a_slow_node(end: str) -> None:
 
 
 def test_slurm_jobs_on_one_machine_have_their_own_memory_and_share_its_network() -> None:
-    metrics = Samples()
+    metrics = RecentSamples()
     for job in "aba":
         message = sample(1.0, net_in_per_s=5.0)
         message.slurm_job = job
@@ -222,7 +222,7 @@ def test_slurm_jobs_on_one_machine_have_their_own_memory_and_share_its_network()
 
 
 def test_samples_for_a_small_plot_are_thinned_from_the_newest() -> None:
-    metrics = Samples()
+    metrics = RecentSamples()
     for time in range(1, 12):
         metrics.add("a", sample(time), lambda: SCHEDULED)
     assert [row["time"] for row in metrics.of_nodes(0.0, step_s=4)["a"]] == [3, 7, 11]

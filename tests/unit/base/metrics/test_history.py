@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rustray._base.metrics.functions import FUNCTIONS
-from rustray._base.metrics.task_events import BUDGET, Event
+from rustray._base.metrics.task_events import BUDGET, FinishedTask
 from rustray._cluster.head.metrics import (
     ALL_SAMPLES_EVERY,
     MAX_MESSAGE_BYTES,
@@ -38,7 +38,7 @@ def test_samples_and_counters_continue_at_the_next_leader() -> None:
         feed(first, float(at), "b")
         first.functions.ran([ran(count=5)], NOW + at)
         first.functions.owned("a", [owned(failed=1, waiting=7)], NOW + at)
-        first.events.add([Event(float(at), 0.5, "a", 77, "f", "ok", f"{at}")])
+        first.events.add([FinishedTask(float(at), 0.5, "a", 77, "f", "ok", f"{at}")])
         second.apply(first.changes())
     assert second.samples.of_nodes(0.0) == first.samples.of_nodes(0.0)
     second.become_leader(2)
@@ -107,12 +107,12 @@ def test_replicated_messages_have_a_bounded_size() -> None:
     for at in range(FUNCTIONS + 50):
         first.functions.ran([ran(f"some.module.function_{at}", runs=buckets)], NOW)
     first.events.add(
-        Event(float(at), 0.5, "node", 77, f"f{at}", "ok", "ab" * 14) for at in range(10 * BUDGET)
+        FinishedTask(float(at), 0.5, "node", 77, f"f{at}", "ok", "ab" * 14) for at in range(10 * BUDGET)
     )
     changes = first.changes()
     assert 0 < len(changes) < MAX_MESSAGE_BYTES
     second.apply(changes)
     assert len(times(second)) == MAX_SAMPLES and len(second.samples.of_nodes(0.0)) == NODES_SENT
     assert len(second.events.since(0)["events"]) == BUDGET
-    first.events.add([Event(0.0, 0.5, "node", 77, "f" * MAX_MESSAGE_BYTES, "ok", "")])
+    first.events.add([FinishedTask(0.0, 0.5, "node", 77, "f" * MAX_MESSAGE_BYTES, "ok", "")])
     assert first.changes() == b""

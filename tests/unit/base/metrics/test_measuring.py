@@ -12,7 +12,7 @@ import pytest
 
 from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.histogram import SECONDS
-from rustray._base.metrics.task_events import BUDGET, Event, RunningTask
+from rustray._base.metrics.task_events import BUDGET, FinishedTask, RunningTask
 from rustray._base.wire.messages.client_node import TasksOwned, TasksRan
 from rustray._cluster.node.metrics import HELD, MetricsCollector
 from rustray._cluster.node.monitor import Rates
@@ -47,7 +47,7 @@ def node(**workers: int) -> MetricsCollector:
 
 def test_node_reports_all_runs_and_the_longest_events() -> None:
     metrics = node(w1=77)
-    events = [Event(float(at), 0.001 * at, "", 0, "f", "ok", "aa") for at in range(BUDGET + 10)]
+    events = [FinishedTask(float(at), 0.001 * at, "", 0, "f", "ok", "aa") for at in range(BUDGET + 10)]
     metrics.on_tasks_ran(TasksRan([ran(count=300, errors=2)], events, 40, []), 1)
     message = metrics.take()
     assert message is not None
@@ -89,7 +89,7 @@ def test_node_without_a_head_keeps_a_bounded_report() -> None:
     metrics = node(w1=77)
     for at in range(HELD + 5):
         metrics.on_tasks_ran(
-            TasksRan([ran(f"f{at}")], [Event(float(at), 0.1, "", 0, "f", "ok", "aa")], 1, []), 1
+            TasksRan([ran(f"f{at}")], [FinishedTask(float(at), 0.1, "", 0, "f", "ok", "aa")], 1, []), 1
         )
         metrics.on_tasks_owned(TasksOwned([owned(f"f{at}", failed=1)]), 5)
     message = metrics.take()

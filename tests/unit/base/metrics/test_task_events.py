@@ -1,10 +1,10 @@
 from __future__ import annotations
 
-from rustray._base.metrics.task_events import FAILED, Event, TaskEvents, notable
+from rustray._base.metrics.task_events import FAILED, FinishedTask, TaskEvents, notable
 
 
-def event(start: float, seconds: float = 0.1) -> Event:
-    return Event(start, seconds, "n1", 7, "f", "ok", "00")
+def event(start: float, seconds: float = 0.1) -> FinishedTask:
+    return FinishedTask(start, seconds, "n1", 7, "f", "ok", "00")
 
 
 def events_from(first: int) -> TaskEvents:
@@ -90,6 +90,6 @@ def test_longest_events_are_selected_in_order() -> None:
 
 
 def test_failed_events_are_preferred() -> None:
-    failed = Event(3, 0.001, *event(3)[2:5], FAILED, "ab")
+    failed = FinishedTask(3, 0.001, *event(3)[2:5], FAILED, "ab")
     chosen = notable([event(1, 0.1), event(2, 5.0), failed, event(4, 0.9)], budget=2)
     assert [start for start, *_more in chosen] == [2, 3]

@@ -5,14 +5,14 @@ from itertools import pairwise
 from pathlib import Path
 from random import Random
 
-from rustray._base.metrics.task_events import THREADS, Event, chrome_trace
+from rustray._base.metrics.task_events import THREADS, FinishedTask, chrome_trace
 from rustray._base.wire.messages.queries import ListTaskEvents
 from rustray._runtime.api.status import task_events, write
 
 EVENTS = [
-    Event(10.0, 0.5, "n1", 7, "f", "ok", "aa"),
-    Event(10.2, 0.1, "n2", 7, "g", "failed", "bb"),
-    Event(10.5, 0.1, "n1", 8, "f", "cancelled", "cc"),
+    FinishedTask(10.0, 0.5, "n1", 7, "f", "ok", "aa"),
+    FinishedTask(10.2, 0.1, "n2", 7, "g", "failed", "bb"),
+    FinishedTask(10.5, 0.1, "n1", 8, "f", "cancelled", "cc"),
 ]
 RUNS = [(5.0, "n1", 9, "h", "dd")]
 
@@ -28,7 +28,7 @@ def test_nodes_are_processes_and_workers_are_threads() -> None:
 
 
 def test_name_and_colour_show_the_outcome() -> None:
-    running = Event(11.0, 2.0, "n1", 9, "h", "running", "dd")
+    running = FinishedTask(11.0, 2.0, "n1", 9, "h", "running", "dd")
     spans = [event for event in chrome_trace([*EVENTS, running]) if event["ph"] == "X"]
     assert [(span["name"], span["cat"], span["cname"]) for span in spans] == [
         ("f", "task", "good"),
@@ -45,7 +45,9 @@ def test_events_of_a_thread_never_overlap() -> None:
         at = 1_700_000_000.0
         for number in range(300):
             took = random.choice((1e-6, 1e-4, 0.01, 1.0))
-            events.append(Event(at + random.uniform(-1e-5, 1e-5), took, "n", pid, "f", "ok", f"{number}"))
+            events.append(
+                FinishedTask(at + random.uniform(-1e-5, 1e-5), took, "n", pid, "f", "ok", f"{number}")
+            )
             at += took * (random.random() if concurrent else 1.0) + 3e-5
     trace = json.loads(json.dumps(chrome_trace(events)))
     spans = [event for event in trace if event["ph"] == "X"]

@@ -115,7 +115,7 @@ def install(
         (record / "direct_url.json").write_text(json.dumps(source))
 
 
-def plan_of(*folders: Path) -> packages.Plan:
+def plan_of(*folders: Path) -> packages.InstallPlan:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "path", list(map(str, folders)))
         installed = packages.installed()
@@ -193,7 +193,7 @@ class Server:
     def connect(self, *pins: str) -> str:
         """Install these packages, and return the notes for the user."""
         request = {"environment": "e", "stamp": repr(pins), "python": "", "version": "3.11"}
-        self.environment = bootstrap.Environment(request)
+        self.environment = bootstrap.PythonEnvironment(request)
         names = {pin.partition("=")[0]: pin for pin in pins}
         if not self.environment.is_current():
             self.environment.update({"pins": names, "origins": dict.fromkeys(names, ""), "additions": []})
@@ -205,8 +205,8 @@ class Server:
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Server:
     fake = Server(capsys)
     monkeypatch.setattr(bootstrap, "ROOT", str(tmp_path))
-    monkeypatch.setattr(bootstrap.Environment, "_run_uv", fake.run_uv)
-    monkeypatch.setattr(bootstrap.Environment, "_find_uv", lambda _self: "uv")
+    monkeypatch.setattr(bootstrap.PythonEnvironment, "_run_uv", fake.run_uv)
+    monkeypatch.setattr(bootstrap.PythonEnvironment, "_find_uv", lambda _self: "uv")
     return fake
 
 
@@ -234,7 +234,7 @@ def test_another_version_of_python_names_the_ways_out(server: Server) -> None:
     with pytest.raises(bootstrap.SetupError, match="runs Python 3.11. This version is not .* --python PATH"):
         server.connect("a==1")
     with pytest.raises(bootstrap.SetupError, match="but your program runs Python 3.2. "):
-        bootstrap.Environment({"environment": "e", "stamp": "", "python": "python3", "version": "3.2"})
+        bootstrap.PythonEnvironment({"environment": "e", "stamp": "", "python": "python3", "version": "3.2"})
 
 
 def test_two_laptops_have_two_environments(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from rustray._cluster.node import memory
-from rustray._cluster.node.clients import Setting, WorkerProcess
+from rustray._cluster.node.clients import WorkerProcess, WorkerProperties
 from rustray._cluster.node.leases import WorkerLease
-from rustray._cluster.node.memory import Candidate, choose_victim, rivals_of
+from rustray._cluster.node.memory import KillCandidate, choose_victim, rivals_of
 
 GIB = 1 << 30
 LIMIT = 16 * GIB
@@ -21,37 +21,41 @@ F, G = (b"f", 1), (b"g", 1)
 
 def test_order_of_victims() -> None:
     order = [
-        Candidate(1, GIB, F, started=9.0, retriable=True),
-        Candidate(2, 5 * GIB, F, started=1.0, retriable=True),
-        Candidate(3, 2 * GIB, G, started=2.0),
-        Candidate(4, GIB, G, started=20.0),
-        Candidate(5, GIB, F, started=30.0, retriable=True, blocked=True),
-        Candidate(6, 8 * GIB, None),
-        Candidate(7, GIB, None, started=40.0),
+        KillCandidate(1, GIB, F, started=9.0, retriable=True),
+        KillCandidate(2, 5 * GIB, F, started=1.0, retriable=True),
+        KillCandidate(3, 2 * GIB, G, started=2.0),
+        KillCandidate(4, GIB, G, started=20.0),
+        KillCandidate(5, GIB, F, started=30.0, retriable=True, blocked=True),
+        KillCandidate(6, 8 * GIB, None),
+        KillCandidate(7, GIB, None, started=40.0),
     ]
     for index, victim in enumerate(order):
         assert choose_victim(sorted(order[index:], key=lambda each: each.size), LIMIT) == victim
 
 
 def test_small_workers_are_not_killed() -> None:
-    small, actor = Candidate(1, 20 << 20, F, retriable=True), Candidate(2, 15 * GIB, None)
+    small, actor = KillCandidate(1, 20 << 20, F, retriable=True), KillCandidate(2, 15 * GIB, None)
     assert choose_victim([small, actor], LIMIT) == actor
     assert choose_victim([small], LIMIT) is None
 
 
 def test_actors_small_tasks_and_waiting_parents_will_not_make_space() -> None:
-    victim = Candidate(1, 8 * GIB, F)
-    others = [Candidate(2, GIB, None), Candidate(3, 20 << 20, G), Candidate(4, GIB, (b"f", 2), blocked=True)]
+    victim = KillCandidate(1, 8 * GIB, F)
+    others = [
+        KillCandidate(2, GIB, None),
+        KillCandidate(3, 20 << 20, G),
+        KillCandidate(4, GIB, (b"f", 2), blocked=True),
+    ]
     assert rivals_of(victim, [victim, *others]) == []
 
 
 def test_running_tasks_and_waiting_tasks_of_the_same_caller_will_make_space() -> None:
-    others = [Candidate(2, GIB, G), Candidate(3, GIB, F, blocked=True)]
-    assert rivals_of(Candidate(1, 8 * GIB, F), others) == others
+    others = [KillCandidate(2, GIB, G), KillCandidate(3, GIB, F, blocked=True)]
+    assert rivals_of(KillCandidate(1, 8 * GIB, F), others) == others
 
 
 def test_a_waiting_task_would_lose_its_subtasks_too() -> None:
-    assert rivals_of(Candidate(1, 8 * GIB, F, blocked=True), [Candidate(2, GIB, (b"g", 2))]) == []
+    assert rivals_of(KillCandidate(1, 8 * GIB, F, blocked=True), [KillCandidate(2, GIB, (b"g", 2))]) == []
 
 
 @pytest.mark.parametrize(
@@ -61,7 +65,7 @@ def test_a_kill_by_the_kernel_counts_like_our_own(
     monkeypatch: pytest.MonkeyPatch, kills: int, other_size: int, kind: str
 ) -> None:
     killed, other = (
-        WorkerProcess(number, Setting(1, b"", 1, ()), "", leases={number: 9}, size=size)
+        WorkerProcess(number, WorkerProperties(1, b"", 1, ()), "", leases={number: 9}, size=size)
         for number, size in ((1, 2 * GIB), (2, other_size))
     )
     guard = memory.MemoryGuard(

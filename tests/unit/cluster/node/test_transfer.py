@@ -21,7 +21,7 @@ from rustray._base.wire.messages.node_node import ObjectChunk
 from rustray._base.wire.messages.specs import Location
 from rustray._cluster.node import transfer
 from rustray._cluster.node.object_store import StoreService
-from rustray._cluster.node.transfer import CHUNK_BYTES, Puller, Source
+from rustray._cluster.node.transfer import CHUNK_BYTES, ObjectSender, Puller
 from rustray._runtime.client.records import ERROR, VALUE
 from rustray._storage.store import shared_memory
 from rustray._storage.store.records import DropSegment
@@ -112,7 +112,7 @@ class Way:
             self.refuse -= 1
             raise RustRayError("no answer")
         ours, theirs = pair(self.loop)
-        Source(theirs, lambda oid: (self.there, 6, len(self.value)) if self.has else None)
+        ObjectSender(theirs, lambda oid: (self.there, 6, len(self.value)) if self.has else None)
         theirs.alter = self.see
         self.ends.append(theirs)
         return ours

@@ -12,7 +12,7 @@ import pytest
 
 from rustray._base.wire.messages.client_node import Terminate
 from rustray._cluster.node import worker_pool
-from rustray._cluster.node.clients import Setting, WorkerProcess
+from rustray._cluster.node.clients import WorkerProcess, WorkerProperties
 from rustray._cluster.node.worker_pool import EXIT_S, INTERRUPT_S, WorkerPool, worker_variables
 from tests.support.clocks import ManualClock, ManualLoop
 
@@ -36,7 +36,7 @@ class Workers:
         unused: Any = None
         self.pool = WorkerPool(unused, clients, unused, unused, keep=2)
         for client in (1, 2):
-            worker = WorkerProcess(client, Setting(1, b"", 1, ()), f"{client}.log")
+            worker = WorkerProcess(client, WorkerProperties(1, b"", 1, ()), f"{client}.log")
             self.pool.workers[client] = worker
             worker.pid, worker.used = 100 + client, True
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rustray._runtime.cache.names import Names, code_names
+from rustray._runtime.cache.names import NamedPaths, code_names
 from rustray._runtime.cache.parts import PartHasher
 from rustray._runtime.cache.stamps import Folder, Paths, Use
 from rustray._runtime.cache.texts import LONG_COLUMN
@@ -45,7 +45,7 @@ def hashed(value: object) -> PartHasher:
     return hasher
 
 
-def names_in(value: object) -> Names:
+def names_in(value: object) -> NamedPaths:
     (names,) = code_names(Paths(), [hashed(value).strings])
     return names
 
@@ -144,7 +144,7 @@ def test_a_name_among_many_counts_as_it_does_alone(
     name = name.replace("HERE", os.getcwd())
     alone = names_in([name])
     alone.files = {entry: stamp for entry, stamp in alone.files.items() if stamp.value}
-    assert alone != Names()
+    assert alone != NamedPaths()
     assert names_in([*USERS[:count], "ß/İ", "\ud800", ".", "", name]) == alone
 
 
@@ -155,7 +155,7 @@ def test_paths_inside_strings_count_unless_the_column_is_long() -> None:
         names = names_in(build(column, items))
         assert list(names.files) == [(Use.PASSED, "a b.csv")]
         assert list(names.folders) == [Folder("data", is_deep=True)]
-    assert names_in([*items, "one more"]) == Names()
+    assert names_in([*items, "one more"]) == NamedPaths()
 
 
 def test_a_repeated_name_may_appear_later() -> None:

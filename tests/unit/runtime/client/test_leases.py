@@ -15,9 +15,9 @@ from rustray._base.errors import (
 from rustray._base.wire.messages.client_node import KillWorker, MeasuredRunTimes, NeedLeases, ReturnLease
 from rustray._base.wire.messages.tasks import (
     CancelTask,
-    Failure,
     ReturnTasks,
     TaskAnswer,
+    TaskFailure,
     TasksDone,
     TasksReturned,
     TaskWaits,
@@ -110,7 +110,7 @@ def test_cancelled_tasks_do_not_count_for_the_run_time(bench: Bench) -> None:
     bench.session.tasks.cancel(entry.task, force=False, recursive=True)
     assert entry.state == PENDING  # the task is running, so it is not failed at once
     stopped = error_packing.pack_system_error(TaskCancelledError("stopped"))
-    worker.send(TasksDone([TaskAnswer(entry.task.number, Failure(stopped))], 0.4))
+    worker.send(TasksDone([TaskAnswer(entry.task.number, TaskFailure(stopped))], 0.4))
     assert bench.target.metrics.cancelled == 1 and bench.target.run_times.estimate == 2.0
     assert bench.target.run_times.take() == (1, 2.0)
 

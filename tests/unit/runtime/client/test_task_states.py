@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from rustray._base.errors.error_packing import pack_error
-from rustray._base.wire.messages.tasks import Failure, TaskAnswer, TasksDone, TasksReturned
+from rustray._base.wire.messages.tasks import TaskAnswer, TaskFailure, TasksDone, TasksReturned
 from rustray._runtime.client.cancellation import Stop, unfinished_tasks
 from rustray._runtime.client.inputs import input_of
 from rustray._runtime.client.records import (
@@ -27,7 +27,7 @@ from rustray._runtime.client.tasks import TaskTemplate
 from tests.support.leases import Bench, scheduling_class
 from tests.support.task_invariants import check_session
 
-ERROR = Failure(pack_error(ValueError("no"), "f"))
+ERROR = TaskFailure(pack_error(ValueError("no"), "f"))
 
 
 @pytest.fixture

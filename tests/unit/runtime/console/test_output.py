@@ -19,13 +19,13 @@ from rustray._runtime.console.transcript import (
     MAX_REPORT_S,
     REPORT_S,
     STREAMS,
+    OutputLimit,
     OutputSource,
-    RateLimit,
     Transcript,
     counted,
 )
 from rustray._runtime.worker import displays
-from rustray._runtime.worker.channel import Channel
+from rustray._runtime.worker.channel import ResultSender
 from rustray._runtime.worker.output import BAR_S, OpenLine
 from tests.support.clocks import ManualClock
 
@@ -78,7 +78,7 @@ class TestRepeatedLines:
 
 class TestRateLimit:
     def test_output_beyond_the_limit_is_counted_until_the_report(self) -> None:
-        limit = RateLimit(burst=100, per_second=10)
+        limit = OutputLimit(burst=100, per_second=10)
         assert [limit.allows(0, 10) for _ in range(15)] == [True] * 10 + [False] * 5
         assert limit.report(REPORT_S - 0.1) is None
         assert not limit.allows(1, 0), "all output is hidden until the report"
@@ -88,7 +88,7 @@ class TestRateLimit:
         assert limit.allows(2, 20) and not limit.allows(2, 10)
 
     def test_a_long_flood_is_reported_every_ten_seconds(self) -> None:
-        limit = RateLimit(burst=0, per_second=0)
+        limit = OutputLimit(burst=0, per_second=0)
         reports = []
         for n in range(250):
             limit.allows(n / 10, 1)
@@ -338,7 +338,7 @@ def test_the_first_lines_are_sent_at_once_and_a_flood_in_batches(monkeypatch: py
     monkeypatch.setattr("rustray._runtime.worker.channel.time", ManualClock())
     sent: Any = Sent()
     page: Any = SimpleNamespace()
-    channel = Channel(1, 2, sent, page, {}, None)
+    channel = ResultSender(1, 2, sent, page, {}, None)
     for n in range(10):
         channel.notify(7, Printed("stdout", f"{n}\n"))
     assert [messages[0].notice.text for messages in sent.messages] == [f"{n}\n" for n in range(10)]

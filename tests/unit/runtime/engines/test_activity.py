@@ -5,11 +5,11 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from rustray._base.metrics.task_events import FAILED, OK, Event
+from rustray._base.metrics.task_events import FAILED, OK, FinishedTask
 from rustray._base.text.health import cluster_health
 from rustray._base.wire.messages import queries
 from rustray._runtime.api.status import cluster_status
-from rustray._runtime.engines.activity import Activity
+from rustray._runtime.engines.activity import SessionActivity
 from rustray._ui.dashboard.feed import Feed
 from rustray.errors import UnsupportedError
 from rustray.util.state import FUNCTIONS
@@ -18,13 +18,13 @@ from tests.support.dashboard_rows import node
 NODE = node("node", resources={"CPU": 4.0}, available={"CPU": 1.0}, labels={})
 
 
-def activity() -> Activity:
+def activity() -> SessionActivity:
     usage: dict[str, Any] = {"node": {"cpu": 75.0, "cpus": 4.0, "busy": 3.0, "workers": 4.0}}
     functions: Any = [SimpleNamespace(name="load", is_counted=True, waiting=2, begun={3: 0.0})]
-    found = Activity(lambda: usage, lambda: functions, lambda: 1000.0)
-    found.add(Event(990.0, 2.0, "host", 7, "load", OK, ""), is_counted=True)
-    found.add(Event(992.0, 4.0, "host", 7, "load", FAILED, ""), is_counted=True)
-    found.add(Event(996.0, 1.0, "host", 7, "batch", OK, ""), is_counted=False)
+    found = SessionActivity(lambda: usage, lambda: functions, lambda: 1000.0)
+    found.add(FinishedTask(990.0, 2.0, "host", 7, "load", OK, ""), is_counted=True)
+    found.add(FinishedTask(992.0, 4.0, "host", 7, "load", FAILED, ""), is_counted=True)
+    found.add(FinishedTask(996.0, 1.0, "host", 7, "batch", OK, ""), is_counted=False)
     return found
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from rustray._runtime.engines.capacity import NO_WORKERS_S, Capacity, Demand, slots_of
+from rustray._runtime.engines.capacity import NO_WORKERS_S, Capacity, UnfinishedWork, slots_of
 
-TRAIN = Demand("train", {"CPU": 1, "GPU": 1})
+TRAIN = UnfinishedWork("train", {"CPU": 1, "GPU": 1})
 
 
 def capacity_of(nodes: list[dict[str, float]], notes: list[str]) -> Capacity:
@@ -22,7 +22,7 @@ def test_only_a_lasting_backlog_is_announced_and_it_at_most_doubles_the_cluster(
     engine.nodes = lambda: [{"alive": True, "resources": {"CPU": 4}}]
     capacity = Capacity(engine, print)
     for backlog_s in (1000, 900, 7, 0):
-        capacity.ask(0.0, [Demand("fit", {"CPU": 1}, backlog_s)])
+        capacity.ask(0.0, [UnfinishedWork("fit", {"CPU": 1}, backlog_s)])
     assert announced == [0, 40, 7, 0]
 
 
@@ -36,7 +36,7 @@ def test_a_missing_resource_is_named_once() -> None:
     notes: list[str] = []
     capacity = capacity_of([{"CPU": 4}], notes)
     for now in (0, 100):
-        capacity.ask(now, [TRAIN, Demand("other", {"CPU": 1})])
+        capacity.ask(now, [TRAIN, UnfinishedWork("other", {"CPU": 1})])
     assert len(notes) == 1 and "train() waits" in notes[0] and "GPU" in notes[0]
 
 

@@ -19,7 +19,7 @@ from rustray._runtime.client.session import Session, current, set_current
 from rustray._runtime.engines.backend import EngineBackend
 from rustray._runtime.engines.calls import SENT_ALONE
 from rustray._runtime.engines.environment import Environments
-from rustray._runtime.engines.records import EngineJob, Request, Status
+from rustray._runtime.engines.records import EngineJob, FinalMessage, TaskRequest
 from rustray.errors import OptionError, TaskCancelledError, UnsupportedError, WorkerCrashedError
 from rustray.util import state
 from tests.support import NEVER_S
@@ -103,11 +103,11 @@ class InProcessEngine:
     def close(self) -> None: ...
 
 
-def status(function: Any, request: Request, seconds: float = 1e-5) -> Status:
+def status(function: Any, request: TaskRequest, seconds: float = 1e-5) -> FinalMessage:
     call = request.call
     assert isinstance(call.args, Plain)
     answer = TaskAnswer(call.number, serialization.serialize(function(*call.args.values)).pickle)
-    return Status(
+    return FinalMessage(
         answer,
         {},
         [TaskNotice(call.number, Printed("stdout", f"ran {call.number}\n", 1))],

@@ -59,7 +59,9 @@ def test_a_failed_setup_ends_the_map_with_one_error() -> None:
     core.step(events.InputsAdded(Chunk(range(99), [], range(99), range(99), is_plain=True)), 0.0)
     submits = core.step(events.Tick(workers=2), 0.0)
     delivery, stop = [
-        action for submit in submits for action in core.step(events.SetupFailed(submit.batch, ERROR), 0.0)
+        action
+        for submit in submits
+        for action in core.step(events.BatchSetupFailed(submit.batch, ERROR), 0.0)
     ]
     assert (delivery.piece.errors, stop, core.status) == ({0: ERROR}, events.StopTasks(98), Status.NOT_LOADED)
 

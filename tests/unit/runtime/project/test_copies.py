@@ -11,7 +11,7 @@ import pytest
 
 from rustray._runtime.project import downloads, journal
 from rustray._runtime.project.copies import ProjectCopy
-from rustray._runtime.project.file_server import ProjectFileServer, Version
+from rustray._runtime.project.file_server import ProjectFileServer, ServerVersion
 from rustray._runtime.project.folders import IGNORED
 from tests.unit.runtime.project.node import Node
 
@@ -38,13 +38,13 @@ def test_after_the_driver_gave_an_earlier_state_to_a_new_file_server(node: Node)
     with (node.top / "log").open("wb", buffering=0) as log:
         log.write(b"1")
         worker.send()
-        received = node.server.collect(1, [], Version())
+        received = node.server.collect(1, [], ServerVersion())
         log.write(b"2")
         worker.send()
 
         node.server._claim.release()
         node.server = ProjectFileServer("project")
-        version, _files = node.server.changes(Version())
+        version, _files = node.server.changes(ServerVersion())
         earlier = received.changed["/log"]._replace(is_written=False)
         node.server.update(version.id, [], {"/log": earlier}, received.contents, {})
         worker.update()

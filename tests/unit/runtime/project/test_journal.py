@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from rustray._runtime.project.journal import Journal
+from rustray._runtime.project.journal import StateJournal
 
 
 def test_a_torn_change_does_not_hide_later_changes(tmp_path: Path) -> None:
     path = tmp_path / "record"
-    killed, writer, reader = (Journal[str](str(path)) for _ in range(3))
+    killed, writer, reader = (StateJournal[str](str(path)) for _ in range(3))
     for state in ("a", "ab", "abc"):
         killed.write(state[-1], state)
     os.truncate(path, path.stat().st_size - 1)

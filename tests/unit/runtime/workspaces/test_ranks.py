@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rustray._runtime.workspaces.job import Repeats
+from rustray._runtime.workspaces.job import RepeatedOutput
 from rustray._runtime.workspaces.rank import RankMachine
 from rustray._runtime.workspaces.workspace import rank_variables
 
@@ -24,7 +24,7 @@ def test_the_first_gpus_of_the_ranks_come_first(gpus: list[list[int | str]], vis
 
 
 def test_a_line_appears_as_often_as_one_rank_has_printed_it() -> None:
-    repeats = Repeats()
+    repeats = RepeatedOutput()
     assert repeats.new_part(0, "stdout", "a\na\nb\n") == "a\na\nb\n"
     assert repeats.new_part(1, "stdout", "a\nc\na\na\n") == "c\na\n"
     assert repeats.new_part(1, "stderr", "b\n") == "b\n"

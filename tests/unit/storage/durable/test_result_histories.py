@@ -60,12 +60,12 @@ class System(_System):
 class Process(ResultTable):
     """A table with its own state. `unflushed` has the versions that it has saved since its last flush."""
 
-    state: results._State
+    state: results._Memtable
     unflushed: dict[bytes, int] = field(default_factory=dict)
     is_busy: bool = False
 
     @property
-    def _state(self) -> results._State:
+    def _state(self) -> results._Memtable:
         return self.state
 
 
@@ -95,7 +95,7 @@ class World:
 
     def restart(self, image: Image) -> None:
         self.disk.restore(image)
-        self.processes = [Process(results._State(self.disk.root)) for _ in range(4)]
+        self.processes = [Process(results._Memtable(self.disk.root)) for _ in range(4)]
 
     def interleave(self) -> None:
         if self.disk.image is None and self.random.random() < self.overlap:
@@ -209,7 +209,7 @@ class World:
         self.overlap = 0.0
         for process in self.processes:
             self.flush(process)
-        reader = Process(results._State(self.disk.root))
+        reader = Process(results._Memtable(self.disk.root))
         self.load(reader)
         counted = sum(one.entries for one in reader.summary())
         found = len(reader.load(b"f", ALL_KEYS))
@@ -229,7 +229,7 @@ def system(monkeypatch: pytest.MonkeyPatch) -> Iterator[System]:
         monkeypatch.setattr(sorted_files, "MAX_INLINE", 20)
         monkeypatch.setattr(sorted_files, "FAN_IN", 3)
         monkeypatch.setattr(sorted_files, "full_size", lambda limit: limit // 2)
-        monkeypatch.setattr(results._State, "flush_later", lambda self: True)
+        monkeypatch.setattr(results._Memtable, "flush_later", lambda self: True)
         yield system
 
 

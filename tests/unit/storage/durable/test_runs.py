@@ -12,11 +12,11 @@ from rustray._base.model.runs import Run, RunDetails
 from rustray._base.system.processes import Machine
 from rustray._storage.durable import record_file, runs
 from rustray._storage.durable.record_file import FileRecord
-from rustray._storage.durable.retention import KEPT_S, Cleanup, Disk, Usage, plan_cleanup
-from rustray._storage.durable.runs import Process, RunFolder, RunStore, SavedState
+from rustray._storage.durable.retention import KEPT_S, CleanupPlan, DiskSpace, RunSize, plan_cleanup
+from rustray._storage.durable.runs import ProcessIdentity, RunFolder, RunStore, SavedState
 
 MARKER = b"12345678"
-LARGE_DISK = Disk(total=10**6, free=10**6)
+LARGE_DISK = DiskSpace(total=10**6, free=10**6)
 
 
 def framed(head: object, blob: bytes = b"value", marker: bytes = MARKER) -> bytes:
@@ -34,8 +34,12 @@ def test_damage_at_any_byte_costs_only_its_record(tmp_path: Path) -> None:
             assert list(record_file.read(str(file), MARKER)) == [(1, [b"value", b""]), (3, [b"value", b""])]
 
 
-def cleanup(needed: int, limit: int = 100, disk: Disk = LARGE_DISK, now: float = 10.0) -> Cleanup:
-    saved = [Usage("new", 3.0, 30, evictable=30), Usage("failed", 1.0, 30, 0), Usage("old", 2.0, 30, 30)]
+def cleanup(needed: int, limit: int = 100, disk: DiskSpace = LARGE_DISK, now: float = 10.0) -> CleanupPlan:
+    saved = [
+        RunSize("new", 3.0, 30, evictable=30),
+        RunSize("failed", 1.0, 30, 0),
+        RunSize("old", 2.0, 30, 30),
+    ]
     return plan_cleanup(saved, now=now, limit=limit, disk=disk, needed=needed)
 
 
@@ -47,14 +51,14 @@ def test_only_finished_runs_are_evicted_and_only_if_that_helps() -> None:
 
 
 def test_a_part_of_the_disk_stays_free() -> None:
-    assert cleanup(20, limit=10**6, disk=Disk(total=1000, free=105)) == ([], ["old"], 35)
+    assert cleanup(20, limit=10**6, disk=DiskSpace(total=1000, free=105)) == ([], ["old"], 35)
 
 
 def test_any_run_expires() -> None:
     assert cleanup(0, now=KEPT_S + 1.5) == (["failed"], [], 40)
 
 
-def running(store: RunStore, owner: Process) -> RunFolder:
+def running(store: RunStore, owner: ProcessIdentity) -> RunFolder:
     folder = store.folder(runs.series_of("fit"), 1.0, "a" * 32)
     folder.create()
     run = Run("a" * 32, "map", "fit", "not UTF-8 \udcff.py", "running", started=1.0, seconds=1.0)
@@ -73,14 +77,16 @@ def running(store: RunStore, owner: Process) -> RunFolder:
 )
 def test_a_run_without_an_owner_is_lost(tmp_path: Path, change: dict, age_s: int, state: str) -> None:
     store = RunStore(str(tmp_path / "runs"), limit=1000)
-    folder = running(store, Process.current()._replace(**change))
+    folder = running(store, ProcessIdentity.current()._replace(**change))
     os.utime(folder.file(runs.STATE), (0, time.time() - age_s))
     assert store.find("a" * 32).run.state == state
     assert store.find("*") is None
 
 
 def test_a_lost_map_counts_what_is_on_the_disk(tmp_path: Path) -> None:
-    folder = running(RunStore(str(tmp_path / "runs"), limit=1000), Process.current()._replace(created=-1.0))
+    folder = running(
+        RunStore(str(tmp_path / "runs"), limit=1000), ProcessIdentity.current()._replace(created=-1.0)
+    )
     heads = [
         {"indices": [0, 1, 2], "failed": [1], "omitted": set()},
         {"indices": [2, 3, 4], "omitted": {4}},
@@ -95,7 +101,7 @@ def test_a_lost_map_counts_what_is_on_the_disk(tmp_path: Path) -> None:
 
 def test_expiry_removes_damaged_runs_and_leaves_other_files(tmp_path: Path) -> None:
     store = RunStore(str(tmp_path), limit=1000)
-    folder = running(store, Process.current())
+    folder = running(store, ProcessIdentity.current())
     Path(folder.file(runs.STATE)).write_text("{")
     (tmp_path / "tensorboard" / "monday").mkdir(parents=True)
     for path in tmp_path.rglob("*"):

@@ -81,7 +81,7 @@ def test_many_views_share_their_memory_and_need_no_files(fd: int) -> None:
 
 
 def test_views_beyond_the_limit_of_mappings_are_copies(fd: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copy_on_write._View, "addresses", set())
+    monkeypatch.setattr(copy_on_write._ViewMapping, "addresses", set())
     monkeypatch.setattr(copy_on_write, "MAX_SMALL_VIEWS", 2)
     monkeypatch.setattr(copy_on_write, "MAX_VIEWS", 3)
     released: list[bool] = []

@@ -6,7 +6,7 @@ import pytest
 
 from rustray._base.model.runs import Failure, Run, RunDetails
 from rustray._base.wire.messages.queries import ListRuns
-from rustray._storage.durable.runs import Process, RunFolder, SavedState, Signature, StoredRun
+from rustray._storage.durable.runs import ProcessIdentity, RunFolder, SavedState, Signature, StoredRun
 from rustray._ui.dashboard.runs import RunView, next_step
 from rustray._ui.notebook.run_list import RunList
 from rustray._ui.notebook.runs_command import RunTable, run_table
@@ -72,7 +72,7 @@ def test_a_saved_run_names_its_next_step(state, outputs, notebook, is_replaced, 
     saved = SavedState(
         run,
         RunDetails(),
-        Process.current(),
+        ProcessIdentity.current(),
         {"outputs": outputs},
         "DONE",
         notebook,
@@ -86,7 +86,7 @@ def test_a_saved_run_names_its_next_step(state, outputs, notebook, is_replaced, 
 def test_a_cell_names_only_a_way_to_fetch_that_works():
     def step(done, is_received):
         run = RUN._replace(kind="cell", state="done" if done else "failed", done=done)
-        saved = SavedState(run, RunDetails(), Process.current(), {"outputs": ["value"]}, "DONE", "id")
+        saved = SavedState(run, RunDetails(), ProcessIdentity.current(), {"outputs": ["value"]}, "DONE", "id")
         return next_step(StoredRun(RunFolder(""), saved, size=1, is_received=is_received))
 
     assert step(done=1, is_received=False) == f"To fetch in {RUN.notebook}: %rustray get fit"
