@@ -43,7 +43,7 @@ from rustray._base.wire.messages.node_zygote import Fork, Imported, Importing, N
 from rustray._cluster.node import zygote
 from rustray._integrations.random_seeds import renew_after_fork
 from rustray._integrations.settings.task_settings import task_settings
-from rustray._pickling.serialization.modules import has_packages, is_installed
+from rustray._pickling.modules import has_packages, is_installed
 from rustray._runtime.client.process_context import ContextChanges, ProcessContext, working_directory
 from rustray._runtime.worker import process
 from rustray._runtime.worker.output import TaskOutput, WorkerLog

@@ -104,7 +104,7 @@ def _environment(session: Session, pickled: bytes) -> VersionInfo:
     info = serialization.versions_for(pickled)
     info["origin"] = origin
     if "cloudpickle" in sys.modules:
-        from rustray._pickling.serialization.classes import class_digests
+        from rustray._pickling.classes import class_digests
 
         info["classes"] = class_digests(pickled)
     return info

@@ -15,10 +15,9 @@ from typing import TypeVar
 
 from rustray._base.errors import OptionError, SerializationError
 from rustray._base.system.modules import is_importing
-from rustray._pickling import serialization
-from rustray._pickling.serialization import setup_values, snapshot
-from rustray._pickling.serialization.global_names import code_names
-from rustray._pickling.serialization.pickler import OnArrival
+from rustray._pickling import serialization, setup_values, snapshot
+from rustray._pickling.global_names import code_names
+from rustray._pickling.pickler import OnArrival
 from rustray._runtime.client import setup_steps
 from rustray._runtime.client.process_context import working_directory
 from rustray._runtime.client.session import current_or_none

@@ -208,7 +208,7 @@ class CellServer:
             if not record.job.state.batches:
                 record.show(Printed("stderr", line), "", None)
 
-    # -- maps: see `maps.job.interface.Job` ------------------------------------------------------------------
+    # -- maps: see `maps.job.interface.RunJob` ---------------------------------------------------------------
 
     async def start_map(self, request: MapRequest, chunk: Chunk) -> None:
         if request.id not in self._refused:

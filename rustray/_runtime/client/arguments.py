@@ -14,8 +14,8 @@ from rustray._base.wire.messages.tasks import (
     Value,
 )
 from rustray._pickling import serialization
-from rustray._pickling.serialization.hooks import noted_code
-from rustray._pickling.serialization.snapshot import PackedSnapshot
+from rustray._pickling.hooks import noted_code
+from rustray._pickling.snapshot import PackedSnapshot
 from rustray._runtime.client.borrowing import Sharing
 from rustray._runtime.client.objects import ObjectRef, ObjectTable
 from rustray._runtime.client.records import (
@@ -140,7 +140,7 @@ class ArgumentPacker:
         return ref._entry
 
     def put(self, value: object) -> ObjectRef:
-        """Do the same as `Writer.put` for a large value that will be an argument. It shares its repeated parts."""
+        """Do the same as `ValueWriter.put` for a large value that will be an argument. It shares its repeated parts."""
         packed = self._parts.shorten(serialization.serialize(value))
         contained = self._sharing.share(packed.refs)
         return self._objects.new_ref(self._parts.put(packed, contained))

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from rustray._pickling.serialization.annotations import lazy_signature
+from rustray._pickling.annotations import lazy_signature
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.process_context import UNCHANGED, ContextChanges
 

@@ -21,7 +21,7 @@ from rustray._base import config
 from rustray._base.errors.missing_imports import origins
 from rustray._base.wire.messages.client_node import ProgramImports
 from rustray._integrations.settings import call_settings
-from rustray._pickling.serialization.modules import is_installed
+from rustray._pickling.modules import is_installed
 from rustray._runtime.client import clock
 from rustray._runtime.client.functions import code_of
 from rustray._runtime.client.process_context import ContextChanges, ProcessContext

@@ -131,7 +131,7 @@ class TaskState(IntEnum):
     """Where a task is, as its owner sees it. Only `Task.move` changes the state."""
 
     WAITING = 0
-    """An argument is not ready, or its `limit` is reached. The task is in `Arguments.waiting`. A call waits in the
+    """An argument is not ready, or its `limit` is reached. The task is in `ArgumentPacker.waiting`. A call waits in the
     queue of its actor instead."""
     QUEUED = 1
     """The task is in the queue of its target, and needs only a worker."""

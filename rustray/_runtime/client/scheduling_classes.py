@@ -13,7 +13,7 @@ from rustray._base.system.files import module_path
 from rustray._base.wire.messages.specs import ClassSpec, InGroup, PlacingSpec
 from rustray._integrations.settings import call_settings
 from rustray._pickling import serialization
-from rustray._pickling.serialization.modules import installation_state
+from rustray._pickling.modules import installation_state
 from rustray._runtime.client import process_context
 from rustray._runtime.client.functions import Code
 from rustray._runtime.client.imports import import_key

@@ -22,10 +22,10 @@ from typing import Any, NamedTuple
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._integrations.settings import cell_settings
 from rustray._integrations.settings.task_settings import task_settings
-from rustray._pickling import serialization
-from rustray._pickling.serialization import Packed, copies, setup_values
-from rustray._pickling.serialization.local import layers
-from rustray._pickling.serialization.pickler import OnArrival
+from rustray._pickling import copies, serialization, setup_values
+from rustray._pickling.local import layers
+from rustray._pickling.pickler import OnArrival
+from rustray._pickling.serialization import Packed
 from rustray._runtime.client import process_context
 from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.session import Session

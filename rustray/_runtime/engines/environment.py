@@ -24,7 +24,7 @@ from rustray._base.system.processes import variables_at_start
 from rustray._base.wire.messages.specs import ClassSpec, ContextChanges
 from rustray._integrations.settings import call_settings
 from rustray._integrations.settings.task_settings import task_settings
-from rustray._pickling.serialization.local.turns import Turn
+from rustray._pickling.local.turns import Turn
 from rustray._runtime.client.process_context import folder_number, working_directory
 from rustray._runtime.engines.records import SubmitterContext
 from rustray._runtime.project import folders

@@ -24,8 +24,8 @@ Native = Any
 class EngineJob:
     """A task or a call that was submitted to the engine.
 
-    `status` refers to its `FinalMessage`, which contains the small results. `values` contains one reference for each result.
-    The value of this reference is None for a small result. If `values` is empty, the status also contains the
+    `status` refers to its `FinalMessage`, which contains the small results. `values` contains one reference for each
+    result. The value of this reference is None for a small result. If `values` is empty, the status also contains the
     references to large results.
     """
 
@@ -97,7 +97,7 @@ class ReplyAddress:
 
 @dataclass(frozen=True)
 class SubmitterContext:
-    """The working directory, environment variables and settings of a task's submitter. See `Changes`.
+    """The working directory, environment variables and settings of a task's submitter. See `ContextChanges`.
 
     `folder` is "" if the engine chooses the working directory. `proof` is for `project.folders.is_shared`.
     """

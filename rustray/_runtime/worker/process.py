@@ -51,7 +51,7 @@ from rustray._base.wire.page import LeasePage
 from rustray._integrations import host
 from rustray._integrations.multiprocessing import name_process
 from rustray._integrations.settings.task_settings import task_settings
-from rustray._pickling.serialization import copies
+from rustray._pickling import copies
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.actor_target import call_name
 from rustray._runtime.client.cancellation import awaits_results

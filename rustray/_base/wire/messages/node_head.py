@@ -142,7 +142,7 @@ class Draining(Reported):
 
 
 class PackagesChanged(Reported):
-    """Packages were installed or removed: see `queries.Machine`."""
+    """Packages were installed or removed: see `queries.NodeMachine`."""
 
     versions: dict[str, str]
 

@@ -197,7 +197,7 @@ def write(path: str, content: bytes, mode: int = 0o600) -> None:
     os.replace(f"{path}.new", path)
 
 
-def install_files(archive: str, script: str, environment: "Environment") -> None:
+def install_files(archive: str, script: str, environment: "PythonEnvironment") -> None:
     folder = os.path.dirname(script)
     shutil.rmtree(folder, ignore_errors=True)  # without the script, the folder is incomplete
     import zipfile
@@ -255,7 +255,7 @@ class PythonEnvironment:
         return bool(self._read_state()["stamp"] == self._stamp)
 
     def update(self, plan: Message) -> None:
-        """Carry out a `packages.Plan`. Packages are never removed, so the user can add some by hand."""
+        """Carry out a `packages.InstallPlan`. Packages are never removed, so the user can add some by hand."""
         state = self._read_state()
         pins = plan["pins"]
         new = [name for name in pins if state["pins"].get(name) != pins[name]]

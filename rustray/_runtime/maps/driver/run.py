@@ -27,9 +27,9 @@ from rustray._base.text import counted
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._integrations import class_name
 from rustray._integrations.ipykernel import is_restart, kernel_shell
+from rustray._pickling.hooks import noted_code
 from rustray._pickling.serialization import serialize_code
-from rustray._pickling.serialization.hooks import noted_code
-from rustray._pickling.serialization.snapshot import PackedSnapshot
+from rustray._pickling.snapshot import PackedSnapshot
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.class_cache import LARGE_CODE_BYTES
