@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 
 
 class _Data(NamedTuple):
-    """The data of the previous message, a `ObjectChunk`. It is sent as a separate batch."""
+    """The data of the previous message, an `ObjectChunk`. It is sent as a separate batch."""
 
     content: bytes
 
@@ -108,7 +108,7 @@ class Channel:
         self._wake.set()
 
     def send_chunk(self, number: int, data: bytes) -> None:
-        """Send a `ObjectChunk`. The data is not copied."""
+        """Send an `ObjectChunk`. The data is not copied."""
         self.send(ObjectChunk(number))
         if not self.closed:
             self._queue.append(_Data(data))

@@ -13,7 +13,7 @@ import signal, time
 import cloudpickle
 
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-from rustray._runtime.engines.records import Origin, Request
+from rustray._runtime.engines.records import ReplyAddress, TaskRequest
 from rustray._runtime.engines.worker import run_task
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.wire.messages.tasks import Call
@@ -28,7 +28,7 @@ def sleep():
     time.sleep(3600)
 
 for number in (1, 2):
-    request = Request(7, "", Origin(None, number), "sleep", Call(number, timeout=0.1), {})
+    request = TaskRequest(7, "", ReplyAddress(None, number), "sleep", Call(number, timeout=0.1), {})
     error = unpack_error(run_task(Engine, cloudpickle.dumps(sleep), request).answer.outcome.error)
     assert type(error).__name__ == "TaskTimeoutError", error
 """
