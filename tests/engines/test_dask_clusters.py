@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import functools
 import os
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -124,6 +127,25 @@ def test_free_resources(cluster: Any, tmp_path: Path) -> None:
     gate.open()
     rustray.get(ref)
     eventually(lambda: free() == [2, 1])
+
+
+def test_a_task_may_end_while_its_slot_is_released(cluster: Any) -> None:
+    from rustray._runtime.engines.dask_engine import DaskEngine
+
+    def release_too_late() -> None:
+        worker = distributed.get_worker()
+        engine = DaskEngine.__new__(DaskEngine)
+        engine._worker = worker
+        worker.delayed = []
+        with mock.patch.object(worker, "loop", mock.Mock(wraps=worker.loop)) as loop:
+            loop.add_callback = lambda *call: worker.delayed.append(functools.partial(*call))
+            engine.release(threading.get_ident(), ())
+
+    with distributed.Client(cluster) as client:
+        task = client.submit(release_too_late)
+        task.result()
+        (calls,) = client.run(lambda dask_worker: [call() for call in dask_worker.delayed]).values()
+        assert calls
 
 
 def test_threads_of_one_worker_keep_their_own_variables(

@@ -318,8 +318,15 @@ class DaskEngine:
                 return
             pool._threads.remove(found)
             pool._adjust_thread_count()
+        worker.loop.add_callback(self._secede, key)
+
+    def _secede(self, key: str) -> None:
+        """The task may have ended meanwhile. Dask 2026.8 closes a worker that gets this event for such a task."""
+        state = self._worker.state
+        if state.tasks.get(key) not in state.executing:
+            return
         event = SecedeEvent(key=key, compute_duration=None, stimulus_id=f"secede-{time.time()}")  # type: ignore[arg-type, unused-ignore]
-        worker.loop.add_callback(worker.handle_stimulus, event)
+        self._worker.handle_stimulus(event)
 
     def is_abandoned(self, thread: int) -> bool:
         """Dask cancels the tasks of a program that has ended, but their threads continue.
