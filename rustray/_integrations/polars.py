@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import polars
@@ -45,6 +46,19 @@ def without_strings(table: polars.DataFrame | polars.Series) -> tuple[object, po
     others = [column for column in frame.get_columns() if column.dtype != polars.String]
     is_string = [dtype == polars.String for dtype in frame.dtypes]
     return (frame.height, frame.columns, is_string, frame.flags), polars.DataFrame(others)
+
+
+def string_columns(table: polars.DataFrame | polars.Series) -> Iterator[polars.Series]:
+    """Yield the columns of strings, also from lists and structs. The cache searches them for paths."""
+    if isinstance(table, polars.DataFrame):
+        for column in table.get_columns():
+            yield from string_columns(column)
+    elif isinstance(table.dtype, polars.Categorical | polars.Enum | polars.String):
+        yield table
+    elif isinstance(table.dtype, polars.Struct):
+        yield from string_columns(table.struct.unnest())
+    elif isinstance(table.dtype, polars.Array | polars.List) and not table.dtype.inner.is_numeric():
+        yield from string_columns(table.explode())
 
 
 def find_reducer(kind: type) -> Reducer | None:

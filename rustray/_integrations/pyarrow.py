@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pyarrow
 
 from rustray._integrations import SMALL_BYTES, Reduced, Reducer
@@ -19,3 +21,24 @@ def _reduce_array(array: pyarrow.Array) -> Reduced:
     except (pyarrow.ArrowNotImplementedError, pyarrow.ArrowTypeError):
         pass  # Arrow cannot measure or copy this type, so the parent's memory is sent
     return array.__reduce_ex__(5)
+
+
+def is_text(array: pyarrow.Array | pyarrow.ChunkedArray) -> bool:
+    return str(array.type) in ("large_string", "string", "string_view")
+
+
+def string_columns(array: object) -> Iterator[pyarrow.Array]:
+    """Yield the arrays of strings in an array, also from its lists and structs. The cache searches them for paths."""
+    if not isinstance(array, pyarrow.Array) or "string" not in str(array.type):
+        return
+    if is_text(array):
+        yield array
+    elif isinstance(array, pyarrow.DictionaryArray):
+        yield from string_columns(array.dictionary)
+    elif isinstance(array, pyarrow.StructArray):
+        for field in array.flatten():
+            yield from string_columns(field)
+    elif isinstance(array, pyarrow.MapArray):
+        yield from string_columns(array.values)
+    elif hasattr(array, "flatten"):  # the five kinds of lists have no public base class
+        yield from string_columns(array.flatten())

@@ -20,8 +20,6 @@ MAX_SEPARATE = 500
 MAX_PATH = 4096
 SEPARATOR = "\0"
 """No path can contain this character."""
-_ARROW_STRINGS = frozenset({"large_string", "string", "string_view"})
-_POLARS_STRINGS = frozenset({"Categorical", "Enum", "String"})
 
 
 @dataclass(frozen=True, eq=False)
@@ -72,7 +70,9 @@ def as_list(column: Any) -> list[Any]:
 
 def is_arrow_text(value: Any, name: str) -> bool:
     """Return whether a value is an Arrow array of strings, with or without chunks. `name` is the name of its class."""
-    return name.startswith("pyarrow.lib.") and name.endswith("Array") and str(value.type) in _ARROW_STRINGS
+    return (
+        name.startswith("pyarrow.lib.") and name.endswith("Array") and integration("pyarrow").is_text(value)
+    )
 
 
 def is_polars_table(name: str) -> bool:
@@ -83,18 +83,19 @@ def hidden_columns(value: Any, name: str) -> list[Any]:
     """Return the columns of strings that the pickle of a value contains only as bytes."""
     if isinstance(value, str):
         return [["".join(value)]]
-    if name == "pyarrow.lib.DictionaryArray" and str(value.type.value_type) in _ARROW_STRINGS:
-        return [value.dictionary]
+    if name.startswith("pyarrow.lib."):
+        return list(integration("pyarrow").string_columns(value))
     if is_polars_table(name):
-        columns = [value] if name.endswith(".Series") else value.get_columns()
-        return [column for column in columns if type(column.dtype).__name__ in _POLARS_STRINGS]
+        return list(integration("polars").string_columns(value))
     if name.startswith("polars.") and name.endswith(".LazyFrame"):
         return [integration("polars").scanned_paths(value)]
     if (numpy := imported("numpy")) and isinstance(value, numpy.ndarray | numpy.void):
-        columns = [value[field] for field in value.dtype.names] if value.dtype.names else [value]
-        return [
-            numpy.asarray(column).ravel()
-            for column in columns
-            if hasattr(column, "dtype") and column.dtype.kind in "UT"
-        ]
+        return list(_numpy_strings(numpy.asarray(value)))
     return []
+
+
+def _numpy_strings(array: Any) -> Iterator[Any]:
+    if array.dtype.kind in "UT":
+        yield array.ravel()
+    for field in array.dtype.names or ():
+        yield from _numpy_strings(array[field])

@@ -90,7 +90,9 @@ class CopyScanner:
 
     def _read_events(self) -> None:
         targets = self._watch.changed_paths()
-        for target in [self._top] if targets is None else targets:
+        if targets is None:  # events were lost, so any file may have changed
+            targets = {self._top}
+        for target in targets:
             if is_inside(target, self._top):
                 self.pending.add(target.removeprefix(self._top) or "/")
             elif not self._watch.has_link_to(target):

@@ -112,6 +112,27 @@ def test_single_names_are_found_without_a_call_for_each_string(
     assert events.count("call") < len(USERS)
 
 
+@pytest.mark.parametrize(
+    "column",
+    [
+        "pyarrow.table({'a': [[], None, items]})[1:]",
+        "pyarrow.array([items], pyarrow.list_(pyarrow.large_string(), 2))",
+        "pyarrow.array([items], pyarrow.list_view(pyarrow.string()))",
+        "pyarrow.array([None, {'sizes': [1], 'files': items}])",
+        "pyarrow.array([[], [tuple(items)]], pyarrow.map_(pyarrow.string(), pyarrow.string()))[1:]",
+        "pandas.Series([items], dtype=pandas.ArrowDtype(pyarrow.list_(pyarrow.string())))",
+        "numpy.array([((items,),)], [('sample', [('files', 'U9', 2)])])",
+        pytest.param("polars.DataFrame({'a': items, 'b': 1}).group_by('b').all()", marks=pytest.mark.slow),
+        pytest.param("polars.Series([None, {'sizes': [1], 'files': [[], items]}])", marks=pytest.mark.slow),
+        pytest.param("polars.Series([items], dtype=polars.Array(polars.String, 2))", marks=pytest.mark.slow),
+    ],
+)
+def test_names_in_nested_columns_are_found(column: str) -> None:
+    write({"a.txt": "", "b.txt": ""})
+    names = names_in(build(column, ["a.txt", "b.txt"]))
+    assert {path for (_use, path), stamp in names.files.items() if stamp.value} == {"a.txt", "b.txt"}
+
+
 @pytest.mark.parametrize("count", [200, 1000, len(USERS)])
 @pytest.mark.parametrize(
     "name",
