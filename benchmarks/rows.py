@@ -210,7 +210,8 @@ SECTIONS = {
             reason=COMPARED),
     ],
     "The cost of a task": [
-        Row("first_result", "from `import` to the first result", "s", "tasks", ALL, in_readme=True, reason=FORKS),
+        Row("first_result", "from `import` to the first result", "s", "tasks", f"loky {ALL}", in_readme=True,
+            reason="RustRay also starts a node with its store and scheduler. `Pool` only forks the program."),
         Row("idle_memory", "memory of all idle processes", "MiB", "tasks", ALL, reason=FORKS),
         Row("one_by_one", "empty tasks, one at a time", "/s", "tasks", ALL),
         Row("many_at_once", "empty tasks, many at once", "/s", "tasks", ALL, in_readme=True),
