@@ -147,3 +147,7 @@ def test_the_saved_cells_of_a_release(notebook: Notebook, archive: Path, tmp_pat
         ok(notebook, "ranked, small, [int(column.sum()) for column in table]")
         == "([[5], [5]], 4, [300000, 600000])"
     )
+    # The next release has the same names, and must not pass with the values of this one.
+    ok(notebook, "del plain, ranked, small, table")
+    for run in tmp_path.glob("runs/*/*"):
+        shutil.rmtree(os.environ["RUSTRAY_DATA_DIR"] / run.relative_to(tmp_path))
