@@ -104,6 +104,9 @@ def test_dashboards_survive_a_reload_and_leave_a_picture(lab: Lab, page: Page, c
     run_command(page, "docmanager:save")
     seen(page, lambda: "<img" in (lab.notebooks / "saved.ipynb").read_text())
 
+    # jupyterlab_widgets 3.0.17 polls 2 s for a model, and does not look again after its last pause. If the models
+    # arrive in that pause, no widget ever appears. With a stopped clock, it has no such time limit.
+    page.add_init_script("{ const now = Date.now(); Date.now = () => now }")
     page.reload()
     kernel_is_ready(page)
     scroll_to_end(page)
