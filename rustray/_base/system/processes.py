@@ -83,18 +83,24 @@ def file_system_view() -> str:
     return f"{this_machine().id} {mounts} {root.st_dev} {root.st_ino} {os.getuid()}"
 
 
+_VARIABLES_AT_IMPORT = dict(os.environ)
+
+
 def variables_at_start() -> dict[str, str]:
     """Return the environment variables with which this process was started.
 
-    A title of setproctitle overwrites them. Then all present variables count, so that none seems new by mistake.
+    A title of setproctitle overwrites them, as in pytest-xdist. Then the variables at the import of RustRay count.
     """
     if not has_proc():
         import psutil
 
-        return dict(psutil.Process().environ() or os.environ)
+        return dict(psutil.Process().environ() or _VARIABLES_AT_IMPORT)
     with open("/proc/self/environ", "rb") as file:
         text = os.fsdecode(file.read())
-    return dict(os.environ if "\0\0" in text else (entry.partition("=")[::2] for entry in text.split("\0")))
+    is_overwritten = "\0\0" in text
+    if is_overwritten:
+        return dict(_VARIABLES_AT_IMPORT)
+    return dict(entry.partition("=")[::2] for entry in text.split("\0"))
 
 
 def _hardware_id() -> str:

@@ -295,8 +295,6 @@ def test_local_packages_and_requirements(
 
 def test_secrets_stay_at_home(cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     secret = os.urandom(8).hex()
-    # pytest-xdist sets the title of its processes, which overwrites their first variables.
-    monkeypatch.setattr("rustray._runtime.api.functions.variables_at_start", dict(os.environ).copy)
     monkeypatch.setenv("API_KEY", secret)
     monkeypatch.setenv("EARLY", "early")
     rustray.init(cluster.address, runtime_env={"env_vars": {"NAMED": "named"}})

@@ -22,8 +22,6 @@ def test_workers_get_the_environment_without_the_token(monkeypatch: pytest.Monke
 
 
 def test_only_variables_that_the_program_has_set_travel(monkeypatch: pytest.MonkeyPatch) -> None:
-    # pytest-xdist sets the title of its processes, which overwrites their first variables.
-    monkeypatch.setattr("rustray._runtime.api.functions.variables_at_start", dict(os.environ).copy)
     for name in ("COLOUR", "DATA_PATH", "API_KEY", "db_password", "PATH", "LD_LIBRARY_PATH", "https_proxy"):
         monkeypatch.setenv(name, "set here")
     env = driver_environment()["environment"]["env"]
@@ -44,11 +42,14 @@ def test_secrets_in_values_stay() -> None:
     assert for_other_machines(secrets | others, {}) == others
 
 
-def test_inherited_variables_stay_after_a_new_process_title() -> None:
+def test_only_new_variables_travel_after_a_new_process_title() -> None:
     pytest.importorskip("setproctitle")
     code = (
         "import os, setproctitle; setproctitle.setproctitle('mine')\n"
-        "from rustray._base.system.processes import variables_at_start\n"
-        "assert variables_at_start()['INHERITED'] == 'yes'"
+        "from rustray._runtime.api.functions import driver_environment\n"
+        "os.environ['COLOUR'] = 'green'\n"
+        "sent = driver_environment()['environment']['env']\n"
+        "assert 'INHERITED' not in sent\n"
+        "assert sent['COLOUR'] == 'green'"
     )
     subprocess.run([sys.executable, "-c", code], env={**os.environ, "INHERITED": "yes"}, check=True)
