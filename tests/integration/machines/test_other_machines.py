@@ -28,7 +28,7 @@ from rustray.util import state
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.notebook import Notebook
 
-pytestmark = [pytest.mark.linux, pytest.mark.slow]
+pytestmark = pytest.mark.linux
 
 
 def other_machine(laptop: Path, setup: str = "true") -> Host:
@@ -125,12 +125,15 @@ def test_the_driver_does_not_scan_for_each_written_file(
 def test_a_newer_local_file_is_not_replaced(cluster: Cluster, project: Path, tmp_path: Path) -> None:
     rustray.init(cluster.address)
     gate = Gate(tmp_path / "gate")
-    ref = rustray.remote(lambda: (gate.wait(), Path("data/x.csv").write_text("task"))).remote()
+    run("Path('data/y.csv').write_text('once')")
+    paths = [Path("data/x.csv"), Path("data/y.csv")]  # a file of the user, and a file of an earlier task
+    ref = rustray.remote(lambda: (gate.wait(), [path.write_text("task") for path in paths])).remote()
     gate.wait_for_waiters()
-    Path("data/x.csv").write_text("mine")
+    for path in paths:
+        path.write_text("mine")
     gate.open()
     rustray.get(ref)
-    assert [path.read_text() for path in sorted(Path("data").iterdir())] == ["mine", "task"]
+    assert [path.read_text() for path in sorted(Path("data").iterdir())] == ["mine", "task"] * 2
     assert [run("Path('data/x.csv').read_text()", node) for node in "ab"] == ["mine", "mine"]
 
 
@@ -268,6 +271,7 @@ def test_modules_follow_edits(cluster: Cluster, project: Path, env: dict[str, ob
     assert run("__import__('helper').VALUE, open('data/x.csv').read()") == (22, "2")
 
 
+@pytest.mark.slow
 def test_local_packages_and_requirements(
     cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

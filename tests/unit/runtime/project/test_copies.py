@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import pickle
 import shutil
+import stat
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from rustray._runtime.project import downloads, journal
+from rustray._runtime.project import downloads, files, journal
 from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.file_server import ProjectFileServer, ServerVersion
 from rustray._runtime.project.folders import IGNORED
@@ -74,6 +76,17 @@ def test_each_kind_of_change_is_sent(node: Node, has_inotify: bool) -> None:
     (node.top / "c").write_text("3")
     assert changes() == {"/c/": None, "/c/1": None, "/c": "3"}
     assert changes() == {}
+
+
+def test_a_script_is_executable_if_the_original_is(node: Node, tmp_path: Path) -> None:
+    script = tmp_path / "script"
+    script.write_text("true")
+    for mode in (0o755, 0o644, 0o755):  # the first copy, and two updates
+        script.chmod(mode)
+        file, content = files.read(str(script))
+        assert node.server.update(node.server._index.id, [], {"/script": file}, {file.digest: content}, {})
+        node.worker()
+        assert (node.top / "script").stat().st_mode & stat.S_IXUSR == mode & stat.S_IXUSR
 
 
 def test_a_deletion_comes_first_only_if_its_name_is_needed(node: Node) -> None:
