@@ -112,7 +112,9 @@ def test_the_same_log_gives_the_same_state(seed: int) -> None:
         assert second.apply(*command) == result
         if n % 100 == 0:
             second = ClusterState.from_dict(disk_format.decode(disk_format.encode(second.to_dict())))
-    assert first.to_dict() == second.to_dict() and first.names == second.names
+            # Unlike `to_dict`, the attributes also show what a snapshot has left out.
+            assert vars(second) | {"versions": None} == vars(first) | {"versions": None}
+    assert first.to_dict() == second.to_dict()
     assert seen == {*TRANSITIONS, CREATED, RESCHEDULING, REMOVED}, "the log does not cover all states"
 
 

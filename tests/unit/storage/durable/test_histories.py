@@ -22,6 +22,7 @@ import pytest
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 
+from rustray._base.wire import disk_format
 from rustray._base.wire.messages.node_head import DurableWritten
 from rustray._cluster.head.state import ClusterState
 from rustray.errors import DurableStoreError
@@ -206,6 +207,28 @@ def test_random_histories_lose_and_tear_nothing(disk: Disk, steps: list[bytes]) 
         elif event == "read":
             assert world.clusters[1 - which].content(reads=False) == world.model.content()
     world.finish()
+
+
+def test_an_acknowledged_commit_survives_a_loss_of_power(disk: Disk) -> None:
+    world = World(disk)
+    values = {"in the index": VALUES[0], "in a file": VALUES[2]}
+    assert "error" not in world.clusters[0].commit(values)
+    # Each image loses a random half of the blocks and names that were not synced.
+    for image in [disk.take_image(loses_power=True) for _ in range(10)]:
+        disk.restore(image)
+        restarted = Cluster(world.folder)
+        assert {name: restarted.get(name) for name in values} == values
+
+
+def test_a_head_continues_a_waiting_commit_from_its_snapshot(disk: Disk) -> None:
+    cluster = World(disk).clusters[0]
+    cluster.commit({"a": b"written"})
+    waiting = cluster.submit({"b": b"waiting"})
+    restored = ClusterState.from_dict(disk_format.decode(disk_format.encode(cluster.state.to_dict())))
+    assert restored.durable == cluster.state.durable
+    cluster.state = restored
+    assert "error" not in cluster.finish(waiting)
+    assert (cluster.get("a"), cluster.get("b")) == (b"written", b"waiting")
 
 
 @pytest.mark.slow
