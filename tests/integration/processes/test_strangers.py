@@ -92,6 +92,7 @@ def test_a_node_refuses_a_stranger_and_returns_to_its_restarted_head(
     start = ["start", "--head", "--num-cpus", "1", "--port", str(free_ports(1)[0])]
     assert main(start) == 0
     head, node = registry.processes()
+    assert os.stat(node.socket).st_mode & 0o777 == 0o600
     kill(head)
     with stranger(port_of(head.address), tmp_path) as outcomes:
         eventually(lambda: outcomes)

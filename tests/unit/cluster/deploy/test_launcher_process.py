@@ -79,6 +79,9 @@ def test_the_launcher_process_continues_from_the_files(
     scale("work", group, "slurm", 1, 1, ["--partition=gpu"], node_idle=1800.0)
     scale("work", group, "slurm", 2, 2, [])
     assert lines == ["slurm: job 0, 1: 1 CPU, pending"]
+    # Slurm creates the logs of the nodes here, so only the folder protects them.
+    (folder,) = (tmp_path / ".rustray").iterdir()
+    assert folder.stat().st_mode & 0o777 == 0o700
 
     queue.arguments = ()
     assert processes[0]._step() and queue.arguments == ["--partition=gpu"]

@@ -21,6 +21,14 @@ pytestmark = pytest.mark.usefixtures("runtime_folder")
 HEADS = ["127.0.0.1:1", "127.0.0.1:3", "127.0.0.1:5"]
 
 
+@pytest.mark.parametrize("mode", [0o750, 0o701])
+def test_a_runtime_folder_that_others_can_enter_is_refused(runtime_folder: Path, mode: int) -> None:
+    runtime_folder.chmod(mode)
+    with pytest.raises(ClusterStartError, match="only you can access"):
+        registry.new_session_folder()
+    runtime_folder.chmod(0o700)
+
+
 class TestProcesses:
     def test_only_the_user_can_read_the_file(self, runtime_folder: Path) -> None:
         process = register(heads=HEADS)

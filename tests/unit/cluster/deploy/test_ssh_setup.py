@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 import json
 import os
+import shutil
+import subprocess
 import sys
 import tomllib
 from pathlib import Path
@@ -34,6 +36,17 @@ LINUX = {"sys_platform": "linux", "platform_system": "Linux"}
 )
 def test_the_destination_is_the_last_argument(address: str, ending: list[str]) -> None:
     assert login.ssh_command(SshTarget.parse(address))[-len(ending) :] == ending
+
+
+@pytest.mark.skipif(not shutil.which("ssh"), reason="needs the client of OpenSSH")
+def test_nothing_is_forwarded_although_the_user_has_configured_it(tmp_path: Path) -> None:
+    config = tmp_path / "config"
+    config.write_text("ForwardAgent yes\nForwardX11 yes\nRemoteForward 8888 localhost:8888\nUser ann\n")
+    # With -G, ssh only prints its settings.
+    command = login.ssh_command(SshTarget("server"), "-G", "-F", str(config))
+    settings = subprocess.check_output(command, text=True).splitlines()
+    assert {"user ann", "forwardagent no", "forwardx11 no"} <= set(settings)
+    assert not any(line.startswith("remoteforward ") for line in settings)
 
 
 @pytest.mark.parametrize(

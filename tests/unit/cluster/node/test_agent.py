@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import socket
+import struct
 from typing import Any
 
 import pytest
@@ -70,6 +73,17 @@ def test_each_declared_message_has_a_handler(agent: NodeAgent, neighbours: Conne
         "ViaHello",
         "Accepted",
     }
+
+
+def test_connection_of_another_user_is_closed(agent: NodeAgent, caplog: pytest.LogCaptureFixture) -> None:
+    class SocketOfAnotherUser(socket.socket):
+        def getsockopt(self, *_option: Any) -> Any:
+            return struct.pack("iII", os.getpid(), os.getuid() + 1, os.getgid())
+
+    with SocketOfAnotherUser(socket.AF_UNIX) as accepted:
+        agent.messages.on_accept(accepted)
+        assert accepted.fileno() == -1
+    assert "by another user" in caplog.text
 
 
 def test_client_with_an_invalid_message_is_disconnected(agent: NodeAgent, head: list[Any]) -> None:
