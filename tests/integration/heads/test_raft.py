@@ -243,7 +243,6 @@ def test_a_command_that_raises_an_exception_stops_no_head(tmp_path: Path) -> Non
         cluster.check()
 
 
-@pytest.mark.slow
 def test_the_cluster_state_is_restored_after_a_restart(tmp_path: Path) -> None:
     with RaftCluster(tmp_path, count=1, state="ClusterState") as cluster:
         head = cluster.leader()

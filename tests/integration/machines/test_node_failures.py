@@ -32,7 +32,6 @@ def alive() -> set[str]:
     return {node["NodeID"] for node in rustray.nodes() if node["Alive"]}
 
 
-@pytest.mark.slow
 def test_tasks_of_a_dead_node_run_again_on_another_node(cluster, tmp_path):
     killed, gate = cluster.nodes[1], Gate(tmp_path / "gate")
 
@@ -231,7 +230,6 @@ def test_an_infeasible_task_runs_when_a_suitable_node_joins(cluster):
     assert rustray.get(ref, timeout=30) == new.name
 
 
-@pytest.mark.slow
 def test_a_driver_loses_its_session_when_its_node_dies(cluster):
     rustray.shutdown()
     home = cluster.add_node(num_cpus=0)

@@ -97,7 +97,6 @@ def test_in_a_forked_process(cluster: Cluster, end: str) -> None:
     assert os.waitpid(pid, 0)[1] == 0
 
 
-@pytest.mark.slow
 def test_in_a_forked_process_whose_parent_was_killed(cluster: Cluster) -> None:
     program = """
         import os, sys, warnings
@@ -117,7 +116,6 @@ def test_in_a_forked_process_whose_parent_was_killed(cluster: Cluster) -> None:
         assert process.communicate()[0] == "1\n"
 
 
-@pytest.mark.slow
 def test_in_a_task_whose_submitter_has_died(tmp_path) -> None:
     gate, answer = Gate(tmp_path / "gate"), tmp_path / "answer"
 
