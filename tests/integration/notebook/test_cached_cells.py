@@ -152,22 +152,28 @@ def test_a_failed_cell_is_not_saved(notebook: Notebook) -> None:
         assert "ZeroDivisionError" in notebook.run("%%remote --cache\nbefore = 1\n1 / 0").error
 
 
-def test_a_cell_that_has_caught_its_interrupt_is_not_saved(notebook: Notebook, tmp_path: Path) -> None:
-    gate = notebook.make_gate(tmp_path / "gate")
-    body = "try:\n    gate.wait()\n    end = 'complete'\nexcept KeyboardInterrupt:\n    end = 'early'"
-    # The files of the gate would cause a miss anyway.
-    source = "%%remote --cache\nfrom rustray._runtime.cache.events import unobserved\nwith unobserved():\n"
-    source += "".join(f"    {line}\n" for line in body.splitlines())
+def test_a_cell_that_has_caught_its_interrupt_is_not_saved(notebook: Notebook) -> None:
+    # The cell does not wait at a gate, whose new file would cause a miss anyway.
+    source = """%%remote --cache --ignore is_endless
+import time
+try:
+    print('training', flush=True)
+    while is_endless:
+        time.sleep(0.01)
+    end = 'complete'
+except KeyboardInterrupt:
+    end = 'early'"""
+    succeed(notebook, "is_endless = True")
     cell = notebook.start(source)
-    gate.wait_for_waiters()
+    notebook.read_text("training")
     notebook.interrupt()
     notebook.finish(cell)
-    gate.open()
+    assert succeed(notebook, "end").value == "'early'"
+    succeed(notebook, "is_endless = False\ndel end, time")
     assert not is_hit(notebook, source)
     assert succeed(notebook, "end").value == "'complete'"
 
 
-@pytest.mark.slow
 def test_large_and_waiting_values(tmp_path: Path) -> None:
     start = (
         "import numpy as np\nfrom rustray._ui.notebook.variables import arrival\n"

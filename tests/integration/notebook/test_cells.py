@@ -311,19 +311,14 @@ def test_a_failed_cell_returns_the_variables_that_it_has_assigned(notebook: Note
     )
 
 
-@pytest.mark.parametrize("stop", ["button", "timeout"])
-@pytest.mark.slow
-def test_a_stopped_cell_returns_the_variables_that_it_has_assigned(notebook: Notebook, stop: str) -> None:
-    options = "-o steps" + (" --timeout 4" if stop == "timeout" else "")
+def test_a_stopped_cell_returns_the_variables_that_it_has_assigned(notebook: Notebook) -> None:
     cell = notebook.start(
-        f"%%remote {options}\nimport time\nsteps = []\nwhile True:\n    steps.append(1)\n    print('step')\n"
+        "%%remote -o steps\nimport time\nsteps = []\nwhile True:\n    steps.append(1)\n    print('step')\n"
         "    time.sleep(0.2)"
     )
     notebook.read_text("step")
-    if stop == "button":
-        notebook.interrupt()
-    shown = notebook.finish(cell)
-    assert shown.kind == ("KeyboardInterrupt" if stop == "button" else "GetTimeoutError")
+    notebook.interrupt()
+    assert notebook.finish(cell).kind == "KeyboardInterrupt"
     assert notebook.run("len(steps) > 0").value == "True"
 
 
@@ -454,10 +449,11 @@ def test_a_cell_stops_after_its_timeout(notebook: Notebook, tmp_path: Path) -> N
     while not gate.waiters:  # on a busy machine, the time may end before the cell begins
         timeout *= 2
         shown = notebook.run(
-            f"%%remote --timeout {timeout} --name slow\nprint('begins', flush=True)\ngate.wait()"
+            f"%%remote --timeout {timeout} --name slow\nprint('begins', flush=True)\nepochs = 3\ngate.wait()"
         )
         assert shown.error.startswith("GetTimeoutError: ") and "\n" not in shown.error
     assert shown.text["stdout"] == "begins\n"
+    assert notebook.run("epochs").value == "3"
 
 
 # -- actors ------------------------------------------------------------------------------------------------

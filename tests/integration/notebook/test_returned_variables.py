@@ -73,6 +73,7 @@ def cells(notebook: Notebook) -> Cells:
         ("row = {}\nrows = [{}, row]", "for last in rows: pass", "last is row is rows[1]"),
         ("rows = [{}, {}]", "for row in rows: row['x'] = 1", "rows, row is rows[1]"),
         ("a = b = c = 1\nd = {1: 1}", "del a, d[1]\nb = 2\ndel b\nif d: del c", "{*'abc'} & {*dir()}, d"),
+        ("x = 1", "del x", "'x' in dir()"),
         ("x = 1", "if False: x = 2\n[x for x in 'ab']", "x"),
         ("n = 0\ndef step():\n    global n\n    n += 1", "step()", "n"),
         ("k = 1", "def f(): return k\ng = lambda: f() + k\nf()", "k = 5\ng(), f.__globals__ is globals()"),
@@ -144,6 +145,14 @@ def test_a_failed_cell_returns_what_it_has_done(cells: Cells, options: str) -> N
 def test_a_crashed_cell_reports_that_its_variables_are_lost(cells: Cells) -> None:
     assert "are lost" in cells.run("%%remote --retries 0\nimport os\nnew = 1\nos._exit(1)").error
     assert "has not returned `new`" in cells.run("new").text["stderr"]
+
+
+@pytest.mark.parametrize("end", ["pass", "1 / 0"])
+def test_a_crash_after_the_end_of_its_code_repeats_no_cell(cells: Cells, tmp_path: Path, end: str) -> None:
+    cells.value("import os\nclass Crash:\n    def __reduce__(self): os._exit(1)")
+    shown = cells.run(f"%%remote\nopen('{tmp_path}/runs', 'a').write('x')\ncrash = Crash()\n{end}")
+    assert "are lost" in shown.error
+    assert (tmp_path / "runs").read_text() == "x"
 
 
 def test_consecutive_cells_use_one_worker(cells: Cells) -> None:
@@ -222,7 +231,6 @@ def test_a_failed_or_stopped_cell_moves_a_generator_on(cells: Cells) -> None:
         ),
     ],
 )
-@pytest.mark.slow
 def test_the_notebook_keeps_its_widgets_and_figures(
     cells: Cells, before: str, cell: str, changed: str
 ) -> None:

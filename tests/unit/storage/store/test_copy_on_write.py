@@ -122,7 +122,6 @@ def test_a_view_is_inherited_if_another_thread_is_forking(fd: int) -> None:
     assert released == [True]
 
 
-@pytest.mark.slow
 def test_threads_view_and_write_the_same_range(fd: int) -> None:
     wrong: list[int] = []
 
@@ -151,6 +150,15 @@ def test_only_an_unwritten_buffer_has_an_origin(fd: int) -> None:
     assert copy_on_write.origin_of(memoryview(bytes(start))) is None
     os.preadv(fd, [rest[-1:]], 0)  # the system writes, and not this process
     assert copy_on_write.origin_of(rest) is None and copy_on_write.origin_of(start) is not None
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("position", [0, SMALL_BYTES // 2, -1])
+def test_each_write_counts_in_a_buffer_that_begins_inside_a_page(fd: int, position: int) -> None:
+    view = private_view(fd, 64, SMALL_BYTES, nothing)
+    assert copy_on_write.origin_of(view) is not None
+    view[position] = 1
+    assert copy_on_write.origin_of(view) is None
 
 
 def test_a_page_map_that_reports_nothing_is_not_trusted(fd: int, monkeypatch: pytest.MonkeyPatch) -> None:
