@@ -37,7 +37,6 @@ def test_the_same_call_does_not_run_again(capsys: pytest.CaptureFixture[str]) ->
     assert "Not from the cache: `f` has changed." in capsys.readouterr().err
 
 
-@pytest.mark.slow
 def test_a_large_result_is_saved_without_the_changes_of_its_reader() -> None:
     f = run("import numpy\n" + DRAW + "numpy.ones(100_000)")["f"]
     number, array = call(f)
@@ -46,7 +45,6 @@ def test_a_large_result_is_saved_without_the_changes_of_its_reader() -> None:
     assert again == number and saved.sum() == 100_000
 
 
-@pytest.mark.slow
 def test_a_variable_that_changes_in_place_reaches_the_task() -> None:
     names = run(DRAW + "table.sum()")
     table = names["table"] = np.zeros(100)
@@ -57,7 +55,6 @@ def test_a_variable_that_changes_in_place_reaches_the_task() -> None:
     assert call(names["f"]) == first
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", ["args[0]", "PATH"])
 def test_a_worker_does_not_keep_the_old_content_of_a_file(path: str, tmp_path: Path) -> None:
     names = run(
@@ -79,7 +76,6 @@ def test_an_error_is_not_saved() -> None:
     assert len(errors) == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "reason"),
     [
@@ -114,7 +110,6 @@ def test_a_single_task_has_no_cache() -> None:
         rustray.remote(lambda: 1).options(cache=True)
 
 
-@pytest.mark.slow
 def test_the_next_program_gets_the_result_with_its_own_class(tmp_path: Path) -> None:
     program = """
 import dataclasses, os, sys, rustray
@@ -179,9 +174,7 @@ def test_a_result_has_the_present_classes_and_markers() -> None:
     assert len(numbers) == 1
 
 
-@pytest.mark.slow
 def test_an_import_is_no_change_of_the_settings(tmp_path: Path) -> None:
-    pytest.importorskip("sklearn")
     program = (
         DRAW + "1\nfirst = rustray.map(f, [0], cache=True)\nimport sklearn, numpy\n"
         "assert rustray.map(f, [0], cache=True) == first\nnumpy.set_printoptions(precision=2)\n"
@@ -190,7 +183,6 @@ def test_an_import_is_no_change_of_the_settings(tmp_path: Path) -> None:
     run_program(program, folder=tmp_path)
 
 
-@pytest.mark.slow
 def test_a_variable_that_the_program_has_set_in_a_module(tmp_path: Path) -> None:
     (tmp_path / "settings.py").write_text("GAIN = 1")
     program = """

@@ -30,7 +30,8 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def way(file: str, given: object, expression: str, modules: str = "") -> Any:
     """`expression` reads `file` for the input `x`."""
-    marks = [pytest.mark.slow] if modules else []
+    needs_libraries = modules.startswith(("h5py", "polars", "xarray"))
+    marks = [pytest.mark.slow] if needs_libraries else []
     return pytest.param(file, given, expression, modules, id=expression, marks=marks)
 
 
@@ -137,9 +138,7 @@ def test_only_the_readers_of_a_changed_file_run_again() -> None:
     assert second._state.sentences() == ["Not from the cache: data/0 has changed."]
 
 
-@pytest.mark.slow
 def test_a_table_from_pandas_needs_no_note_and_no_whole_folder() -> None:
-    pytest.importorskip("pandas")
     source = "import pandas\ndef f(x): return pandas.read_csv(f'data/{x}.csv').columns[0]"
     for x in range(3):
         write_number(f"data/{x}.csv", x)
@@ -210,6 +209,7 @@ def test_a_file_that_an_element_converts_in_place() -> None:
     [
         "len(glob.glob(f'run{x}/*/n'))",
         "len(list(Path(f'run{x}').glob('*/n')))",
+        "sum(len(files) for _folder, _folders, files in os.walk(f'run{x}'))",
         "Path(f'run{x}/a/n').exists()",
         "os.access(f'run{x}/a/n', os.R_OK)",
     ],
@@ -264,15 +264,18 @@ def test_a_file_beside_the_one_that_a_program_gets() -> None:
     assert sweep(source, ["data/main"], depends_on=[]) == declared
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "expression"),
     [
         ("pandas", "len(pandas.read_parquet('data'))"),
         ("pyarrow.parquet", "len(pyarrow.parquet.read_table(f'data/{x}'))"),
-        ("polars", "len(polars.read_parquet(f'data/{x}/*.parquet'))"),
-        ("duckdb", """len(duckdb.connect().sql("from 'data/*/*.parquet'"))"""),
-        ("duckdb", """len(duckdb.connect().sql(f"from 'data/{x}/*.parquet'"))"""),
+        pytest.param("polars", "len(polars.read_parquet(f'data/{x}/*.parquet'))", marks=pytest.mark.slow),
+        pytest.param(
+            "duckdb", """len(duckdb.connect().sql("from 'data/*/*.parquet'"))""", marks=pytest.mark.slow
+        ),
+        pytest.param(
+            "duckdb", """len(duckdb.connect().sql(f"from 'data/{x}/*.parquet'"))""", marks=pytest.mark.slow
+        ),
     ],
 )
 def test_a_new_part_of_a_dataset(module: str, expression: str) -> None:

@@ -19,7 +19,7 @@ import rustray
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.history.segments import read_manifests
 from rustray._storage.durable.runs import RunStore, read_all
-from rustray.errors import OptionError
+from rustray.errors import OptionError, TaskTimeoutError
 from tests.integration.tasks.functions import CPUS
 from tests.support import WAIT_S, eventually, ticks
 from tests.unit.runtime.cache.programs import run
@@ -44,6 +44,25 @@ def test_a_changed_variable_is_named_and_its_run_stays() -> None:
         'Not from the earlier run: `A` has changed. If the values do not depend on this, use ignore=["A"].'
     ]
     assert sweep("-A * B", setup="A = 2; B = 3", resume=True) == [2, 1, -6]
+
+
+def test_an_element_that_has_timed_out_runs_again() -> None:
+    # With `resume`, a run is saved even if no element has succeeded.
+    (failure,) = sweep("time.sleep(x)", [3600], setup="import time", timeout=0.1, resume=True).failed
+    assert isinstance(failure.error, TaskTimeoutError)
+    assert sweep("-1", [3600], resume="force") == [-1]
+
+
+def test_a_resumed_value_still_depends_on_its_own_file(tmp_path: Path) -> None:
+    files = [tmp_path / name for name in "120"]
+    for file in files:
+        file.write_text(file.name)
+    body = "60 // int(x.read_text()), random.random()"
+    first = sweep(body, files)
+    assert sweep(body, files, resume=True)[:2] == first[:2]
+    files[1].write_text("20")
+    last = sweep(body, files, resume=True)
+    assert last[0] == first[0] and last[1][0] == 3
 
 
 def test_results_are_kept_on_the_word_of_the_user() -> None:
@@ -124,7 +143,6 @@ assert rustray.map(fit, range(6), resume=os.path.exists("second"), max_retries=0
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("number", "interval"), [(signal.SIGTERM, "1000"), (signal.SIGKILL, "0.75")])
 def test_the_next_start_of_a_script_computes_only_the_rest(
     number: int, interval: str, tmp_path: Path
@@ -316,7 +334,6 @@ def test_a_script_that_has_died_gets_its_successful_maps_again(pipeline: Any) ->
     assert set(pipeline("")[0]).isdisjoint(first)
 
 
-@pytest.mark.slow
 def test_a_script_may_die_twice_and_its_edited_maps_run_again(pipeline: Any) -> None:
     first, _notes = pipeline("os.kill(os.getpid(), signal.SIGKILL)")
     assert pipeline("raise KeyboardInterrupt")[0] == first

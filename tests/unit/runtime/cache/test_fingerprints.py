@@ -166,10 +166,7 @@ edit("column of texts", "", F + "import pandas\nx = pandas.DataFrame({'a': ['n.t
 edit("cell of a table", "", F + "import pandas\nx = pandas.DataFrame({'a': [«1|2»], 'b': ['u']})")
 
 
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(name, marks=[pytest.mark.slow] if "pandas" in EDITS[name][1] else []) for name in EDITS],
-)
+@pytest.mark.parametrize("name", EDITS)
 def test_an_edit_gives_no_stale_hit(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     part, program, files = EDITS[name]
     monkeypatch.setenv("MODE", "")
@@ -304,7 +301,6 @@ def test_paths_in_polars(value: str) -> None:
     assert len(digests) == 2
 
 
-@pytest.mark.slow
 def test_dates_in_a_table_count_but_a_look_at_them_does_not() -> None:
     def digest(dates: str, look: str = "") -> str:
         return digest_of(F + f"import pandas as p\nx = p.DataFrame({{'a': 1, 'b': p.{dates}}})\n{look}")
@@ -476,6 +472,8 @@ SPEC = "import pathspec\nspec = pathspec.PathSpec([])\n"
         (SPEC + "spec.cache = «[]|[[]]»\nv = [spec, *[[]] * 2]\nf = lambda x: v", State.IN_DOUBT),
         (SPEC + "v = [spec, «1|2»]\nf = lambda x: v", State.CHANGED),
         ("import numpy\nv = numpy.ones(«1|2»)\nf = lambda x: v", State.CHANGED),
+        ("v = dict(«a=1, b=2|a=1»)\nf = lambda x: v", State.CHANGED),
+        ("v = dict(«a=1|a=1, b=2»)\nf = lambda x: v", State.CHANGED),
         ("v = (n for n in [1])\nf = lambda x: v", State.IN_DOUBT),
     ],
 )
@@ -548,7 +546,6 @@ print([describe("from m import f", ignore)[0].digest.hex() for ignore in (None, 
 """
 
 
-@pytest.mark.slow
 def test_a_restart_after_autoreload_has_the_same_key() -> None:
     write(
         {

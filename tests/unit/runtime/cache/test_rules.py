@@ -63,7 +63,6 @@ def test_resume_leaves_out_the_code() -> None:
     assert now.compare(before.variables) is SAME
 
 
-@pytest.mark.slow
 def test_display_options_count_only_for_the_cache() -> None:
     pandas = pytest.importorskip("pandas")
     before = fingerprint("f = abs")
