@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
+from rustray._base.metrics.runs import QUICK_S
 from rustray._base.wire.messages.queries import AwaitRunEnd
 from rustray._cluster.deploy.connection import Contact
 from rustray._ui.cli import main
@@ -20,8 +21,10 @@ from tests.support import Gate, eventually, start_program
 
 SCRIPT = """
 import pathlib, sys, rustray
+from rustray._runtime.maps.history import saver
 from tests.support import Gate
 
+saver.QUICK_S = float(sys.argv[2])
 gate = Gate(pathlib.Path("gate"))
 rustray.init("local", num_cpus=1)
 rustray.map(lambda x: gate.wait() or 1 / x, [int(sys.argv[1])], name="nightly fit")
@@ -35,9 +38,9 @@ def own_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextmanager
-def running_script(folder: Path, number: int) -> Iterator[subprocess.Popen[str]]:
+def running_script(folder: Path, number: int, quick_s: float = QUICK_S) -> Iterator[subprocess.Popen[str]]:
     gate = Gate(folder / "gate")
-    with start_program(SCRIPT, str(number), folder=folder) as script:
+    with start_program(SCRIPT, str(number), str(quick_s), folder=folder) as script:
         try:
             gate.wait_for_waiters()
             yield script
@@ -68,22 +71,19 @@ def once_waiting(monkeypatch: pytest.MonkeyPatch, action: Callable[[], object]) 
     monkeypatch.setattr(Contact, "query_within", query)
 
 
-@pytest.mark.parametrize(
-    ("number", "state"), [(1, "done"), pytest.param(0, "failed", marks=pytest.mark.slow)]
-)
-def test_the_exit_code_is_the_outcome(tmp_path, monkeypatch, capsys, number, state):
+@pytest.mark.parametrize(("number", "state", "code"), [(1, "done", 0), (0, "failed", 3)])
+def test_the_exit_code_is_the_outcome(tmp_path, monkeypatch, capsys, number, state, code):
     """A quick success is not saved, and its cluster stops at once."""
     with running_script(tmp_path, number):
         wait_until_listed(capsys)
         once_waiting(monkeypatch, Gate(tmp_path / "gate").open)
-        assert main(["runs", NAME, "--wait", "--json"]) == EXIT_CODES[state]
+        assert main(["runs", NAME, "--wait", "--json"]) == code
     run = json.loads(capsys.readouterr().out)
     assert (run["state"], run["total"], run["failed"]) == (state, 1, len(run["errors"]))
     assert "cpu_seconds" in run["usage"]
     assert main(["runs", NAME, "--wait"]) == main(["cancel", NAME]) == NOT_RUNNING
 
 
-@pytest.mark.slow
 def test_cancel_stops_the_map_of_a_script(tmp_path, capsys):
     with running_script(tmp_path, 1) as script:
         wait_until_listed(capsys)
@@ -92,23 +92,21 @@ def test_cancel_stops_the_map_of_a_script(tmp_path, capsys):
         assert script.wait() == 1
 
 
-@pytest.mark.slow
 def test_a_killed_script_is_lost(tmp_path, monkeypatch, capsys):
     def kill() -> None:
         process = psutil.Process(script.pid)
         for victim in [process, *process.children(recursive=True)]:
             victim.kill()
 
-    with running_script(tmp_path, 1) as script:
+    with running_script(tmp_path, 1, quick_s=0.2) as script:
         eventually(lambda: list(tmp_path.glob("data/runs/*/*/state")))
         once_waiting(monkeypatch, kill)
         assert main(["runs", NAME, "--wait"]) == EXIT_CODES["lost"]
     assert "0 of 1 done, 1 missing" in capsys.readouterr().out
 
 
-@pytest.mark.slow
 def test_a_run_whose_cluster_is_elsewhere_is_followed_on_the_disk(tmp_path, monkeypatch, capsys):
-    with running_script(tmp_path, 0):
+    with running_script(tmp_path, 0, quick_s=0.2):
         eventually(lambda: list(tmp_path.glob("data/runs/*/*/state")))
         monkeypatch.setattr("rustray._cluster.deploy.registry.clusters", dict)
         assert main(["cancel", NAME]) == 1 and "another cluster" in capsys.readouterr().err
