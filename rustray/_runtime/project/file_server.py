@@ -78,6 +78,11 @@ class _FileIndex:
     sessions: dict[str, int] = field(default_factory=dict)  # the last `ProjectState.number` that has arrived
 
 
+# The index and the record of a copy are pickles that outlive an upgrade. Version 0.4 stored these names.
+Version = ServerVersion
+_Index = _FileIndex
+
+
 def _take_index(folder: Path) -> _FileIndex | None:
     """Read and remove the index of the last file server. Return None if it is damaged. Its folder must then stay."""
     try:

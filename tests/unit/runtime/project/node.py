@@ -20,8 +20,8 @@ Texts = dict[str, str | None]
 
 
 class Node:
-    def __init__(self) -> None:
-        self.name = os.urandom(8).hex()
+    def __init__(self, name: str = "") -> None:
+        self.name = name or os.urandom(8).hex()
         self.server = ProjectFileServer(self.name)
         self.top = Path(files.projects_folder(), self.name, "files")
         self.record = self.top.with_name("record")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pickle
 import shutil
 import stat
 from collections.abc import Callable
@@ -15,6 +14,7 @@ from rustray._runtime.project import downloads, files, journal
 from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.file_server import ProjectFileServer, ServerVersion
 from rustray._runtime.project.folders import IGNORED
+from tests.support import ROOT
 from tests.unit.runtime.project.node import Node
 
 
@@ -189,13 +189,14 @@ def test_the_record_does_not_grow_with_each_write(node: Node, monkeypatch: pytes
         assert node.record.stat().st_size < 3000
 
 
-def test_a_copy_of_version_0_4_stays_in_use(node: Node) -> None:
-    state = node.worker()._record.state
-    del state.arriving
-    node.record.write_bytes(pickle.dumps(state))
-    node.edit({"/input": "2"})
-    node.worker()
-    assert (node.texts(), node.receive()) == ({"/input": "2"}, {})
+def test_a_copy_of_version_0_4_stays_in_use(projects: None) -> None:
+    """Version 0.4 wrote these folders. Its file server ended before the driver had received a task's file."""
+    shutil.unpack_archive(ROOT / "tests/data_folders/projects/0.4.0.zip", files.projects_folder())
+    with Node("project") as node:
+        node.edit({"/input": "2"})
+        node.worker()
+        assert node.texts() == {"/input": "2", "/result": "42"}
+        assert node.receive() == {"/result": "42"}
 
 
 def test_only_a_slow_copy_shows_its_progress(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
