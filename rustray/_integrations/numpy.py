@@ -23,7 +23,7 @@ from rustray._integrations import (
     set_attributes,
 )
 from rustray._integrations.numpy_memmap import COPY_ADVICE, FILE_ATTRIBUTES, reduce_view
-from rustray._pickling.hooks import (
+from rustray._pickling.serialization.hooks import (
     collecting,
     is_common,
     reduce_common,

@@ -1,9 +1,9 @@
-"""How values and code become bytes. This package builds on `_integrations`.
+"""How values and code become bytes. This group builds on `_integrations`.
 
-- `serialization` and `pickler`: pickle values, functions and classes.
-- `snapshot`: pickles code with the variables that it reads.
-- `local`: repeats the driver's changes of local modules in a worker.
+- `serialization`: pickles values, functions and classes, with the variables that they read.
 - `integrations`: the former name of `_integrations`, for the memory maps that version 0.3 saved.
 
-Start with `serialization.py`, and then read `pickler.py`.
+The journal of a head stores the pickles of detached actors. They name modules of `serialization`, so these must stay.
+
+Start with `serialization/__init__.py`.
 """

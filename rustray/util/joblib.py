@@ -34,7 +34,7 @@ from joblib.parallel import (
 )
 
 from rustray._base.system.modules import imported
-from rustray._pickling.pickler import OnArrival
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.api.core import get, put
 from rustray._runtime.client.capacity import max_cpus
 from rustray._runtime.client.session import auto_init

@@ -11,7 +11,7 @@ from rustray._base.wire.builds import VERSIONS
 from rustray._base.wire.messages.client_node import ActorArguments, Ask, CreateActor, Hello
 from rustray._base.wire.messages.directions import NodeToClient
 from rustray._base.wire.messages.queries import FindActor, KvPut
-from rustray._base.wire.messages.specs import ContextChanges
+from rustray._base.wire.messages.specs import Changes
 from rustray._runtime.client.actors import ActorChannel
 from tests.simulation.clients import Session
 from tests.simulation.clock import VirtualLoop
@@ -216,7 +216,7 @@ class SimulatedDriver:
             "concurrency": 1,
             "groups": {},
             "asynchronous": False,
-            "process_context": ContextChanges(),
+            "process_context": Changes(),
             **({"arguments": args} if complete else {}),
         }
         self.cluster.checks.on_actor_created(self, actor, spec)

@@ -10,7 +10,7 @@ from rustray._base.model import ids
 from rustray._base.wire.messages import Message, node_head
 from rustray._base.wire.messages.client_node import ActorDead, Answer, CreateActor
 from rustray._base.wire.messages.node_head import ToClient
-from rustray._base.wire.messages.specs import ContextChanges
+from rustray._base.wire.messages.specs import Changes
 from rustray._cluster.head.commits import LocalLog, Responder, Then
 from rustray._cluster.head.control_plane import Head
 from rustray.errors import SessionError
@@ -122,7 +122,7 @@ class Bench:
             "concurrency": 1,
             "groups": {},
             "asynchronous": False,
-            "process_context": ContextChanges(),
+            "process_context": Changes(),
             "code": b"",
             "arguments": b"",
             "handle": HANDLE,

@@ -22,7 +22,7 @@ from rustray._base.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, Durable
 from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray._cluster.head.commands import command
 from rustray._cluster.head.records import CommandRefused, Result
-from rustray._cluster.head.versions import Change, Name, Version, VersionIndex
+from rustray._cluster.head.versions import Change, Name, ValueVersion, VersionIndex
 
 if TYPE_CHECKING:
     from rustray._cluster.head.state import ClusterState
@@ -63,7 +63,7 @@ class DurableState:
     def is_new(self, record: DurableRecord) -> bool:
         return record["time"] > self.times.get((record["namespace"], record["name"]), 0.0)
 
-    def is_stranded(self, version: Version, members: set[NodeNumber]) -> bool:
+    def is_stranded(self, version: ValueVersion, members: set[NodeNumber]) -> bool:
         """Return whether no node has the store of a durable version, but a node has its value in memory."""
         return (
             bool(version.store)
@@ -291,7 +291,7 @@ def _plan(state: ClusterState, change: Change, store: str) -> Write:
     )
 
 
-def _entry(version: Version, store: str, aliases: list[str]) -> DurableVersion:
+def _entry(version: ValueVersion, store: str, aliases: list[str]) -> DurableVersion:
     return DurableVersion(
         key=version.key,
         store=store,

@@ -23,7 +23,7 @@ from rustray._cluster.head import version_commands
 from rustray._cluster.head.commits import HeadPart, Responder, Shared, refusal
 from rustray._cluster.head.durable_stores import DurableStores
 from rustray._cluster.head.records import Result
-from rustray._cluster.head.versions import Name, Version, new_change
+from rustray._cluster.head.versions import Name, ValueVersion, new_change
 
 WAIT_S = 2.0
 """Maximum time that a query waits for a new version. The client then repeats the query, perhaps to another head."""
@@ -226,7 +226,7 @@ class VersionQueries(HeadPart):
         self._waiting = [waiter for waiter in self._waiting if now < waiter[0]]
 
     def _rows(
-        self, named: Iterable[tuple[str, Version]], values_bytes: float = math.inf
+        self, named: Iterable[tuple[str, ValueVersion]], values_bytes: float = math.inf
     ) -> list[queries.VersionRow]:
         """Describe versions for a client. If their small values are larger than `values_bytes` together, omit some."""
         members = self._state.member_numbers()

@@ -71,7 +71,7 @@ def new_change(query: CommitVersions, time: float, rewrites: Sequence[str] = ())
 
 
 @dataclass(slots=True)
-class Version:
+class ValueVersion:
     """One version of a named value.
 
     Attributes
@@ -142,7 +142,7 @@ class Name:
 
     last: int = 0
     keep: int = 0
-    versions: list[Version] = field(default_factory=list)
+    versions: list[ValueVersion] = field(default_factory=list)
     aliases: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
     listed: int = 0
 
@@ -155,7 +155,7 @@ class Name:
             for origin in version.origins
         }
 
-    def find(self, selector: Selector, at: int = 0) -> Version | None:
+    def find(self, selector: Selector, at: int = 0) -> ValueVersion | None:
         """Return the selected version as of the commit `at`. With 0, return the present one."""
         if isinstance(selector, str):
             named = [number for commit, number in self.aliases.get(selector, ()) if not at or commit <= at]
@@ -200,12 +200,12 @@ class VersionIndex:
         self._retained: dict[tuple[str, str], None] = {}
         """The names that have removed versions or aliases, which are kept for open snapshots."""
 
-    def find(self, namespace: str, name: str, selector: Selector = None, at: int = 0) -> Version | None:
+    def find(self, namespace: str, name: str, selector: Selector = None, at: int = 0) -> ValueVersion | None:
         """Return the selected version as of the commit `at`. With 0, return the present one."""
         record = self.names.get((namespace, name))
         return record.find(selector, at) if record is not None else None
 
-    def list_from(self, namespace: str, first: str, at: int = 0) -> Iterator[tuple[str, Version]]:
+    def list_from(self, namespace: str, first: str, at: int = 0) -> Iterator[tuple[str, ValueVersion]]:
         """Return the names that are equal to `first` or follow it, sorted, and their newest versions."""
         for position in range(bisect_left(self._sorted, (namespace, first)), len(self._sorted)):
             space, name = self._sorted[position]
@@ -214,7 +214,7 @@ class VersionIndex:
             if newest := self.names[space, name].find(None, at):
                 yield name, newest
 
-    def list_names(self, namespace: str, prefix: str = "", at: int = 0) -> list[tuple[str, Version]]:
+    def list_names(self, namespace: str, prefix: str = "", at: int = 0) -> list[tuple[str, ValueVersion]]:
         """Return the names with this prefix, sorted, and their newest versions."""
         return list(takewhile(lambda row: row[0].startswith(prefix), self.list_from(namespace, prefix, at)))
 
@@ -228,7 +228,7 @@ class VersionIndex:
         """Whether there are values that end with the cluster."""
         return any(not version.key for name in self.names.values() for version in name.versions)
 
-    def objects(self) -> dict[bytes, Version]:
+    def objects(self) -> dict[bytes, ValueVersion]:
         """Return all versions whose value is an object, by its id."""
         return {
             version.object: version
@@ -354,10 +354,10 @@ class VersionIndex:
         if newest is None:
             record.listed = self.commit
         record.last += 1
-        record.versions.append(Version(record.last, self.commit, time, **fields))
+        record.versions.append(ValueVersion(record.last, self.commit, time, **fields))
         return record.last
 
-    def _keep_better(self, version: Version, fields: NewVersion, members: set[NodeNumber]) -> None:
+    def _keep_better(self, version: ValueVersion, fields: NewVersion, members: set[NodeNumber]) -> None:
         """Keep one of two equal values: the new one if it is durable, has more replicas, or the old one is lost.
 
         A durable value is always written again, so storing a value repairs its damaged file.
@@ -373,7 +373,7 @@ class VersionIndex:
         elif fields["object"]:
             self.released.append((fields["object"], fields["nodes"]))
 
-    def replace_object(self, version: Version, new: bytes, nodes: list[NodeNumber]) -> None:
+    def replace_object(self, version: ValueVersion, new: bytes, nodes: list[NodeNumber]) -> None:
         if version.object:
             self.replaced.append((self.commit, version.object, version.nodes))
             self._release_replaced()
@@ -417,7 +417,7 @@ class VersionIndex:
             else:
                 unmatched = []  # all following entries must be newer than this one
                 record.last = max(record.last + 1, entry["number"])
-                version = Version(
+                version = ValueVersion(
                     number=record.last,
                     commit=self.commit,
                     time=entry["time"],
@@ -485,7 +485,7 @@ class VersionIndex:
     def _forget(self, key: tuple[str, str]) -> None:
         record = self.names[key]
         snapshots = {commit for commit, _client in self.snapshots.values()}
-        kept: list[Version] = []
+        kept: list[ValueVersion] = []
         for version in record.versions:
             if not version.ended or any(map(version.exists, snapshots)):
                 kept.append(version)
@@ -550,7 +550,7 @@ class VersionIndex:
         for name in ("commit", "deleted", "snapshots", "last_snapshot", "replaced"):
             setattr(index, name, saved[name])
         for key, fields in saved["names"].items():
-            versions = [Version(**version) for version in fields["versions"]]
+            versions = [ValueVersion(**version) for version in fields["versions"]]
             index.names[key] = Name(**{**fields, "versions": versions})
             index._retained[key] = None
         index._sorted = sorted(index.names)

@@ -14,12 +14,12 @@ from rustray._base.system.processes import cpu_time
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import Message
 from rustray._base.wire.messages.client_node import ProgramImports
-from rustray._base.wire.messages.node_zygote import Fork, Imported, Importing, Preload, ZygoteToNode
+from rustray._base.wire.messages.node_zygote import Fork, Importing, ModulesImported, Preload, ZygoteToNode
 from rustray._base.wire.messages.specs import ClassSpec, Environment
 from rustray._cluster.node.clients import Peer, WorkerProcess, WorkerProperties
 from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.zygote import needs_interpreter
-from rustray._pickling.modules import installation_state
+from rustray._pickling.serialization.modules import installation_state
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class JobZygote:
         for peer in filter(None, (self.ready, self._successor)):
             peer.close()
         self.ready = self._successor = None
-        self.progress = Imported(0, 0.0, 0, [])
+        self.progress = ModulesImported(0, 0.0, 0, [])
         self._imported: set[str] = set()
         self._left_out: list[str] = []
 
@@ -78,7 +78,7 @@ class JobZygote:
         for message in messages:
             if isinstance(message, Importing):
                 self._importing = message
-            elif isinstance(message, Imported) and self._successor is not None:
+            elif isinstance(message, ModulesImported) and self._successor is not None:
                 if self.ready is not None:
                     self.ready.close()
                 self.ready = self._successor

@@ -39,12 +39,12 @@ from rustray._base.system.files import file_version
 from rustray._base.system.memory import memory_file
 from rustray._base.system.processes import held_resources, private_memory, set_process_title, waited_for_cpu
 from rustray._base.wire.frames import Connection, ConnectionClosed
-from rustray._base.wire.messages.node_zygote import Fork, Imported, Importing, NodeToZygote, Preload
+from rustray._base.wire.messages.node_zygote import Fork, Importing, ModulesImported, NodeToZygote, Preload
 from rustray._cluster.node import zygote
 from rustray._integrations.random_seeds import renew_after_fork
 from rustray._integrations.settings.task_settings import task_settings
-from rustray._pickling.modules import has_packages, is_installed
-from rustray._runtime.client.process_context import ContextChanges, ProcessContext, working_directory
+from rustray._pickling.serialization.modules import has_packages, is_installed
+from rustray._runtime.client.process_context import Changes, ProcessContext, working_directory
 from rustray._runtime.worker import process
 from rustray._runtime.worker.output import TaskOutput, WorkerLog
 from rustray._runtime.worker.process_state import ProcessState
@@ -67,7 +67,7 @@ def run(fd: int, preload: Preload, main_zygote: int) -> NoReturn:
         changes = preload.changes
         if "is_elsewhere" in place:  # only workers receive the program's folder: see `project.worker`
             variables = [(name, text) for name, text in changes.variables if not OF_MACHINE.fullmatch(name)]
-            changes = ContextChanges(variables=variables, settings=changes.settings)
+            changes = Changes(variables=variables, settings=changes.settings)
         runtime_env.apply(env)
         process.prepare(place["warnings"])
         TaskOutput(lambda: None, {}, WorkerLog(1)).install()
@@ -171,7 +171,7 @@ class WarmZygote:
         gc.collect()
         gc.freeze()  # a collection in a worker would write to all pages
         folders = list(filter(has_packages, sys.path))
-        self._connection.send([Imported(count, self._seconds, private_memory(os.getpid()), folders)])
+        self._connection.send([ModulesImported(count, self._seconds, private_memory(os.getpid()), folders)])
 
     def _import_module(self, name: str, before: dict[str, object]) -> None:
         self._module = name

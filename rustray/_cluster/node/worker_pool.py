@@ -43,7 +43,7 @@ from rustray._cluster.node.clients import Clients, WorkerProcess, WorkerProperti
 from rustray._cluster.node.interpreters import Spawners
 from rustray._cluster.node.warm_workers import JobZygote, WarmZygotes
 from rustray._cluster.node.zygote import JOB_VARIABLE
-from rustray._pickling.modules import installation_state
+from rustray._pickling.serialization.modules import installation_state
 
 log = logging.getLogger(__name__)
 

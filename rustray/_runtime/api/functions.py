@@ -21,9 +21,9 @@ from rustray._base.wire.builds import INSTALLATION
 from rustray._base.wire.messages.specs import Environment, JobSpec
 from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._integrations.settings import call_settings
-from rustray._pickling.changes import Watch
 from rustray._pickling.serialization import serialize_code
-from rustray._pickling.snapshot import PackedSnapshot
+from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client import process_context
 from rustray._runtime.client import session as this_process
 from rustray._runtime.client.functions import LimitedCalls, signature_of

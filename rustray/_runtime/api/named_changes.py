@@ -58,7 +58,7 @@ def store_all(
 def _store(
     session: Session, name: str, value: object, durable: bool, replicas: int
 ) -> tuple[queries.NewVersion, ObjectRef]:
-    """Store a value on this node. Return the fields of its version (`head.versions.Version`), and a ref."""
+    """Store a value on this node. Return the fields of its version (`head.versions.ValueVersion`), and a ref."""
     if type(value) is ObjectRef:
         raise TypeError("A ref cannot be a named value. Store its value: put(rustray.get(ref), name=...).")
     what = f"the value for {name!r}"
@@ -104,7 +104,7 @@ def _environment(session: Session, pickled: bytes) -> VersionInfo:
     info = serialization.versions_for(pickled)
     info["origin"] = origin
     if "cloudpickle" in sys.modules:
-        from rustray._pickling.classes import class_digests
+        from rustray._pickling.serialization.classes import class_digests
 
         info["classes"] = class_digests(pickled)
     return info

@@ -533,7 +533,7 @@ def _load(session: Session, namespace: str, found: queries.VersionRow) -> querie
 
 def _ref(session: Session, found: queries.VersionRow) -> ObjectRef:
     if classes := found["info"].get("classes"):
-        from rustray._pickling.classes import reuse_classes
+        from rustray._pickling.serialization.classes import reuse_classes
 
         reuse_classes(classes)
     if not found["object"]:

@@ -15,13 +15,14 @@ from typing import TypeVar
 
 from rustray._base.errors import OptionError, SerializationError
 from rustray._base.system.modules import is_importing
-from rustray._pickling import serialization, setup_values, snapshot
-from rustray._pickling.global_names import code_names
-from rustray._pickling.pickler import OnArrival
+from rustray._pickling import serialization
+from rustray._pickling.serialization import setup_values, snapshot
+from rustray._pickling.serialization.global_names import code_names
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client import setup_steps
 from rustray._runtime.client.process_context import working_directory
 from rustray._runtime.client.session import current_or_none
-from rustray._runtime.client.setup_steps import HOOK, AssignedVariable, SetupStep, call_step, worker_steps
+from rustray._runtime.client.setup_steps import HOOK, AssignedVariable, Step, call_step, worker_steps
 
 F = TypeVar("F", bound=Callable[[], object])
 
@@ -99,7 +100,7 @@ def _check_function(function: object) -> None:
 
 
 def add_step(name: str, title: str, function: Callable[[], object], run_here: Callable[[], object]) -> None:
-    """Call `run_here`, and let all workers call `function`. `SetupStep` describes `name` and `title`."""
+    """Call `run_here`, and let all workers call `function`. `Step` describes `name` and `title`."""
     from rustray._runtime.cache.setup_keys import run_and_hash  # here, because workers do not need the cache
 
     folder = working_directory()
@@ -114,7 +115,7 @@ def add_step(name: str, title: str, function: Callable[[], object], run_here: Ca
     assigned = [
         AssignedVariable.since(variable, earlier.get(variable)) for variable in _changed_since(earlier)
     ]
-    step = SetupStep(
+    step = Step(
         name,
         title,
         version=uuid.uuid4().hex,
@@ -126,7 +127,7 @@ def add_step(name: str, title: str, function: Callable[[], object], run_here: Ca
     )
     variables = os.environ.copy()
 
-    def describe() -> SetupStep:
+    def describe() -> Step:
         nonlocal step
         if not step.code:
             step = step._replace(code=_snapshot(function, title))

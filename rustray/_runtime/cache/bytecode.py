@@ -12,7 +12,7 @@ from hashlib import sha256
 from types import CodeType
 from typing import Any, NamedTuple
 
-from rustray._pickling.global_names import Import, find_imports
+from rustray._pickling.serialization.global_names import Import, find_imports
 
 # These instructions depend on the layout of the lines, or on the other statements that were compiled with the code.
 _DROPPED = frozenset({"EXTENDED_ARG", "NOP", "PUSH_NULL"})

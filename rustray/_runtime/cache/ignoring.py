@@ -14,11 +14,11 @@ from collections.abc import Iterable
 from rustray._base.errors import OptionError
 from rustray._base.model.option_checks import suggestion
 from rustray._integrations.settings.cell_settings import setting_names
-from rustray._pickling import modules
-from rustray._pickling.bindings import ABSENT, is_code
-from rustray._pickling.local import dependencies
-from rustray._pickling.local.writers import functions_in, writers_of
-from rustray._pickling.modules import LocalModule
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.bindings import ABSENT, is_code
+from rustray._pickling.serialization.local import dependencies
+from rustray._pickling.serialization.local.writers import functions_in, writers_of
+from rustray._pickling.serialization.modules import LocalModule
 from rustray._runtime.cache.comparison import SOURCES, Parts, differing, fewest_names, name_of, with_parents
 from rustray._runtime.cache.fingerprints import Fingerprint
 

@@ -13,9 +13,9 @@ from hashlib import sha256
 from types import FrameType, ModuleType
 from weakref import WeakKeyDictionary
 
-from rustray._pickling import copies, modules
-from rustray._pickling.local import baseline
-from rustray._pickling.modules import LocalModule
+from rustray._pickling.serialization import copies, modules
+from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.modules import LocalModule
 from rustray._runtime.cache.events import observations, observing
 from rustray._runtime.cache.observer import BatchFiles, ImportedFiles, Observation, Observer
 from rustray._runtime.cache.stamps import FOLDER, MISSING, UNKNOWN, Paths, Stamps, Use

@@ -15,10 +15,10 @@ from importlib.machinery import ModuleSpec
 from types import CodeType
 
 from rustray._integrations.autoreload import last_seen_source
-from rustray._pickling import modules
-from rustray._pickling.class_states import method_code
-from rustray._pickling.local import baseline
-from rustray._pickling.local.dependencies import find_submodule
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.class_states import method_code
+from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local.dependencies import find_submodule
 from rustray._runtime.cache import STARTED, Uncacheable
 from rustray._runtime.cache.bytecode import CodeFacts, read_code
 

@@ -15,15 +15,15 @@ from types import FunctionType
 from typing import NamedTuple
 
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling import modules
-from rustray._pickling.local import baseline, dependencies, origins
-from rustray._pickling.local.edits import Edit
-from rustray._pickling.local.imports import imports_for
-from rustray._pickling.local.inputs import READ_VARIABLE
-from rustray._pickling.local.labels import describe_leaf
-from rustray._pickling.local.nodes import Kind
-from rustray._pickling.local.references import signature_of
-from rustray._pickling.local.selection import select
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.local import baseline, dependencies, origins
+from rustray._pickling.serialization.local.edits import Edit
+from rustray._pickling.serialization.local.imports import imports_for
+from rustray._pickling.serialization.local.inputs import READ_VARIABLE
+from rustray._pickling.serialization.local.labels import describe_leaf
+from rustray._pickling.serialization.local.nodes import Kind
+from rustray._pickling.serialization.local.references import signature_of
+from rustray._pickling.serialization.local.selection import select
 from rustray._runtime.cache import STARTED
 from rustray._runtime.cache.modules import find_spec, is_code_from, source_in_memory
 

@@ -16,9 +16,9 @@ from io import BytesIO
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
-from rustray._pickling.local import origins
-from rustray._pickling.pickler import ByValuePickler, dispatch_table
-from rustray._pickling.random_generators import GENERATORS
+from rustray._pickling.serialization.local import origins
+from rustray._pickling.serialization.pickler import ByValuePickler, dispatch_table
+from rustray._pickling.serialization.random_generators import GENERATORS
 from rustray._runtime.cache import modules
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.texts import MAX_PATH, without_tokens

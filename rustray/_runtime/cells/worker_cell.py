@@ -25,7 +25,7 @@ from rustray._integrations import host
 from rustray._integrations.cloudpickle import by_identity
 from rustray._integrations.settings.cell_settings import recording_changes
 from rustray._integrations.worker_setup import import_ipython
-from rustray._pickling.pickler import OnArrival
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cache.events import unobserved
 from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.cells.variables.cacheable import HIDE_VALUE, refusal_of_value

@@ -11,8 +11,8 @@ from types import ModuleType
 
 from rustray._base import patches
 from rustray._integrations.autoreload import autoreloaded
-from rustray._pickling import modules
-from rustray._pickling.copies import workspace_globals
+from rustray._pickling.serialization import modules
+from rustray._pickling.serialization.copies import workspace_globals
 from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.cells.variables.digests import digest
 from rustray._runtime.cells.variables.sharing import report_separation

@@ -14,8 +14,8 @@ from rustray._base.wire.messages.tasks import (
     Value,
 )
 from rustray._pickling import serialization
-from rustray._pickling.hooks import noted_code
-from rustray._pickling.snapshot import PackedSnapshot
+from rustray._pickling.serialization.hooks import noted_code
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.borrowing import Sharing
 from rustray._runtime.client.objects import ObjectRef, ObjectTable
 from rustray._runtime.client.records import (

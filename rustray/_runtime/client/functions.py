@@ -9,9 +9,9 @@ from collections.abc import Callable
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
-from rustray._pickling.annotations import lazy_signature
+from rustray._pickling.serialization.annotations import lazy_signature
 from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.process_context import UNCHANGED, ContextChanges
+from rustray._runtime.client.process_context import UNCHANGED, Changes
 
 
 class Code(NamedTuple):
@@ -21,7 +21,7 @@ class Code(NamedTuple):
     pickle: bytes
     name: str
     refs: tuple[ObjectRef, ...] = ()
-    process_context: ContextChanges = UNCHANGED
+    process_context: Changes = UNCHANGED
     """The working directory and the environment variables of its tasks."""
     is_batch: bool = False
     """Whether each task is a batch itself. A worker then gets one task at a time, so none waits behind a long one."""

@@ -21,10 +21,10 @@ from rustray._base import config
 from rustray._base.errors.missing_imports import origins
 from rustray._base.wire.messages.client_node import ProgramImports
 from rustray._integrations.settings import call_settings
-from rustray._pickling.modules import is_installed
+from rustray._pickling.serialization.modules import is_installed
 from rustray._runtime.client import clock
 from rustray._runtime.client.functions import code_of
-from rustray._runtime.client.process_context import ContextChanges, ProcessContext
+from rustray._runtime.client.process_context import Changes, ProcessContext
 
 TESTED = frozenset({"matplotlib", "numpy", "pandas", "scipy", "skimage", "sklearn", "torch", "xarray"})
 """Forks of a process with these packages compute like new processes: see test_warm_workers.py."""
@@ -35,7 +35,7 @@ _PRECISIONS = ("mpmath", "torch")
 """The settings of these libraries change the constants that an import computes. So a warm zygote uses them too."""
 
 
-def import_key(changes: ContextChanges) -> bytes:
+def import_key(changes: Changes) -> bytes:
     """Return a hash of the folder, variables and precisions that the imports of a task see, or b"" if unknown."""
     settings = json.loads(changes.settings or "{}")
     if "decimal" in settings:  # each thread has its own settings of decimal

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable
 
 from rustray._base import patches
-from rustray._base.wire.messages.specs import ContextChanges as ContextChanges
+from rustray._base.wire.messages.specs import Changes as Changes
 from rustray._base.wire.security import TOKEN_VARIABLE
 from rustray._integrations.file_events import inherit_support
 
@@ -23,7 +23,7 @@ revision = 0
 """Increases whenever the directory or a variable of this process may have changed."""
 
 
-UNCHANGED = ContextChanges()
+UNCHANGED = Changes()
 
 
 class ProcessContext:
@@ -37,14 +37,14 @@ class ProcessContext:
         """In a worker on another machine, the folder that it puts in front of the program's paths."""
         self._last = revision, UNCHANGED
 
-    def changes(self) -> ContextChanges:
+    def changes(self) -> Changes:
         """Return the changes since then."""
         current = revision
         if self._last[0] != current:
             self._last = current, self._compare()
         return self._last[1]
 
-    def _compare(self) -> ContextChanges:
+    def _compare(self) -> Changes:
         now = dict(os.environ)
         folder = working_directory()
         names = sorted((now.keys() | self.variables.keys()) - {TOKEN_VARIABLE})
@@ -52,8 +52,8 @@ class ProcessContext:
             (name, now.get(name)) for name in names if now.get(name) != self.variables.get(name)
         )
         if folder == self.folder:
-            return ContextChanges(variables=variables)
-        return ContextChanges(folder.removeprefix(self.copy), self.folder, "" in sys.path, variables)
+            return Changes(variables=variables)
+        return Changes(folder.removeprefix(self.copy), self.folder, "" in sys.path, variables)
 
 
 DELETED = "/(a deleted folder)"

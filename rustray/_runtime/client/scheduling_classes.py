@@ -13,11 +13,11 @@ from rustray._base.system.files import module_path
 from rustray._base.wire.messages.specs import ClassSpec, InGroup, PlacingSpec
 from rustray._integrations.settings import call_settings
 from rustray._pickling import serialization
-from rustray._pickling.modules import installation_state
+from rustray._pickling.serialization.modules import installation_state
 from rustray._runtime.client import process_context
 from rustray._runtime.client.functions import Code
 from rustray._runtime.client.imports import import_key
-from rustray._runtime.client.process_context import UNCHANGED, ContextChanges
+from rustray._runtime.client.process_context import UNCHANGED, Changes
 from rustray._runtime.client.records import Target
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.setup_steps import HOOK, key_with_setup, split_key
@@ -36,7 +36,7 @@ def scheduling_class(
     options: TaskOptions,
     content: bytes | None = None,
     environment: ClassEnvironment | None = None,
-    changes: ContextChanges | None = None,
+    changes: Changes | None = None,
     is_batch: bool = False,
     limit: int | None = None,
     recipes: Sequence[bytes] = (),
@@ -111,7 +111,7 @@ def placement_fields(session: Session, options: TaskOptions | ActorOptions) -> P
     return spec
 
 
-def changed_process_context(session: Session) -> ContextChanges:
+def changed_process_context(session: Session) -> Changes:
     """Return how the working directory, the variables and the settings differ from those of a new worker."""
     changes = UNCHANGED if session.process_context is None else session.process_context.changes()
     settings = call_settings.current()

@@ -347,7 +347,7 @@ def serialize_with_objects(
 
     Unpickling stores the values of the refs again, and puts new refs in their places.
     """
-    from rustray._pickling import pickler
+    from rustray._pickling.serialization import pickler
 
     values: dict[bytes, object] = {}  # pickle writes a value only once, even if there are several refs to it
 

@@ -22,10 +22,10 @@ from typing import Any, NamedTuple
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._integrations.settings import cell_settings
 from rustray._integrations.settings.task_settings import task_settings
-from rustray._pickling import copies, serialization, setup_values
-from rustray._pickling.local import layers
-from rustray._pickling.pickler import OnArrival
-from rustray._pickling.serialization import Packed
+from rustray._pickling import serialization
+from rustray._pickling.serialization import Packed, copies, setup_values
+from rustray._pickling.serialization.local import layers
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client import process_context
 from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.session import Session
@@ -58,7 +58,7 @@ class AssignedVariable(NamedTuple):
         return self == self.since(self.name, self.before)
 
 
-class SetupStep(NamedTuple):
+class Step(NamedTuple):
     """One version of a setup function or cell.
 
     Attributes
@@ -88,11 +88,11 @@ class SetupStep(NamedTuple):
     outdated: frozenset[str] = frozenset()
 
 
-_steps: dict[str, Callable[[], SetupStep]] = {}
+_steps: dict[str, Callable[[], Step]] = {}
 """The steps for the tasks that this process submits, in the order of their last runs."""
 
 
-def register(name: str, describe: Callable[[], SetupStep]) -> None:
+def register(name: str, describe: Callable[[], Step]) -> None:
     """Add or replace a step. `describe` is called whenever the step is sent."""
     remove(name)
     _steps[name] = describe
@@ -103,7 +103,7 @@ def remove(name: str) -> None:
     _steps.pop(name, None)
 
 
-def current_steps() -> list[SetupStep]:
+def current_steps() -> list[Step]:
     return [describe() for describe in _steps.copy().values()]
 
 
@@ -126,7 +126,7 @@ def split_key(env_key: bytes) -> tuple[bytes, bytes]:
     return plain, digest
 
 
-def _digest(steps: list[SetupStep]) -> bytes:
+def _digest(steps: list[Step]) -> bytes:
     return hashlib.sha256(" ".join(step.version for step in steps).encode()).digest()[:16]
 
 
@@ -198,10 +198,10 @@ class WorkerSteps:
         self._called_by_import.add(name)
         function()
 
-    def _pass_on(self, step: SetupStep) -> None:
+    def _pass_on(self, step: Step) -> None:
         register(step.name, lambda: step)
 
-    def _run_once(self, step: SetupStep) -> None:
+    def _run_once(self, step: Step) -> None:
         # A second attempt would find the half of the work that is done, and might hide the real error.
         if step.version not in self._failures:
             try:
@@ -217,7 +217,7 @@ class WorkerSteps:
             f"{str(cause).rstrip('.')}. {remedy}"
         ) from cause
 
-    def _run(self, step: SetupStep) -> None:
+    def _run(self, step: Step) -> None:
         before = contextvars.copy_context()
         self._called_by_import.clear()
         with self.around_step(), _in_folder_of(step), _variables_of(step), _settings_of(step):
@@ -233,7 +233,7 @@ class WorkerSteps:
 worker_steps = WorkerSteps()
 
 
-def _in_folder_of(step: SetupStep) -> contextlib.chdir[str]:
+def _in_folder_of(step: Step) -> contextlib.chdir[str]:
     """Relative paths must mean the same as in the driver. Afterwards, the task's own directory applies."""
     if step.host == os.uname().nodename and os.path.isdir(step.folder) and step.name != HOOK:
         return contextlib.chdir(step.folder)
@@ -241,7 +241,7 @@ def _in_folder_of(step: SetupStep) -> contextlib.chdir[str]:
 
 
 @contextlib.contextmanager
-def _settings_of(step: SetupStep) -> Iterator[None]:
+def _settings_of(step: Step) -> Iterator[None]:
     """Keep the library settings that the hook changes. The settings of other steps arrive with each task."""
     if step.name == HOOK:
         with task_settings.setting_up(keeps_changes=True), cell_settings.keeping_changes():
@@ -252,8 +252,8 @@ def _settings_of(step: SetupStep) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _variables_of(step: SetupStep) -> Iterator[None]:
-    """Handle the environment variables in `SetupStep.assigned` and `SetupStep.outdated`."""
+def _variables_of(step: Step) -> Iterator[None]:
+    """Handle the environment variables in `Step.assigned` and `Step.outdated`."""
     newer = {name: os.environ.get(name) for name in step.outdated}
     arrived = [entry for entry in step.assigned if entry.has_arrived()]
     of_driver = {entry.name: os.environ.get(entry.name) for entry in arrived}

@@ -24,15 +24,15 @@ from rustray._base.advice import advise
 from rustray._integrations.logging import LoggerSettings, read_loggers, use_loggers
 from rustray._integrations.random_numbers import Seed, start_stream, take_seed
 from rustray._integrations.settings.cell_settings import with_own_changes
-from rustray._pickling import copies, serialization, snapshot
-from rustray._pickling.changes import NarrowWatch, Watch
-from rustray._pickling.copies import Copy
-from rustray._pickling.local import baseline
-from rustray._pickling.local.notes import left_behind_text
-from rustray._pickling.local.scopes import Path
-from rustray._pickling.pickler import OnArrival
-from rustray._pickling.serialization import Packed
-from rustray._pickling.snapshot import PackedSnapshot
+from rustray._pickling import serialization
+from rustray._pickling.serialization import Packed, copies, snapshot
+from rustray._pickling.serialization.changes import NarrowWatch, Watch
+from rustray._pickling.serialization.copies import Copy
+from rustray._pickling.serialization.local import baseline
+from rustray._pickling.serialization.local.notes import left_behind_text
+from rustray._pickling.serialization.local.scopes import Path
+from rustray._pickling.serialization.pickler import OnArrival
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.functions import LimitedCalls
 from rustray._runtime.client.modules import ModuleChanges
 from rustray._runtime.client.process_context import note_change

@@ -37,7 +37,7 @@ from rustray._base.wire.messages.tasks import (
     TaskFailure,
     Unstarted,
 )
-from rustray._pickling.snapshot import PackedSnapshot
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client import clock
 from rustray._runtime.client.arguments import ArgumentPacker
 from rustray._runtime.client.borrowing import Sharing

@@ -15,7 +15,7 @@ from rustray._base.model.atoms import PRIMITIVES
 from rustray._base.model.waiters import Waiters
 from rustray._base.text.code import line_text
 from rustray._pickling import serialization
-from rustray._pickling.hooks import noted_code
+from rustray._pickling.serialization.hooks import noted_code
 from rustray._runtime.client import clock
 from rustray._runtime.client.blocks import Store
 from rustray._runtime.client.losses import failures_text

@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 import distributed
 
 from rustray._base.system.buffers import pickle_buffer
-from rustray._pickling.pickler import OnArrival
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.engines.dask_graphs import large_graphs
 from rustray._runtime.engines.records import Buffer, LargeValue, Sources
 

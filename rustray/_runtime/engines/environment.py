@@ -21,10 +21,10 @@ from typing import Any
 from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.runtime_env.variables import OF_MACHINE, for_other_machines
 from rustray._base.system.processes import variables_at_start
-from rustray._base.wire.messages.specs import ClassSpec, ContextChanges
+from rustray._base.wire.messages.specs import Changes, ClassSpec
 from rustray._integrations.settings import call_settings
 from rustray._integrations.settings.task_settings import task_settings
-from rustray._pickling.local.turns import Turn
+from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client.process_context import folder_number, working_directory
 from rustray._runtime.engines.records import SubmitterContext
 from rustray._runtime.project import folders
@@ -56,7 +56,7 @@ class Environments:
         folder = "" if runtime_env.get("working_dir") else working_directory()
         return cls(SubmitterContext(folder, variables=tuple(variables.items())), runtime_env)
 
-    def create(self, changes: ContextChanges, spec: ClassSpec) -> SubmitterContext:
+    def create(self, changes: Changes, spec: ClassSpec) -> SubmitterContext:
         start = self.start
         fixed = set(self.runtime_env.get("env_vars", ()))
         if own := spec.get("runtime_env"):

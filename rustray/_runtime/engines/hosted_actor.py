@@ -11,7 +11,7 @@ from rustray._base.errors import ActorDiedError, RuntimeEnvSetupError, error_pac
 from rustray._base.wire.messages.client_node import ActorConstructed, ActorFailed
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._base.wire.messages.tasks import TaskAnswer, TaskFailure
-from rustray._pickling.local.turns import Turn
+from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client.records import OwnActor
 from rustray._runtime.engines import Engine
 from rustray._runtime.engines.channel import EngineChannel

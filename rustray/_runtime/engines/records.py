@@ -97,7 +97,7 @@ class ReplyAddress:
 
 @dataclass(frozen=True)
 class SubmitterContext:
-    """The working directory, environment variables and settings of a task's submitter. See `ContextChanges`.
+    """The working directory, environment variables and settings of a task's submitter. See `Changes`.
 
     `folder` is "" if the engine chooses the working directory. `proof` is for `project.folders.is_shared`.
     """

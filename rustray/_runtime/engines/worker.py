@@ -27,9 +27,10 @@ from rustray._base.wire.messages.specs import Position
 from rustray._base.wire.messages.tasks import InStore, TaskAnswer, TaskFailure
 from rustray._integrations import host
 from rustray._integrations.logging import save_loggers
-from rustray._pickling import copies, serialization
-from rustray._pickling.local import importer, layers
-from rustray._pickling.local.turns import Turn
+from rustray._pickling import serialization
+from rustray._pickling.serialization import copies
+from rustray._pickling.serialization.local import importer, layers
+from rustray._pickling.serialization.local.turns import Turn
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.process_context import ProcessContext
 from rustray._runtime.client.records import Running, WorkerHooks

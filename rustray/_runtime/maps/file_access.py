@@ -14,7 +14,7 @@ from rustray._runtime.api import core
 from rustray._runtime.cache.run_files import Look
 from rustray._runtime.cache.stamps import Paths
 from rustray._runtime.client.objects import ObjectRef
-from rustray._runtime.client.process_context import ContextChanges
+from rustray._runtime.client.process_context import Changes
 from rustray._runtime.client.scheduling_classes import ClassEnvironment, scheduling_class
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate
@@ -55,7 +55,7 @@ class RemoteAccess:
         session: Session,
         options: TaskOptions,
         environment: ClassEnvironment,
-        changes: ContextChanges,
+        changes: Changes,
         *,
         is_copy: bool,
     ) -> None:
@@ -97,7 +97,7 @@ def file_access(
     session: Session,
     options: TaskOptions,
     environment: ClassEnvironment,
-    changes: ContextChanges,
+    changes: Changes,
     folder: str = "",
     *,
     is_copy: bool,

@@ -19,9 +19,9 @@ from rustray._integrations.random_numbers import (
     state_of,
     take_seed,
 )
-from rustray._pickling.random_generators import on_generator
 from rustray._pickling.serialization import Packed
-from rustray._pickling.snapshot import PackedSnapshot
+from rustray._pickling.serialization.random_generators import on_generator
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 
 
 class SeededSnapshot(NamedTuple):

@@ -14,7 +14,7 @@ from time import perf_counter
 from rustray._base.errors import DeserializationError
 from rustray._integrations.multiprocessing import name_process
 from rustray._integrations.random_numbers import Seed, start_stream
-from rustray._pickling.copies import Copy, add_cache
+from rustray._pickling.serialization.copies import Copy, add_cache
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.records import Elements, Outcome
 from rustray._runtime.maps.worker.batch import ElementLoop

@@ -22,11 +22,11 @@ from rustray._integrations.registry import integration
 from rustray._integrations.settings import call_settings
 from rustray._integrations.settings.cell_settings import read_settings
 from rustray._pickling import serialization
-from rustray._pickling.changes import Watch
-from rustray._pickling.global_names import global_names
-from rustray._pickling.modules import is_local
-from rustray._pickling.namespaces import PoolCode, SentNamespaces
-from rustray._pickling.snapshot import PackedSnapshot
+from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.global_names import global_names
+from rustray._pickling.serialization.modules import is_local
+from rustray._pickling.serialization.namespaces import PoolCode, SentNamespaces
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.client.records import INLINE_LIMIT
 from rustray._runtime.client.session import Session, auto_init
 from rustray._runtime.maps.random_numbers import Splitter

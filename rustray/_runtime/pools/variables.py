@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 from rustray._integrations import Settings
 from rustray._integrations.random_numbers import Seed
 from rustray._integrations.settings.cell_settings import keeping_changes, use_settings
-from rustray._pickling.changes import Watch
-from rustray._pickling.copies import Copy, is_actor
-from rustray._pickling.namespaces import ReceivedNamespaces, Variables
+from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.copies import Copy, is_actor
+from rustray._pickling.serialization.namespaces import ReceivedNamespaces, Variables
 from rustray._runtime.api.core import get
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.objects import ObjectRef

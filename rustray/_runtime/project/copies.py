@@ -25,7 +25,7 @@ from rustray._base.system.shared_lock import SharedLock
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import downloads, files
 from rustray._runtime.project.copy_scan import CopyScanner, PathTree, stays_on_node
-from rustray._runtime.project.file_server import Contents, FileServerClient, ProjectFileServer, ServerVersion
+from rustray._runtime.project.file_server import Contents, FileServerClient, ProjectFileServer, Version
 from rustray._runtime.project.files import BATCH_BYTES, File, Stamp, Written, is_inside, same
 from rustray._runtime.project.folders import AT_HOME, IGNORED, SECRET
 from rustray._runtime.project.journal import StateJournal
@@ -52,7 +52,7 @@ class _CopyState:
     `id` is for `File.copy`. `arriving` contains the versions that the holder of the lock is writing into the copy.
     """
 
-    version: ServerVersion = field(default_factory=ServerVersion)
+    version: Version = field(default_factory=Version)
     files: dict[str, _Entry] = field(default_factory=dict)
     written: int = 0
     id: str = ""
@@ -391,7 +391,7 @@ class ProjectCopy:
     def _unrecorded(self, versions: _Versions) -> _Versions:
         return {path: file for path, file in versions.items() if not same(file, self.file(path))}
 
-    def _server_changes(self) -> tuple[ServerVersion, _Versions]:
+    def _server_changes(self) -> tuple[Version, _Versions]:
         """Return the file server's version, and the paths in which it differs from the record."""
         state = self._record.state
         version, changed = self._server.call(ProjectFileServer.changes, state.version)
@@ -402,7 +402,7 @@ class ProjectCopy:
                 self._record[path] = _NO_ENTRY
             self._scanner.pending |= written
             self._send(written)
-            version, changed = self._server.call(ProjectFileServer.changes, ServerVersion())
+            version, changed = self._server.call(ProjectFileServer.changes, Version())
             changed = dict.fromkeys(state.files) | changed
         return version, self._unrecorded(changed)
 
@@ -435,7 +435,7 @@ class ProjectCopy:
                 applicable[path] = file
         return applicable
 
-    def _begin_update(self, changed: _Versions, version: ServerVersion) -> _Versions:
+    def _begin_update(self, changed: _Versions, version: Version) -> _Versions:
         """Send what the versions would replace, and record that they are arriving. Return those that still apply."""
         self._send({path for path in changed if not path.endswith("/")})
         changed = self._record.state.arriving = self._unrecorded(changed)
@@ -532,7 +532,7 @@ class ProjectCopy:
                 with contextlib.suppress(OSError):
                     if stamp is None or (not file.is_written and same(files.read(self.top + path)[0], file)):
                         self._remove(path)
-            self._record.state.version = ServerVersion()
+            self._record.state.version = Version()
             self._remove_incomplete()
         (self._folder / "index").unlink(missing_ok=True)
         shutil.rmtree(self._folder / "contents", ignore_errors=True)

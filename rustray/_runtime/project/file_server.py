@@ -51,7 +51,7 @@ Contents = dict[str, bytes]
 """The contents of files, by their digests."""
 
 
-class ServerVersion(NamedTuple):
+class Version(NamedTuple):
     """A state of a file server. A file server that has lost its files gets a new `id`."""
 
     id: str = ""
@@ -64,12 +64,12 @@ class Collected(NamedTuple):
     writes: list[Written]
     contents: Contents
     has_more: bool
-    version: ServerVersion
+    version: Version
     changed: dict[str, File | None]
 
 
 @dataclass
-class _FileIndex:
+class _Index:
     id: str = field(default_factory=lambda: os.urandom(8).hex())
     number: int = 0
     files: dict[str, File] = field(default_factory=dict)
@@ -78,17 +78,12 @@ class _FileIndex:
     sessions: dict[str, int] = field(default_factory=dict)  # the last `ProjectState.number` that has arrived
 
 
-# The index and the record of a copy are pickles that outlive an upgrade. Version 0.4 stored these names.
-Version = ServerVersion
-_Index = _FileIndex
-
-
-def _take_index(folder: Path) -> _FileIndex | None:
+def _take_index(folder: Path) -> _Index | None:
     """Read and remove the index of the last file server. Return None if it is damaged. Its folder must then stay."""
     try:
-        index: _FileIndex = pickle.loads((folder / "index").read_bytes())
+        index: _Index = pickle.loads((folder / "index").read_bytes())
     except FileNotFoundError:
-        return _FileIndex()
+        return _Index()
     except Exception as error:  # pickle raises many kinds of errors for damaged data
         advise(
             f"Cannot read {folder / 'index'} on {socket.gethostname()}: {error!r}. Files that earlier tasks "
@@ -137,7 +132,7 @@ class ProjectFileServer:
             has_arrived = self._lock.wait_for(lambda: self._index.sessions.get(session, 0) >= number, WAIT_S)
         return self._folder.name if has_arrived else None
 
-    def changes(self, since: ServerVersion) -> tuple[ServerVersion, dict[str, File | None]]:
+    def changes(self, since: Version) -> tuple[Version, dict[str, File | None]]:
         """Return the present version, and the paths that have changed. For another `id`, return all files."""
         with self._lock:
             index = self._index
@@ -148,7 +143,7 @@ class ProjectFileServer:
             changed = {
                 path: index.files.get(path) for path in (paths if since.id == index.id else index.files)
             }
-            return ServerVersion(index.id, index.number), changed
+            return Version(index.id, index.number), changed
 
     def contents(self, digests: Iterable[str]) -> Contents:
         """Return as many of these contents as fit into a batch. The contents of replaced files are missing."""
@@ -211,7 +206,7 @@ class ProjectFileServer:
             self._called = time.monotonic()
             return time.time_ns()
 
-    def collect(self, job: int, delivered: list[Written], since: ServerVersion) -> Collected:
+    def collect(self, job: int, delivered: list[Written], since: Version) -> Collected:
         """Forget the writes that the driver has received, and return the next writes."""
         with self._lock:
             self._jobs.add(job)

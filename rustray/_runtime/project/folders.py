@@ -23,7 +23,7 @@ from rustray._base.runtime_env.listing import CODE, IGNORE_FILE, included_names,
 from rustray._base.system.files import module_path
 from rustray._base.system.watch import FolderWatch
 from rustray._base.wire.builds import FOLDER as RUSTRAY
-from rustray._pickling.modules import is_installed, root_of
+from rustray._pickling.serialization.modules import is_installed, root_of
 from rustray._runtime.client.process_context import working_directory
 from rustray._runtime.project.files import Stamp, is_inside, projects_folder, stamp_of
 

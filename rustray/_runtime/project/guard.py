@@ -21,7 +21,7 @@ from typing import Any
 
 from rustray._base import patches
 from rustray._base.errors import RuntimeEnvSetupError
-from rustray._pickling.modules import is_installed
+from rustray._pickling.serialization.modules import is_installed
 from rustray._runtime.project import files
 from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.files import is_inside

@@ -27,7 +27,7 @@ from rustray._runtime.project.file_server import (
     Contents,
     FileServerClient,
     ProjectFileServer,
-    ServerVersion,
+    Version,
 )
 from rustray._runtime.project.files import BATCH_BYTES, FOLDER, File, Stamp, Written, is_inside, same
 from rustray._runtime.project.folders import Listing, Root
@@ -72,7 +72,7 @@ class ProgramFiles:
         self._wanted_scan = 0  # the last exchange that must compare all files
         # Only the thread changes the rest.
         self._may_differ = True  # whether the file server may have other files than the driver
-        self._version = ServerVersion()
+        self._version = Version()
         self._kept = dict[str, File]()
         self._read: dict[str, tuple[Stamp | None, File]] = {}
         self._of_lost_server = dict[str, File]()  # the earlier `_kept`, until a new file server has all files

@@ -16,7 +16,7 @@ from rustray._base.system.watch import FolderWatch
 from rustray._base.wire.messages.client_node import SetupFailed
 from rustray._base.wire.messages.queries import ListJobs, SendProject
 from rustray._base.wire.messages.tasks import FilesWritten, Notice, Printed
-from rustray._runtime.client.process_context import ContextChanges
+from rustray._runtime.client.process_context import Changes
 from rustray._runtime.client.project import ProjectState
 from rustray._runtime.client.session import Session
 from rustray._runtime.project import files
@@ -46,7 +46,7 @@ class WorkerFiles:
         self._announced = 0
         self._host = socket.gethostname()
 
-    def enter(self, changes: ContextChanges) -> ContextChanges:
+    def enter(self, changes: Changes) -> Changes:
         """Return the process context of a call as it is on this machine."""
         self.before_task()
         assert self._session.process_context is not None

@@ -37,7 +37,7 @@ from rustray._base.wire.messages.tasks import (
     size_of,
 )
 from rustray._base.wire.page import LeasePage
-from rustray._runtime.client.process_context import UNCHANGED, ContextChanges
+from rustray._runtime.client.process_context import UNCHANGED, Changes
 from rustray._runtime.client.records import Entry, Running, WorkerHooks
 from rustray._runtime.console.repeated_warnings import warning_category
 from rustray._runtime.console.transcript import STREAMS
@@ -98,7 +98,7 @@ class ResultSender:
     """How many values of each generator were taken, by the number of its task."""
     function: bytes = b""  # the key of the function of a lease
     name: str = ""  # the name of this function
-    process_context: ContextChanges = UNCHANGED
+    process_context: Changes = UNCHANGED
     """The working directory and the variables of its tasks. Each lease has its own object."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
     # Any thread appends to these two lists without the lock: first a run time, then its result.

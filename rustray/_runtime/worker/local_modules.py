@@ -1,4 +1,4 @@
-"""Connects the local modules of a worker (`_pickling.local`) with the task that is running."""
+"""Connects the local modules of a worker (`serialization.local`) with the task that is running."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import contextlib
 from types import ModuleType
 
 from rustray._base.wire.messages.tasks import ModuleNote
-from rustray._pickling.local import importer, notes, turns
+from rustray._pickling.serialization.local import importer, notes, turns
 from rustray._runtime.worker.channel import running
 
 _may_run_maps = True

@@ -21,8 +21,8 @@ from rustray._base.errors import RustRayError
 from rustray._base.wire.messages.queries import MainValue, ReadLine, StopReading
 from rustray._integrations.cloudpickle import is_importable
 from rustray._pickling import serialization
-from rustray._pickling.classes import received_classes
-from rustray._pickling.pickler import dumps, received_functions
+from rustray._pickling.serialization.classes import received_classes
+from rustray._pickling.serialization.pickler import dumps, received_functions
 from rustray._runtime.client.session import current
 
 ANSWER_S = 10.0

@@ -17,12 +17,12 @@ from weakref import WeakSet
 from rustray._base.system.files import count_descriptors, is_writable, open_files
 from rustray._base.system.modules import imported
 from rustray._integrations import class_name
-from rustray._pickling import copies
-from rustray._pickling.bindings import ABSENT
-from rustray._pickling.changes import is_constant
-from rustray._pickling.copies import Copy
-from rustray._pickling.local import origins
-from rustray._pickling.pickler import PER_WORKER
+from rustray._pickling.serialization import copies
+from rustray._pickling.serialization.bindings import ABSENT
+from rustray._pickling.serialization.changes import is_constant
+from rustray._pickling.serialization.copies import Copy
+from rustray._pickling.serialization.local import origins
+from rustray._pickling.serialization.pickler import PER_WORKER
 from rustray._runtime.client import snapshots
 from rustray._runtime.worker.kept_values import has_part, is_of_process, must_be_closed
 from rustray._runtime.worker.process_exit import flush_files

@@ -51,12 +51,12 @@ from rustray._base.wire.page import LeasePage
 from rustray._integrations import host
 from rustray._integrations.multiprocessing import name_process
 from rustray._integrations.settings.task_settings import task_settings
-from rustray._pickling import copies
+from rustray._pickling.serialization import copies
 from rustray._runtime.client import snapshots
 from rustray._runtime.client.actor_target import call_name
 from rustray._runtime.client.cancellation import awaits_results
 from rustray._runtime.client.node_backend import NodeBackend
-from rustray._runtime.client.process_context import ContextChanges, ProcessContext
+from rustray._runtime.client.process_context import Changes, ProcessContext
 from rustray._runtime.client.records import OwnActor, Running, WorkerHooks
 from rustray._runtime.client.session import Session, set_current
 from rustray._runtime.console import wait_warnings
@@ -108,7 +108,7 @@ class Worker:
         """The function of the last task."""
         self._function = b""
         """The key of the function of the lease whose task ran last."""
-        self._process_context: ContextChanges | None = None
+        self._process_context: Changes | None = None
         """The process context of the lease whose task ran last."""
         self._inbox = Inbox()
         self._output = TaskOutput(self._main_task, self._channels)
@@ -248,10 +248,10 @@ class Worker:
         if (task := running.get() or self._main_task()) is not None:
             task.notify(notice)
 
-    def _enter(self, changes: ContextChanges) -> None:
+    def _enter(self, changes: Changes) -> None:
         if self._actor is not None and is_internal_code(self._actor.name):
             self._executor.files = self._session.project.before_submit = None
-            changes = changes if not self._session.info["is_elsewhere"] else ContextChanges()
+            changes = changes if not self._session.info["is_elsewhere"] else Changes()
         files = self._executor.files
         self._state.enter(changes if files is None else files.enter(changes))
 

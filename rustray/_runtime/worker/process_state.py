@@ -24,7 +24,7 @@ from rustray._integrations.asyncio import forget_closed_loop
 from rustray._integrations.random_seeds import RandomSeeds
 from rustray._integrations.settings.task_settings import task_settings
 from rustray._runtime.client import process_context
-from rustray._runtime.client.process_context import ContextChanges, ProcessContext, counted, working_directory
+from rustray._runtime.client.process_context import Changes, ProcessContext, counted, working_directory
 from rustray._runtime.client.setup_steps import worker_steps
 
 after_task: list[Callable[[], object]] = []
@@ -74,7 +74,7 @@ class ProcessState:
         self._handlers = {number: signal.getsignal(number) for number in self._handlers}
         self._seeds.renew()  # with a seed of the step, all workers would draw the same numbers
 
-    def enter(self, changes: ContextChanges) -> None:
+    def enter(self, changes: Changes) -> None:
         """Use the working directory and the variables of the program that submits the next tasks.
 
         Raises RuntimeEnvSetupError if this process cannot use the directory or the settings of libraries.

@@ -21,7 +21,7 @@ from rustray._base.wire.messages.queries import InspectWorker
 from rustray._base.wire.messages.tasks import Notice, Printed, Stall
 from rustray._integrations.ipykernel import is_ending, is_restart
 from rustray._pickling import serialization
-from rustray._pickling.pickler import OnArrival
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.objects import (

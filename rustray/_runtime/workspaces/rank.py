@@ -21,10 +21,10 @@ from rustray import kv
 from rustray._integrations.settings.cell_settings import keeping_changes
 from rustray._integrations.settings.task_settings import task_settings
 from rustray._integrations.torch_store import listen_on_loopback
-from rustray._pickling import modules, serialization
-from rustray._pickling.copies import keep_changes, workspace_globals
-from rustray._pickling.global_names import global_names
-from rustray._pickling.serialization import Packed
+from rustray._pickling import serialization
+from rustray._pickling.serialization import Packed, modules
+from rustray._pickling.serialization.copies import keep_changes, workspace_globals
+from rustray._pickling.serialization.global_names import global_names
 from rustray._runtime.maps.kinds import CellCall
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.executor import call_without_exit
@@ -142,7 +142,7 @@ class WorkspaceRank:
         borrowed.clear()
 
     def run(self, code: Packed, settings: str, *arguments: object) -> object:
-        """Call the `maps.worker.batch.BatchRunner` in `code`. `settings` is described at `ContextChanges`."""
+        """Call the `maps.worker.batch.BatchRunner` in `code`. `settings` is described at `Changes`."""
         if settings != self._settings:
             # The variables may need them, as a JAX array with 64 bits does. The workspace's own settings follow later.
             task_settings.enter(settings)

@@ -91,7 +91,7 @@ class _RecordStamp(NamedTuple):
     checksum: int
 
 
-class _Index(NamedTuple):
+class _RecordIndex(NamedTuple):
     """The records after the commit `revision`, by namespace and name. `total` is the sum of their checksums."""
 
     id: bytes
@@ -103,7 +103,7 @@ class _Index(NamedTuple):
     def checksum(self) -> int:
         return self.total + zlib.crc32(b"%s %d" % (self.id, self.revision))
 
-    def after(self, revision: int, rows: Iterable[tuple[DurableRecord, int]]) -> _Index:
+    def after(self, revision: int, rows: Iterable[tuple[DurableRecord, int]]) -> _RecordIndex:
         """Return the index with these records and their checksums."""
         total = self.total
         records = dict(self.records)
@@ -111,7 +111,7 @@ class _Index(NamedTuple):
             name = record["namespace"], record["name"]
             total += checksum - (records[name].checksum if name in records else 0)
             records[name] = _RecordStamp(record["time"], checksum)
-        return _Index(self.id, revision, total, records)
+        return _RecordIndex(self.id, revision, total, records)
 
 
 class DurableStore:
@@ -122,7 +122,7 @@ class DurableStore:
 
     def __init__(self, folder: str) -> None:
         self.folder = folder
-        self._index = _Index(b"", 0, 0, {})
+        self._index = _RecordIndex(b"", 0, 0, {})
         self._unreported: dict[tuple[str, str], DurableRecord] = {}
 
     @property
@@ -142,7 +142,7 @@ class DurableStore:
     def changes(self) -> list[DurableRecord]:
         """Return the records that others have written since the last call. The first call returns all records."""
         if not os.path.lexists(self.folder):
-            self._index = _Index(b"", 0, 0, {})
+            self._index = _RecordIndex(b"", 0, 0, {})
             self._unreported = {}
             return []
         with self._errors(), self._reading() as database:
@@ -155,7 +155,7 @@ class DurableStore:
         if (store, revision, checksum) == (self._index.id, self._index.revision, self._index.checksum):
             return
         # The second attempt reads everything, because the user may have replaced the folder with a backup.
-        for before in (self._index, _Index(store, 0, 0, {})):
+        for before in (self._index, _RecordIndex(store, 0, 0, {})):
             query = "SELECT data, checksum FROM records WHERE revision > ?"
             rows = [(_unpack(*row), row[1]) for row in database.execute(query, (before.revision,))]
             index = before.after(revision, rows)
@@ -318,7 +318,7 @@ class DurableStore:
             os.mkdir(os.path.join(new, "incoming"), 0o700)
             path = os.path.join(new, "index.sqlite")
             os.close(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600))
-            index = _Index(os.urandom(8), 0, 0, {})
+            index = _RecordIndex(os.urandom(8), 0, 0, {})
             with contextlib.closing(_connect(path)) as database:
                 row = f"x'{index.id.hex()}', 0, {index.checksum}"
                 database.executescript(f"BEGIN; {_SCHEMA} INSERT INTO store VALUES ({row}); COMMIT;")

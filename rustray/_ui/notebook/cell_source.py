@@ -20,7 +20,7 @@ from types import CodeType
 
 from IPython.core.inputtransformer2 import TransformerManager
 
-from rustray._pickling.global_names import names_in_expression, names_in_text
+from rustray._pickling.serialization.global_names import names_in_expression, names_in_text
 from rustray._runtime.cells.variables.records import Import, Targets
 from rustray._ui.notebook.assigned_names import closed_names, deleted_names, edited_paths, imports, top_level
 
@@ -38,7 +38,7 @@ class CellCode:
     reads
         Global names that it may read before it assigns them, in the order of their use.
     mentions
-        Other names in its texts, which libraries may use: see `_pickling.global_names.names_in_text`.
+        Other names in its texts, which libraries may use: see `serialization.global_names.names_in_text`.
     binds
         Global names that it may assign.
     always_binds

@@ -7,7 +7,7 @@ from types import FunctionType, ModuleType
 from rustray._base.advice import advise
 from rustray._integrations import package_of, pyro
 from rustray._integrations.mlflow import active_run_name
-from rustray._pickling.global_names import imported_modules
+from rustray._pickling.serialization.global_names import imported_modules
 from rustray._runtime.cells.variables.sharing import with_globals
 from rustray._runtime.client.session import current
 from rustray._ui.notebook.cell_source import CellCode

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import rustray
-from rustray._pickling import copies
+from rustray._pickling.serialization import copies
 from rustray._runtime.client.session import current
 from tests.support import eventually
 from tests.support.notebook import Notebook

@@ -6,6 +6,7 @@ import dataclasses
 import enum
 import functools
 import pickle
+import pkgutil
 import re
 import subprocess
 import sys
@@ -71,6 +72,18 @@ def test_the_names_of_writable_memory_maps_in_saved_runs(package: str) -> None:
     for name in ("_view", "_Region"):
         reference = pickle.GLOBAL + f"rustray.{package}.numpy_memmap\n{name}\n".encode() + pickle.STOP
         assert pickle.loads(reference) is getattr(numpy_memmap, name)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "_pickling.serialization.copies:ReceivedCode",
+        "_pickling.serialization.local.references:Imported",
+        "_runtime.client.setup_steps:Step",
+    ],
+)
+def test_the_names_in_the_journal_of_a_detached_actor(name: str) -> None:
+    assert pkgutil.resolve_name(f"rustray.{name}")
 
 
 def test_each_name_is_defined_where_the_table_says() -> None:

@@ -24,8 +24,8 @@ from rustray._base.wire.messages.queries import AnyDriverQuery, AnyQuery
 from rustray._base.wire.messages.specs import (
     ActorSpec,
     Amounts,
+    Changes,
     ClassSpec,
-    ContextChanges,
     InGroup,
     JobSpec,
     JobTime,
@@ -142,7 +142,7 @@ class ProgramImports(ClientToNode, Reported, HeadToNode):
     modules: list[str]
     own: list[str]
     """The program's own packages: see `client.imports.used_modules`."""
-    changes: ContextChanges
+    changes: Changes
     key: bytes
     job: JobNumber = NO_JOB
 

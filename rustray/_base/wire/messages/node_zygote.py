@@ -2,7 +2,7 @@
 
 from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages import Message
-from rustray._base.wire.messages.specs import ContextChanges, Environment
+from rustray._base.wire.messages.specs import Changes, Environment
 
 NO_THREAD = 75
 """Exit status of a worker that could not start its thread and has read nothing from its sockets (EX_TEMPFAIL)."""
@@ -69,7 +69,7 @@ class Preload(NodeToZygote):
     modules: list[str]
     own: list[str]
     environment: Environment
-    changes: ContextChanges
+    changes: Changes
 
 
 class Importing(ZygoteToNode):
@@ -79,7 +79,7 @@ class Importing(ZygoteToNode):
     problem: str = ""
 
 
-class Imported(ZygoteToNode):
+class ModulesImported(ZygoteToNode):
     """A warm zygote has imported `count` of the modules, and can fork. `size` is its memory in bytes."""
 
     count: int

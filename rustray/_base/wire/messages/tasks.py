@@ -235,7 +235,7 @@ class FromSubmitter(Message, array_like=True):
 
 
 class UseFunction(FromSubmitter):
-    """The function of a lease, before its first task. `process_context` is the pickle of `ContextChanges`."""
+    """The function of a lease, before its first task. `process_context` is the pickle of `specs.Changes`."""
 
     key: bytes
     code: bytes

@@ -15,9 +15,10 @@ from rustray._base.system.modules import imported
 from rustray._base.text import byte_size
 from rustray._integrations import class_name
 from rustray._integrations.registry import SETTINGS_CLASSES
-from rustray._pickling import classes, serialization
-from rustray._pickling.hashing import fast_hash
-from rustray._pickling.pickler import OnArrival
+from rustray._pickling import serialization
+from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.hashing import fast_hash
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cells.variables import buffers
 from rustray._runtime.cells.variables.cacheable import refusal_of_variables
 from rustray._runtime.cells.variables.digests import digest

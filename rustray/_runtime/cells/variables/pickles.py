@@ -14,18 +14,17 @@ from rustray._integrations import Reducer, class_name, package_of
 from rustray._integrations.devices import is_on_gpu, may_be_on_gpu
 from rustray._integrations.registry import integration
 from rustray._integrations.streams import standard_name
-from rustray._pickling import classes
-from rustray._pickling.global_names import global_names
-from rustray._pickling.hooks import collecting
-from rustray._pickling.local import origins
-from rustray._pickling.pickler import (
+from rustray._pickling.serialization import classes, writable
+from rustray._pickling.serialization.global_names import global_names
+from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.local import origins
+from rustray._pickling.serialization.pickler import (
     ByValuePickler,
     NumberedUnpickler,
     OnArrival,
     remember_reducer,
 )
-from rustray._pickling.random_generators import GeneratorSearch
-from rustray._pickling.serialization import writable
+from rustray._pickling.serialization.random_generators import GeneratorSearch
 from rustray._runtime.cells.variables.buffers import Sources, join
 from rustray._runtime.cells.variables.parts import Part, Place, find, place_of
 from rustray._runtime.cells.variables.records import Bundle

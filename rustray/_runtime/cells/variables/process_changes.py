@@ -11,10 +11,10 @@ from types import ModuleType
 from typing import Any
 
 from rustray._integrations import class_name
-from rustray._pickling.local.baseline import changed_states
-from rustray._pickling.local.edits import difference
-from rustray._pickling.local.importer import working_directory
-from rustray._pickling.local.nodes import Kind, ObjectNode, ObjectState, is_internal
+from rustray._pickling.serialization.local.baseline import changed_states
+from rustray._pickling.serialization.local.edits import difference
+from rustray._pickling.serialization.local.importer import working_directory
+from rustray._pickling.serialization.local.nodes import Kind, ObjectNode, ObjectState, is_internal
 
 
 class ProcessWatch:

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-from rustray._pickling.pickler import OnArrival
 from rustray._pickling.serialization import serialize
+from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cells.variables.parts import Path, Place
 from rustray._runtime.cells.variables.random_states import States
 from rustray._runtime.cells.variables.sharing import SharedPart

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from types import FunctionType
 
-from rustray._pickling.global_names import global_names
+from rustray._pickling.serialization.global_names import global_names
 from rustray._runtime.cells.variables.parts import (
     NEAR_PARTS,
     Part,

@@ -27,16 +27,16 @@ from rustray._base.text import counted
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._integrations import class_name
 from rustray._integrations.ipykernel import is_restart, kernel_shell
-from rustray._pickling.hooks import noted_code
 from rustray._pickling.serialization import serialize_code
-from rustray._pickling.snapshot import PackedSnapshot
+from rustray._pickling.serialization.hooks import noted_code
+from rustray._pickling.serialization.snapshot import PackedSnapshot
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.class_cache import LARGE_CODE_BYTES
 from rustray._runtime.client.functions import LimitedCalls
 from rustray._runtime.client.notebook_identity import notebook_id
 from rustray._runtime.client.objects import ObjectRef, definitions_of, fetch
-from rustray._runtime.client.process_context import ContextChanges
+from rustray._runtime.client.process_context import Changes
 from rustray._runtime.client.program_identity import PROCESS_ID, this_program
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.repeated_parts import Keep
@@ -223,7 +223,7 @@ class _Setting(NamedTuple):
     map_options: MapOptions
     rules: CallRules
     environment: ClassEnvironment
-    process_context: ContextChanges
+    process_context: Changes
     is_copy: bool
     destination: Destination
 

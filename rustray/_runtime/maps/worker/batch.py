@@ -28,7 +28,7 @@ from rustray._base.wire.messages.tasks import CallBegun, Stall
 from rustray._integrations import Settings
 from rustray._integrations.random_numbers import global_seeder
 from rustray._integrations.settings.cell_settings import use_settings
-from rustray._pickling.copies import Copy, add_cache
+from rustray._pickling.serialization.copies import Copy, add_cache
 from rustray._runtime.cache.imported import WorkerModules
 from rustray._runtime.cache.observer import BatchFiles, Observer
 from rustray._runtime.client.objects import ObjectRef

@@ -8,8 +8,8 @@ from types import CodeType
 from typing import Any
 
 from rustray._integrations.random_numbers import Seed, dump_state, start_stream, state_of
-from rustray._pickling.changes import Watch
-from rustray._pickling.copies import Copy
+from rustray._pickling.serialization.changes import Watch
+from rustray._pickling.serialization.copies import Copy
 from rustray._runtime.cache.holders import memo_of
 from rustray._runtime.cache.observer import Observer
 from rustray._runtime.client.clock import SLOW_SHARE

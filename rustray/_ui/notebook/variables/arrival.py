@@ -22,7 +22,7 @@ from rustray._base.model.atoms import ATOMS
 from rustray._base.system import limits
 from rustray._base.text import byte_size
 from rustray._integrations.settings.cell_settings import receive_changes
-from rustray._pickling import classes
+from rustray._pickling.serialization import classes
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.buffers import Sources

@@ -15,9 +15,9 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from rustray._base.model.atoms import ATOMS
-from rustray._pickling.bindings import Bindings, is_code
-from rustray._pickling.changes import is_large_container
-from rustray._pickling.global_names import names_in_query
+from rustray._pickling.serialization.bindings import Bindings, is_code
+from rustray._pickling.serialization.changes import is_large_container
+from rustray._pickling.serialization.global_names import names_in_query
 from rustray._ui.notebook.cell_source import read_cell, strings_in
 
 MAX_OBJECTS = 5000

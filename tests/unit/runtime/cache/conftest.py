@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rustray._pickling.local import baseline
+from rustray._pickling.serialization.local import baseline
 from tests.unit.runtime.cache.programs import forget_modules
 
 

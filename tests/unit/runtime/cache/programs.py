@@ -13,7 +13,7 @@ from typing import Any
 
 from rustray._base.model.options import TaskOptions
 from rustray._integrations.settings.cell_settings import read_settings
-from rustray._pickling import modules
+from rustray._pickling.serialization import modules
 from rustray._runtime.cache.comparison import Ignore
 from rustray._runtime.cache.fingerprints import Fingerprint, Key, Subject
 from rustray._runtime.cache.names import code_names

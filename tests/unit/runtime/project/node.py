@@ -11,7 +11,7 @@ from typing import Any
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import files
 from rustray._runtime.project.copies import ProjectCopy
-from rustray._runtime.project.file_server import ProjectFileServer, ServerVersion
+from rustray._runtime.project.file_server import ProjectFileServer, Version
 from rustray._runtime.project.files import FOLDER, File
 from rustray._runtime.project.folders import IGNORED
 
@@ -66,7 +66,7 @@ class Node:
 
     def receive(self) -> Texts:
         """Take the changes of tasks as the driver does."""
-        reply = self.server.collect(1, [], ServerVersion())
+        reply = self.server.collect(1, [], Version())
         self.server.collect(1, reply.writes, reply.version)
         texts = {path: file and reply.contents[file.digest].decode() for path, file, *_ in reply.writes}
         assert len(texts) == len(reply.writes), f"a conflict: {reply.writes}"

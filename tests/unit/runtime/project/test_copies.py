@@ -12,7 +12,7 @@ import pytest
 
 from rustray._runtime.project import downloads, files, journal
 from rustray._runtime.project.copies import ProjectCopy
-from rustray._runtime.project.file_server import ProjectFileServer, ServerVersion
+from rustray._runtime.project.file_server import ProjectFileServer, Version
 from rustray._runtime.project.folders import IGNORED
 from tests.support import ROOT
 from tests.unit.runtime.project.node import Node
@@ -40,13 +40,13 @@ def test_after_the_driver_gave_an_earlier_state_to_a_new_file_server(node: Node)
     with (node.top / "log").open("wb", buffering=0) as log:
         log.write(b"1")
         worker.send()
-        received = node.server.collect(1, [], ServerVersion())
+        received = node.server.collect(1, [], Version())
         log.write(b"2")
         worker.send()
 
         node.server._claim.release()
         node.server = ProjectFileServer("project")
-        version, _files = node.server.changes(ServerVersion())
+        version, _files = node.server.changes(Version())
         earlier = received.changed["/log"]._replace(is_written=False)
         node.server.update(version.id, [], {"/log": earlier}, received.contents, {})
         worker.update()

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from rustray._runtime.project import file_server
-from rustray._runtime.project.file_server import ProjectFileServer, ServerVersion
+from rustray._runtime.project.file_server import ProjectFileServer, Version
 from rustray._runtime.project.files import File, Written
 
 WRITTEN = Written("/project/result.csv", File("digest", 3, is_written=True), (None,), "server")
@@ -27,7 +27,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_the_next_file_server_delivers_the_file(folder: Path) -> None:
     second = ProjectFileServer("project")
     second._claim.release()
-    assert second.collect(1, [], ServerVersion())[:2] == ([WRITTEN], {"digest": b"1,2"})
+    assert second.collect(1, [], Version())[:2] == ([WRITTEN], {"digest": b"1,2"})
 
 
 def test_a_folder_with_a_damaged_index_stays_as_it_is(folder: Path) -> None:
@@ -35,5 +35,5 @@ def test_a_folder_with_a_damaged_index_stays_as_it_is(folder: Path) -> None:
     with pytest.warns(UserWarning, match=f"Copy what you need from {folder},"):
         second = ProjectFileServer("project")
     second._claim.release()
-    assert second.collect(1, [], ServerVersion()).writes == []
+    assert second.collect(1, [], Version()).writes == []
     assert (folder / "contents" / "digest").read_bytes() == b"1,2"

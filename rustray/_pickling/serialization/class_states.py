@@ -1,0 +1,164 @@
+"""A snapshot shows whether a class has changed since it was pickled.
+
+It works for classes with only constants and methods, if the methods use only their arguments, modules, and other such
+classes and functions. Most classes are like that. Comparing snapshots is ten times as fast as a new pickle.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import types
+from itertools import chain
+from typing import Any
+
+from rustray._base.model.atoms import ATOMS
+from rustray._integrations.cloudpickle import is_pickled_by_name
+from rustray._pickling.serialization.annotations import CLASS_ANNOTATIONS, identify_annotations
+from rustray._pickling.serialization.global_names import global_names, with_inner
+
+StateKey = list[object]
+"""Objects and ids. Two snapshots of an unchanged class are equal."""
+
+_DESCRIPTIONS = frozenset(
+    {
+        "__annotations__",
+        "__dataclass_fields__",
+        "__dataclass_params__",
+        "__orig_bases__",
+        "__parameters__",
+        "__static_attributes__",
+        "__type_params__",
+    }
+)
+"""Attributes that describe the class. They are replaced, but not changed in place."""
+GENERATED = frozenset(
+    {"__dict__", "__weakref__", "__module__", "__qualname__", "__firstlineno__", "__slotnames__"}
+)
+
+
+def method_code(value: object) -> types.CodeType | None:
+    """Return the code of a method, or of a property's getter. Return None for any other value."""
+    if isinstance(value, (classmethod, staticmethod)):
+        value = value.__func__
+    elif type(value) is property:
+        value = value.fget
+    return value.__code__ if type(value) is types.FunctionType else None
+
+
+def identify_methods(attributes: dict[str, object]) -> StateKey:
+    """Return the code of all methods, and the ids of the global variables that they use."""
+    items: StateKey = []
+    for name, value in attributes.items():
+        parts = (value.fget, value.fset, value.fdel) if type(value) is property else (value,)
+        for part in parts:
+            code = method_code(part)
+            if code is not None:
+                function: Any = getattr(part, "__func__", part)
+                used = chain(*global_names(function))
+                items += name, code, *(id(function.__globals__.get(global_name)) for global_name in used)
+    return items
+
+
+def take_snapshot(cls: type) -> StateKey | None:
+    """Return a snapshot of the current state of a class, or None if only a new pickle can show a change."""
+    items: StateKey = []
+    return items if _add_class(cls, items, set()) else None
+
+
+def _add_class(cls: type, items: StateKey, seen: set[int]) -> bool:
+    if id(cls) in seen:
+        return True
+    seen.add(id(cls))
+    if type(cls) is not type:
+        return False
+    items += id(cls), *identify_annotations(cls)
+    for base in cls.__bases__:
+        if not (base is object or is_pickled_by_name(base)) and not _add_class(base, items, seen):
+            return False
+    for name, value in cls.__dict__.items():
+        if name in GENERATED or name in CLASS_ANNOTATIONS:
+            continue
+        items.append(name)
+        if name in _DESCRIPTIONS:
+            items += id(value), len(value) if hasattr(value, "__len__") else 0
+        elif type(value) in ATOMS or type(value) in (tuple, frozenset):
+            if not _add_constant(value, items):
+                return False
+        elif type(value) is types.MemberDescriptorType:
+            pass
+        elif type(value) is property:
+            for function in (value.fget, value.fset, value.fdel):
+                if function is not None and not _add_function(function, items, seen):
+                    return False
+        else:
+            if isinstance(value, (classmethod, staticmethod)):
+                value = value.__func__
+            if not _add_function(value, items, seen):
+                return False
+    return True
+
+
+def _add_function(function: object, items: StateKey, seen: set[int]) -> bool:
+    if type(function) is not types.FunctionType:
+        return False
+    if id(function) in seen:
+        return True
+    seen.add(id(function))
+    code = function.__code__
+    items.append(code)
+    if function.__dict__ or _writes_globals(code):
+        return False
+    for value in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()):
+        if not _add_constant(value, items):
+            return False
+    for cell in function.__closure__ or ():
+        try:
+            content = cell.cell_contents
+        except ValueError:
+            return False
+        if not _add_reference(content, items, seen):
+            return False
+    variables = function.__globals__
+    for name in chain(*global_names(function)):
+        if name in variables and not _add_reference(variables[name], items, seen):
+            return False
+    return True
+
+
+def _add_reference(value: object, items: StateKey, seen: set[int]) -> bool:
+    """Add an object that a method uses. Return False if it is not code, because other code may replace its value."""
+    if isinstance(value, types.ModuleType):
+        items.append(id(value))
+        return is_pickled_by_name(value)
+    if isinstance(value, (type, types.FunctionType)):
+        if is_pickled_by_name(value):
+            items.append(id(value))
+            return True
+        return (
+            _add_class(value, items, seen) if isinstance(value, type) else _add_function(value, items, seen)
+        )
+    if isinstance(value, types.BuiltinFunctionType):
+        items.append(id(value))
+        return isinstance(value.__self__, (types.ModuleType, type(None)))
+    return False
+
+
+def is_constant(value: object) -> bool:
+    return _add_constant(value, [])
+
+
+def _add_constant(value: object, items: StateKey) -> bool:
+    kind = type(value)
+    items.append(kind)  # 1 equals True
+    if type(value) is tuple or type(value) is frozenset:
+        items.append(len(value))
+        return all(_add_constant(item, items) for item in value)
+    items.append(value)
+    return kind in ATOMS
+
+
+@functools.lru_cache(maxsize=10_000)
+def _writes_globals(code: types.CodeType) -> bool:
+    instructions = (step for part in with_inner(code) for step in dis.get_instructions(part))
+    return any(step.opname in ("STORE_GLOBAL", "DELETE_GLOBAL") for step in instructions)
