@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -71,10 +72,15 @@ async def pair(server: Server, bulk: bool = False) -> tuple[End, End]:
     return end, server.ends[-1]
 
 
-RUNNER = asyncio.Runner()
-"""All tests share one event loop, because grpc.aio passes events of a closed loop to the next one."""
+@functools.cache
+def shared_runner() -> asyncio.Runner:
+    """All tests share one event loop, because grpc.aio passes events of a closed loop to the next one.
+
+    If it were a global variable, the tasks of later tests would report that its changes cannot be sent.
+    """
+    return asyncio.Runner()
 
 
 def run(test: Callable[[], Coroutine[Any, Any, None]], caplog: pytest.LogCaptureFixture) -> None:
-    RUNNER.run(test())
+    shared_runner().run(test())
     assert not [r for r in caplog.records if r.name == "asyncio" and r.levelno >= logging.WARNING]

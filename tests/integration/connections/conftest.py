@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.channel_ends import RUNNER
+from tests.support.channel_ends import shared_runner
 
 
 @pytest.fixture(scope="session", autouse=True)
 def runner() -> Iterator[None]:
-    with RUNNER:
+    with shared_runner():
         yield

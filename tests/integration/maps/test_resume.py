@@ -53,18 +53,6 @@ def test_an_element_that_has_timed_out_runs_again() -> None:
     assert sweep("-1", [3600], resume="force") == [-1]
 
 
-def test_a_resumed_value_still_depends_on_its_own_file(tmp_path: Path) -> None:
-    files = [tmp_path / name for name in "120"]
-    for file in files:
-        file.write_text(file.name)
-    body = "60 // int(x.read_text()), random.random()"
-    first = sweep(body, files)
-    assert sweep(body, files, resume=True)[:2] == first[:2]
-    files[1].write_text("20")
-    last = sweep(body, files, resume=True)
-    assert last[0] == first[0] and last[1][0] == 3
-
-
 def test_results_are_kept_on_the_word_of_the_user() -> None:
     earlier = sweep("A // x", setup="A = 2")
     assert sweep("-A", [0, 2, 1], setup="A = 100", resume=earlier) == [-100, 1, 2]

@@ -45,12 +45,19 @@ def test_ranks_divide_the_cpus_and_reserve_none(notebook: Notebook, options: str
 @pytest.mark.slow
 @pytest.mark.linux
 def test_the_worker_of_a_cell_is_warm_and_keeps_the_limits_of_the_user() -> None:
+    def is_warm() -> bool:
+        if notebook.run("%%remote\nworker = os.getpid()\n'num' + 'py' in sys.modules").value == "True":
+            return True
+        # After some work, this worker would be preferred to a warm one.
+        notebook.run("import signal\nos.kill(worker, signal.SIGKILL)")
+        return False
+
     notebook = Notebook(OMP_NUM_THREADS="2")
     try:
         notebook.run(
             "%load_ext rustray\nimport os, sys, numpy\nrustray.init('local', num_cpus=4, max_cpus=3)"
         )
-        notebook.wait_until(lambda: notebook.run("%%remote\n'num' + 'py' in sys.modules").value == "True")
+        notebook.wait_until(is_warm)
         assert notebook.run(f"%%remote\n{THREADS}, os.environ['OPENBLAS_NUM_THREADS']").value == "(3, '2')"
     finally:
         notebook.close()
