@@ -23,7 +23,8 @@ def test_the_tests_of_the_installed_joblib(tmp_path: Path) -> None:
     result = subprocess.run(
         [sys.executable, "-m", "pytest", *options],
         cwd=tmp_path,
-        env=os.environ | {"PYTHONPATH": str(ROOT)},
+        # Python 3.14 would use a fork server, whose processes have not imported our backend.
+        env=os.environ | {"PYTHONPATH": str(ROOT), "JOBLIB_START_METHOD": "fork"},
         capture_output=True,
         text=True,
     )
