@@ -50,7 +50,6 @@ async def test_live_data_is_updated(jp_ws_fetch: Connect, session: None) -> None
     socket.close()
 
 
-@pytest.mark.slow
 async def test_all_panels_have_tables(jp_ws_fetch: Connect, session: None) -> None:
     @rustray.remote
     def named() -> None:

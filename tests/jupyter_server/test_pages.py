@@ -23,7 +23,6 @@ def config(response: Any) -> dict[str, Any]:
     return json.loads(match[1])  # type: ignore[no-any-return]
 
 
-@pytest.mark.slow
 async def test_page_contains_the_plots_of_its_panels(jp_fetch: Fetch, jp_base_url: str) -> None:
     page = await jp_fetch("rustray", "dashboard", "resources", params={"cluster": NAME})
     assert page.headers["Content-Type"].startswith("text/html")
@@ -44,7 +43,6 @@ async def test_page_contains_the_plots_of_its_panels(jp_fetch: Fetch, jp_base_ur
     assert some["panels"] == ["tasks", "cluster"]
 
 
-@pytest.mark.slow
 async def test_page_without_a_cluster_has_the_preferred_one(
     jp_fetch: Fetch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -53,14 +51,12 @@ async def test_page_without_a_cluster_has_the_preferred_one(
         assert config(await jp_fetch("rustray", "dashboard", "cluster"))["preferred"] == preferred
 
 
-@pytest.mark.slow
 async def test_page_contains_its_icon(jp_fetch: Fetch) -> None:
     """Otherwise browsers request /favicon.ico, which is outside base_url."""
     page = await jp_fetch("rustray", "dashboard", "resources")
     assert b'<link rel="icon" href="data:image/svg+xml,%3Csvg' in page.body
 
 
-@pytest.mark.slow
 async def test_page_loads_only_scripts_of_the_extension(jp_fetch: Fetch, jp_base_url: str) -> None:
     page = await jp_fetch("rustray", "dashboard")
     sources = re.findall(r'(?:src|href)="(?!data:)([^"]*)"', page.body.decode())
@@ -90,7 +86,6 @@ def test_policy_allows_connections_to_the_own_host_only(host: str, allowed: str)
     assert connect == f"connect-src {allowed}"
 
 
-@pytest.mark.slow
 async def test_page_keeps_the_servers_rule_against_framing(jp_fetch: Fetch, jp_web_app: Any) -> None:
     jp_web_app.settings.setdefault("headers", {})["Content-Security-Policy"] = "frame-ancestors 'none'"
     page = await jp_fetch("rustray", "dashboard")
@@ -105,7 +100,6 @@ async def test_url_arguments_are_escaped(jp_fetch: Fetch) -> None:
 
 
 @pytest.mark.parametrize(("theme", "scheme"), [("dark", "dark"), ("light", "light"), ("", "light dark")])
-@pytest.mark.slow
 async def test_page_has_the_requested_theme(jp_fetch: Fetch, theme: str, scheme: str) -> None:
     page = await jp_fetch("rustray", "dashboard", params={"theme": theme})
     assert f"color-scheme: {scheme};" in page.body.decode()

@@ -100,7 +100,6 @@ def test_a_contact_is_not_a_job_and_does_not_keep_a_cluster_alive(
     cluster.stop()
 
 
-@pytest.mark.slow
 def test_an_embedded_cluster_stops_with_its_driver_despite_a_contact() -> None:
     rustray.init(num_cpus=1)
     (server,) = registry.processes()

@@ -403,7 +403,6 @@ def test_tables() -> None:
     assert rustray.map(len, frame.groupby("a")).to_pandas().to_dict("list") == {"a": [1, 2], "value": [2, 1]}
 
 
-@pytest.mark.slow
 def test_a_map_in_a_task() -> None:
     assert rustray.map(lambda n: sum(rustray.map(abs, range(n))), range(5)) == [0, 0, 1, 3, 6]
 

@@ -62,7 +62,6 @@ def test_an_error_of_the_iterator_is_a_failure():
     assert run_named("listed iterator", "failed").error == "OSError: the disk has gone"
 
 
-@pytest.mark.slow
 def test_a_running_map_shows_its_errors_and_can_be_stopped(tmp_path):
     gate = Gate(tmp_path / "gate")
     results = rustray.map(lambda n: (1 / n, gate.wait()), [0, 1], name="listed stop", block=False)
@@ -75,7 +74,6 @@ def test_a_running_map_shows_its_errors_and_can_be_stopped(tmp_path):
     assert run_named("listed stop", "stopped").failed == 1
 
 
-@pytest.mark.slow
 def test_a_stopped_map_that_keeps_errors_does_not_return_a_part_of_its_results():
     with ThreadPoolExecutor() as threads:
         threads.submit(lambda: stop_run(run_named("listed keep", "running")))
@@ -83,7 +81,6 @@ def test_a_stopped_map_that_keeps_errors_does_not_return_a_part_of_its_results()
             rustray.map(time.sleep, itertools.repeat(0.01), name="listed keep", errors="keep")
 
 
-@pytest.mark.slow
 def test_inner_maps_and_the_hosts_of_async_maps_are_not_listed():
     async def double(n):
         return 2 * n
@@ -94,7 +91,6 @@ def test_inner_maps_and_the_hosts_of_async_maps_are_not_listed():
     assert [run.kind for run in all_runs() if run.name in ("unlisted", "listed async")] == ["map"]
 
 
-@pytest.mark.slow
 def test_a_workspace_has_the_errors_of_its_runs_and_can_be_closed():
     with rustray.Workspace("listed") as workspace:
         with pytest.raises(KeyError):
@@ -107,7 +103,6 @@ def test_a_workspace_has_the_errors_of_its_runs_and_can_be_closed():
         eventually(lambda: not rustray.kv.keys("rustray-workspace-listed/"))
 
 
-@pytest.mark.slow
 def test_an_actor_has_the_errors_of_its_class_and_can_be_closed():
     @rustray.remote(max_restarts=1)
     class Listed:

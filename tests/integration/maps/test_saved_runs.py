@@ -122,7 +122,6 @@ def test_a_success_with_resume_keeps_its_values_unless_it_was_cheap(
     assert megabytes() == kept
 
 
-@pytest.mark.slow
 def test_a_worker_that_watches_its_memory_has_no_unseen_reads() -> None:
     sweep("1 / 0", range(8), batch_size=1)  # a worker checks its memory while it keeps a failure
     results = sweep("__import__('time').sleep(1.2)", range(2), cache=True)

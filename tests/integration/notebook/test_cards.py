@@ -58,7 +58,6 @@ def test_cards_are_updated_after_an_internal_error(notebook: Notebook, tmp_path:
     notebook.wait_until(lambda: shown.card.startswith("odd: done after"))
 
 
-@pytest.mark.slow
 def test_cards_after_a_shutdown_show_stopped_cells(notebook: Notebook, tmp_path: Path) -> None:
     gate = notebook.make_gate(tmp_path / "gate")
     shown = notebook.run("%%remote -b --name left\ngate.wait()")

@@ -76,7 +76,6 @@ def test_map_returns_a_list_of_values(notebook: Notebook) -> None:
     assert notebook.run("%%remote --map 'n in range(2)'\nn or None").value == "[None, 1]"
 
 
-@pytest.mark.slow
 def test_a_loop_over_many_elements(notebook: Notebook) -> None:
     # So many elements are sent through the object store.
     assert notebook.run("%%remote --map 'n in range(3000)'\nn").error == ""
@@ -133,7 +132,6 @@ def test_a_warning_of_many_elements_appears_once(notebook: Notebook) -> None:
     assert "17 × UserWarning. " in shown.card
 
 
-@pytest.mark.slow
 def test_a_failed_input_opens_its_output_and_its_traceback(notebook: Notebook) -> None:
     notebook.run("def fit(i):\n    print('x' * 10_000, f'<b>{i}')\n    assert i != 1, '<no>' * 10_000")
     shown = notebook.run("rustray.map(fit, range(3))")
@@ -150,7 +148,6 @@ def test_a_failed_input_opens_its_output_and_its_traceback(notebook: Notebook) -
     assert re.search(r"i=0 +ZeroDivisionError", notebook.run("later.wait()").error)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [
@@ -279,7 +276,6 @@ def test_a_cell_that_would_resume_nothing_stops_if_a_person_has_run_it(
     assert notebook.run(f"{line} --resume --ignore token\ntoken").value == "['new', 'oldold', 'old']"
 
 
-@pytest.mark.slow
 def test_a_cell_names_other_constants_once(notebook: Notebook, tmp_path: Path) -> None:
     (tmp_path / "started.py").write_text("import time\nTIME = time.time()")
     notebook.run(f"import sys\nsys.path.append({str(tmp_path)!r})\nimport started\nsys.path.pop()")

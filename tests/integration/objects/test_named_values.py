@@ -201,7 +201,6 @@ def test_a_transaction_fails_if_an_alias_that_it_has_read_was_moved(cluster: Clu
     assert rustray.names("best/") == []
 
 
-@pytest.mark.slow
 def test_a_snapshot_of_many_names(cluster: Cluster) -> None:
     names = [f"many/{number:03}" for number in range(300)]
     with rustray.transaction() as values:
@@ -389,7 +388,6 @@ def test_watch_snapshots_and_large_values_continue_after_the_leader_is_killed() 
     assert seen == list(range(count))
 
 
-@pytest.mark.slow
 def test_ipython_in_a_terminal_stores_variables(cluster: Cluster) -> None:
     program = """
         import sys, rustray

@@ -180,7 +180,6 @@ def test_each_element_of_a_map_can_be_debugged(debug: Debug) -> None:
     assert "total is 101" in debug(results, "y", "print('total is', total)")
 
 
-@pytest.mark.slow
 def test_a_call_whose_worker_has_ended_runs_again(debug: Debug, tmp_path: Path) -> None:
     @rustray.remote(max_calls=1)
     def flaky(path):

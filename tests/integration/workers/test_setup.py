@@ -151,7 +151,6 @@ def test_the_cache_follows_the_files_of_a_step(tmp_path: Path) -> None:
         assert run() == result
 
 
-@pytest.mark.slow
 def test_a_workspace_runs_each_version_and_keeps_its_variables() -> None:
     add_label("first")
     with rustray.Workspace("steps") as workspace:

@@ -90,7 +90,6 @@ def files_of(name: str) -> list[str]:
     return [f"{name}.{kind}" for kind in ("text", "library", "atexit", "shutdown", "del")]
 
 
-@pytest.mark.slow
 def test_a_garbage_collection_at_the_exit_loses_no_text(tmp_path: Path) -> None:
     code = """
 import gc, sys, rustray

@@ -71,7 +71,6 @@ def test_function_without_pauses_gets_only_its_share(cpus: int, task: float) -> 
 
 
 @pytest.mark.parametrize("pause", [0.001, 0.005, 0.02])
-@pytest.mark.slow
 def test_function_with_short_pauses_gets_only_its_share(pause: float) -> None:
     world = batch(1).cls("heavy", job=2)
     stream(world, "heavy", 0.05, pause, 60.0)

@@ -46,7 +46,6 @@ def test_short_tasks_follow_the_weights_with_few_slots(cpus: int, weights: tuple
 
 
 @pytest.mark.parametrize("cpus", [1, 2, 3, 4])
-@pytest.mark.slow
 def test_job_with_a_small_weight_does_not_starve(cpus: int) -> None:
     there = world(cpus, 1, 50)
     fill(there, 0.05, 135.0)

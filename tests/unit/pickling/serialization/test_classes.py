@@ -148,7 +148,6 @@ def test_dataclasses_keep_their_markers(tmp_path: Path) -> None:
     )
 
 
-@pytest.mark.slow
 def test_enums_keep_members_aliases_and_attributes(tmp_path: Path) -> None:
     run_program(
         tmp_path,

@@ -67,7 +67,6 @@ def test_a_range_can_be_written_again(mapping: Mapping) -> None:
     assert mapping._shared is not None
 
 
-@pytest.mark.slow
 def test_two_threads_copy_a_large_array(monkeypatch: pytest.MonkeyPatch) -> None:
     size = 33 << 20
     mapping = Mapping(create_segment(None, size), size)
@@ -231,7 +230,6 @@ def test_a_segment_that_cannot_be_mapped(tmp_path: Path) -> None:
     mapping.close()
 
 
-@pytest.mark.slow
 def test_threads_write_and_view_at_the_same_time(mapping: Mapping) -> None:
     released: deque[int] = deque()
     wrong: list[int] = []
@@ -253,7 +251,6 @@ def test_threads_write_and_view_at_the_same_time(mapping: Mapping) -> None:
     assert not wrong and len(released) == 80
 
 
-@pytest.mark.slow
 def test_views_at_the_end_of_the_interpreter(tmp_path: Path) -> None:
     code = """
 import sys

@@ -88,7 +88,6 @@ def test_widget_shows_errors_and_updates_continue(
 
 
 @pytest.mark.parametrize("error", [UnsupportedError("no such data"), ValueError("a bug")])
-@pytest.mark.slow
 def test_panels_without_data_do_not_stop_the_updates_of_others(session: Session, error: Exception) -> None:
     updater = new_updater(session)
     other, mixed = updater.add(["tasks"]).widget, updater.add(["queues", "tasks"]).widget
@@ -109,7 +108,6 @@ def test_broken_page_does_not_affect_other_dashboards(session: Session) -> None:
     eventually(lambda: len(updates) > 2 and broken not in updater._dashboards)
 
 
-@pytest.mark.slow
 def test_widgets_are_updated_during_a_long_cell(session: Session) -> None:
     updater = new_updater(session)
     visible, hidden = updater.add(["queues"]), updater.add(["queues"])
@@ -149,7 +147,6 @@ def test_visible_and_reappearing_widgets_show_that_the_session_ended(session: Se
         (True, False, "Disconnected. Cluster 'work' is still running."),
     ],
 )
-@pytest.mark.slow
 def test_end_message_has_the_state_of_the_cluster(
     session: Session, monkeypatch: pytest.MonkeyPatch, closed: bool, is_own: bool, text: str
 ) -> None:

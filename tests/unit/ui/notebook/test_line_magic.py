@@ -275,7 +275,6 @@ def completed(shell: InteractiveShell, text: str) -> list[str]:
         return [found.text for found in shell.Completer.completions(text, len(text))]
 
 
-@pytest.mark.slow
 def test_completion_in_a_shell(shell: InteractiveShell) -> None:
     assert completed(shell, "import os\nx = %rustray ti") == ["timeline"]
     assert completed(shell, "%rustray nodes -") == ["--all"]
