@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import os
 import threading
@@ -180,6 +181,27 @@ def test_a_map_of_short_elements_asks_an_adaptive_cluster_for_workers(cluster: A
     results.cancel()
     eventually(lambda: not cluster.scheduler.unrunnable)
     assert cluster.sync(wanted_workers) <= 1
+
+
+def test_a_closing_worker_keeps_its_patches(tmp_path: Path) -> None:
+    """Dask then removes its folder, and `shutil.rmtree` of Python 3.14 fails if `os.lstat` changes meanwhile."""
+
+    class SlowClose(distributed.WorkerPlugin):
+        async def teardown(self, worker: Any) -> None:
+            before = os.lstat
+            await asyncio.sleep(1.5)  # RustRay looks for programs ten times a second
+            (tmp_path / "is_same").write_text(str(os.lstat is before))
+
+    with (
+        distributed.LocalCluster(n_workers=1, threads_per_worker=1, **LOCAL) as cluster,
+        distributed.Client(cluster) as client,
+        rustray.init(client),
+    ):
+        client.register_plugin(SlowClose())
+        rustray.map(abs, [1])
+        cluster.scale(0)
+        eventually(lambda: not cluster.workers)
+    assert (tmp_path / "is_same").read_text() == "True"
 
 
 def test_values_and_results_outlive_all_workers(cluster: Any, tmp_path: Path) -> None:

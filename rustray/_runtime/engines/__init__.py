@@ -109,6 +109,9 @@ class Engine(Protocol):
     def has_programs(self) -> bool:
         """In a worker, return whether any program may still send tasks of RustRay. Called ten times a second."""
 
+    def wait_while_closing(self) -> None:
+        """In a worker that the engine is closing, wait until it is closed."""
+
     def send_events(self, address: str, events: Events) -> None:
         """Send events to the `event_address` of a process, in order. It may block."""
 

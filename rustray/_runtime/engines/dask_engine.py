@@ -340,6 +340,10 @@ class DaskEngine:
     def has_programs(self) -> bool:
         return dask_programs.any_registered(self._worker)
 
+    def wait_while_closing(self) -> None:
+        while self._worker.status is distributed.Status.closing:
+            time.sleep(0.05)
+
     # -- events ----------------------------------------------------------------------------------------
 
     def send_events(self, address: str, events: Events) -> None:

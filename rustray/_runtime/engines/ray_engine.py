@@ -212,6 +212,9 @@ class RayEngine:
     def has_programs(self) -> bool:
         return True  # this process runs only RustRay's tasks, and Ray ends it: see `_apart`
 
+    def wait_while_closing(self) -> None:
+        """Not used, because `has_programs` is always true."""
+
     def is_abandoned(self, thread: int) -> bool:
         return False
 

@@ -236,6 +236,9 @@ class EngineWorker:
                 layers.remove_all()
                 _free_variables()
             finally:
+                # A closing worker removes its folder. On Python 3.14, `shutil.rmtree` raises AssertionError if
+                # `os.lstat` changes meanwhile. Dask's cluster would then start no further worker.
+                self.engine.wait_while_closing()
                 patches.undo(everything=True)
 
     def _release_slots(self) -> None:
