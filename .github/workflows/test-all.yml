@@ -37,9 +37,10 @@ jobs:
       - run: python -m venv .venv
       - run: .venv/bin/pip install -c constraints.txt -e ".[jupyter,examples,test,docs]"
       - run: .venv/bin/python -m tests.coverage -n 4 --dist loadfile --max-worker-restart=0 -m "not slow"
-      - run: .venv/bin/coverage report --format=markdown --sort=cover >> "$GITHUB_STEP_SUMMARY"
-      - run: .venv/bin/coverage html
+      - run: .venv/bin/coverage html --fail-under=0
       - uses: actions/upload-artifact@v4
         with:
           name: coverage
           path: build/coverage
+      # This step fails if the total is below `fail_under` in pyproject.toml.
+      - run: .venv/bin/coverage report --format=markdown --sort=cover >> "$GITHUB_STEP_SUMMARY"
