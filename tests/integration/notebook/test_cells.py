@@ -447,7 +447,8 @@ def test_a_cell_stops_after_its_timeout(notebook: Notebook, tmp_path: Path) -> N
         shown = notebook.run(
             f"%%remote --timeout {timeout} --name slow\nprint('begins', flush=True)\nepochs = 3\ngate.wait()"
         )
-        assert shown.error.startswith("GetTimeoutError: ") and "\n" not in shown.error
+        assert shown.error.startswith("GetTimeoutError: ")
+    assert "\n" not in shown.error  # a cell that has not begun also reports that it has no variables
     assert shown.text["stdout"] == "begins\n"
     assert notebook.run("epochs").value == "3"
 

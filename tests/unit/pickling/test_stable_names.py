@@ -77,7 +77,7 @@ def test_the_names_of_writable_memory_maps_in_saved_runs(package: str) -> None:
 @pytest.mark.parametrize(
     "name",
     [
-        "_pickling.serialization.copies:ReceivedCode",
+        "_pickling.serialization.copies:CodeSnapshot",
         "_pickling.serialization.local.references:Imported",
         "_runtime.client.setup_steps:Step",
     ],
