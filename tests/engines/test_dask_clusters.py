@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import os
+import ssl
 import threading
 import time
 from collections.abc import Iterator
@@ -24,8 +25,17 @@ LOCAL = {"host": "127.0.0.1", "dashboard_address": "127.0.0.1:0", "scheduler_kwa
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Any]:
-    options = {"n_workers": 1, "threads_per_worker": 2, "resources": {"GPU": 1}, "security": True}
-    with distributed.LocalCluster(**options, **LOCAL) as started:
+    # With a newer OpenSSL, the error of a closed connection can also close a healthy connection of Dask's scheduler.
+    # Seen with Python 3.14.8 and OpenSSL 3.6.5. Source: https://github.com/python/cpython/issues/148594
+    has_reliable_tls = ssl.OPENSSL_VERSION_INFO < (3, 4)
+    options = {"n_workers": 1, "threads_per_worker": 2, "resources": {"GPU": 1}}
+    with distributed.LocalCluster(security=has_reliable_tls or None, **options, **LOCAL) as started:
+        yield started
+
+
+@pytest.fixture
+def tls_cluster() -> Iterator[Any]:
+    with distributed.LocalCluster(n_workers=1, threads_per_worker=2, security=True, **LOCAL) as started:
         yield started
 
 
@@ -40,9 +50,10 @@ def uploads(cluster: Any) -> set[str]:
     return {key for key, task in cluster.scheduler.tasks.copy().items() if task.nbytes > 1e6}
 
 
-def test_a_cluster_and_an_address_do_not_replace_the_default_client(cluster: Any) -> None:
+def test_a_cluster_and_an_address_do_not_replace_the_default_client(tls_cluster: Any) -> None:
     import dask
 
+    cluster = tls_cluster
     security = cluster.security
     files = {
         "ca-file": security.tls_ca_file,

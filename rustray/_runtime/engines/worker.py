@@ -237,7 +237,7 @@ class EngineWorker:
                 _free_variables()
             finally:
                 # A closing worker removes its folder. On Python 3.14, `shutil.rmtree` raises AssertionError if
-                # `os.lstat` changes meanwhile. Dask's cluster would then start no further worker.
+                # `os.lstat` changes meanwhile.
                 self.engine.wait_while_closing()
                 patches.undo(everything=True)
 
