@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from rustray._base.model.ids import ClientNumber, JobNumber
 from rustray._base.wire.messages.client_node import (
+    ActorLog,
     AddClass,
     ClassesUnused,
     ClassInfeasible,
@@ -18,6 +19,7 @@ from rustray._base.wire.messages.client_node import (
 )
 from rustray._base.wire.messages.directions import NodeToHead
 from rustray._base.wire.messages.node_head import EndJob, JobInfo, JobStarted, KnownClass
+from rustray._base.wire.messages.tasks import ModuleNote
 from rustray._cluster.node.clients import Clients, WorkerProcess
 from rustray._cluster.node.environments import local_environment, remove_variables, save_variables
 from rustray._cluster.node.worker_pool import WorkerPool
@@ -44,6 +46,20 @@ class NodeJobs:
     by_number: dict[JobNumber, JobInfo] = field(default_factory=dict)
     _detached: dict[bytes, JobNumber] = field(default_factory=dict)
     """Detached actors and their jobs."""
+
+    def limit_logs(self) -> None:
+        """Cut the logs that are too long. A driver that expects every line learns that some may be lost."""
+        workers = {worker.log: worker for worker in self._pool.workers.values() if not worker.is_sleeping}
+        for path in workers.keys() & self._pool.logs.limit(workers):
+            job = self.by_number.get(workers[path].setting.job)
+            if job is not None and job.environment.get("is_output_data"):
+                note = ModuleNote(
+                    "Some output of compiled code or child processes may be missing, because the log of a worker "
+                    "was full. To keep all of it, let them write to a file.",
+                    topics=["full log"],
+                    is_advice=False,
+                )
+                self._clients.send(job.driver, ActorLog(job.driver, note, name=""))
 
     def on_started(self, message: JobStarted) -> None:
         job = message.job

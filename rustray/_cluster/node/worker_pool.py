@@ -504,19 +504,20 @@ class WorkerLogs:
         for log in [log for log in self._ended if log.job == job and not log.crashed]:
             self._forget(log)
 
-    def limit(self, running: Collection[str]) -> None:
-        """Cut the logs that are too long. `running` has the paths of the logs of running workers."""
+    def limit(self, running: Collection[str]) -> list[str]:
+        """Cut the logs that are too long, and return their paths. `running` has the logs of running workers."""
         sizes = {path: _size(path) for path in running}
         if max(sizes.values(), default=0) <= SCARCE_LOG_BYTES:
-            return
+            return []
         limit = min(LOG_BYTES, TOTAL_BYTES // 2 // len(sizes))
         if shutil.disk_usage(self.folder).free < SCARCE_BYTES:
             limit = SCARCE_LOG_BYTES
             for log in self._ended:
                 sizes[log.path] = _size(log.path)
-        for path, size in sizes.items():
-            if size > limit:
-                cut(path, limit // 4)
+        too_long = [path for path, size in sizes.items() if size > limit]
+        for path in too_long:
+            cut(path, limit // 4)
+        return too_long
 
     def _forget(self, log: _Ended) -> None:
         self._ended.remove(log)

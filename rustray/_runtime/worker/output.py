@@ -30,6 +30,21 @@ from rustray._runtime.worker import displays
 from rustray._runtime.worker.channel import running
 from rustray._runtime.worker.screen import Screen
 
+_output_lock = threading.RLock()
+"""Held from taking any output until it is sent, so that the result of a task cannot overtake it in another thread.
+
+A signal handler may print while its thread holds the lock. So all streams share it, and it is reentrant.
+"""
+
+
+def _renew_lock() -> None:
+    """Replace the lock in a forked child, which lacks the thread that may hold it."""
+    global _output_lock
+    _output_lock = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_renew_lock)
+
 
 class WorkerLogFile(Protocol):
     """Takes the text that no task shows: see `WorkerLog`."""
@@ -96,7 +111,6 @@ class TaskStream(io.TextIOBase):
         self._fd = fd
         self.log = log
         self.main_task = main_task
-        self._lock = threading.RLock()  # a signal handler may print
         self.tasks: dict[tuple[int, int], _Printed] = {}
         self.name = f"<{stream}>"
         self.buffer = _Buffer(self)
@@ -130,7 +144,7 @@ class TaskStream(io.TextIOBase):
         key = (id(task.channel), task.number)
         if self.other is not None and key in self.other.tasks:
             self.other.make_way(task)
-        with self._lock:
+        with _output_lock:
             printed = self.tasks.get(key)
             if printed is None:
                 printed = self.tasks[key] = _Printed(task, self.burst)
@@ -152,7 +166,7 @@ class TaskStream(io.TextIOBase):
 
     def make_way(self, task: Running) -> None:
         """Send the bars that a task has finished, so that they appear above its next output elsewhere."""
-        with self._lock:
+        with _output_lock:
             if (printed := self.tasks.get((id(task.channel), task.number))) is not None:
                 self._feed_step(printed, printed.screen.before_other_output())
 
@@ -162,7 +176,7 @@ class TaskStream(io.TextIOBase):
             self.flush_of(task)
 
     def flush_of(self, task: Running) -> None:
-        with self._lock:
+        with _output_lock:
             printed = self.tasks.get((id(task.channel), task.number))
             if printed is not None:
                 self._feed(printed, printed.screen.flush())
@@ -179,7 +193,7 @@ class TaskStream(io.TextIOBase):
         """Send unfinished lines that no longer change, and report hidden text. Called about ten times a second."""
         if not self.tasks:
             return
-        with self._lock:
+        with _output_lock:
             for printed in self.tasks.values():
                 self._feed_step(printed, printed.screen.tick())
                 if part := printed.line.settled(now):
@@ -187,7 +201,7 @@ class TaskStream(io.TextIOBase):
                 self._report_hidden(printed, now)
 
     def end_of(self, task: Running) -> None:
-        with self._lock:
+        with _output_lock:
             printed = self.tasks.pop((id(task.channel), task.number), None)
             if printed is not None:
                 self._end_line(printed)
@@ -231,8 +245,6 @@ class TaskOutput:
         self._displays = OutputLimit(burst=64 << 20, per_second=4 << 20)
         self._updates: dict[str, tuple[str, dict[str, Any], Running]] = {}
         """The latest update of each display, as type, content and task. `tick` sends them about ten times a second."""
-        self._had_displays = False
-        self._updates_lock = threading.RLock()  # a signal handler may publish a display
         self._log = log = log or WorkerLog(os.dup(1))  # the user's code may redirect its own output
         self._streams = TaskStream("stdout", 1, log, main_task), TaskStream("stderr", 2, log, main_task)
         self._streams[1].other, self._streams[0].other = self._streams
@@ -284,9 +296,10 @@ class TaskOutput:
             stream.write_to_file()
 
     def tick(self, now: float) -> None:
-        task = self._main_task()
-        if task is not None:
-            self._send_log(task)
+        with _output_lock:  # otherwise the task could end here, and get the text of the next one
+            task = self._main_task()
+            if task is not None:
+                self._send_log(task)
         self._send_updates()
         for stream in self._streams:
             stream.tick(now)
@@ -300,7 +313,6 @@ class TaskOutput:
         task = task or running.get() or self._main_task()
         if task is None:
             return
-        self._had_displays = True
         if kind == "update_display_data":
             display = content["transient"].get("display_id", "")
             self._updates.pop(display, None)  # the new update moves to the end
@@ -323,7 +335,7 @@ class TaskOutput:
 
     def _send_updates(self) -> None:
         """Send the latest updates in their order. The lock keeps an older update from arriving last."""
-        with self._updates_lock:
+        with _output_lock:
             for display in list(self._updates):
                 update = self._updates.pop(display, None)
                 if update is not None:  # `publish` may be replacing it in another thread
@@ -347,9 +359,9 @@ class TaskOutput:
             task.show("stderr", traceback.format_exc(), task.element)
 
     def end_of(self, task: Running) -> None:
-        if self._had_displays:  # otherwise the lock is not needed
+        if self._updates:
             self._send_updates()
-        self._send_log(task)
+        self._send_log(task)  # also waits for the text and the updates that `tick` is sending
         if "rustray._integrations.matplotlib_backend" in sys.modules:
             self.show_figures(task)
         out, err = self._streams
@@ -359,9 +371,10 @@ class TaskOutput:
 
     def _send_log(self, task: Running) -> None:
         """Send text that was not printed by Python. It counts as output of `task`."""
-        if text := self._log.read_new():
-            # In a larger batch, an earlier element may have written it.
-            self._streams[0].write_for(task, text, task.only_element)
+        with _output_lock:
+            if text := self._log.read_new():
+                # In a larger batch, an earlier element may have written it.
+                self._streams[0].write_for(task, text, task.only_element)
 
     def forward(self, notice: Notice, _name: str, task: Task | None) -> None:
         """Send a notice of a nested task to the submitter of its parent task, after the parent's own displays."""
@@ -398,16 +411,17 @@ class WorkerLog:
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
-        self._lock = threading.RLock()
         self._reader: int | None = None
         self._position = os.fstat(fd).st_size
         self._unread = b""
+        # A buffered writer may stop in the middle of a character.
+        self._decode = codecs.getincrementaldecoder("utf-8")("replace").decode
         self.max_read_bytes = MAX_READ_BYTES
 
     def write(self, text: str) -> None:
         """Append text that `read_new` does not return. If the disk is full, the text is lost."""
         data = text.encode("utf-8", "backslashreplace")
-        with self._lock:
+        with _output_lock:
             self._read()
             while data:
                 try:
@@ -420,15 +434,15 @@ class WorkerLog:
     def read_new(self) -> str:
         if not self._unread and os.lseek(self._fd, 0, os.SEEK_END) == self._position:
             return ""  # `lseek` takes half the time of `fstat`, and this runs after each task
-        with self._lock:
+        with _output_lock:
             self._read()
             data, self._unread = self._unread, b""
-        return data.decode("utf-8", "replace")
+            return self._decode(data)
 
     def _read(self) -> None:
         end = os.fstat(self._fd).st_size
-        if end < self._position:  # the node has truncated the file
-            self._position = end
+        if end < self._position:  # the file was emptied, so all of its text is new
+            self._position = 0
         if end == self._position:
             return
         start = max(self._position, end - self.max_read_bytes)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.support import run_program
 
 
@@ -42,7 +40,6 @@ class TestPrinting:
                 )
         assert "from inside" in output
 
-    @pytest.mark.slow
     def test_a_closed_output_does_not_end_the_session(self, tmp_path):
         output = run_program(
             """
@@ -66,7 +63,6 @@ class TestPrinting:
         )
         assert output.count("rustray: ") == 1 and output.endswith("still running\n")
 
-    @pytest.mark.slow
     def test_output_is_not_shown_without_log_to_driver(self, tmp_path):
         output = run_program(
             """
@@ -83,7 +79,6 @@ class TestPrinting:
         )
         assert output == ""
 
-    @pytest.mark.slow
     def test_logs_returns_the_output_of_a_task(self, tmp_path):
         output = run_program(
             """
@@ -108,7 +103,6 @@ class TestPrinting:
         )
         assert output == "line 1\n{'n': 1}\nunfinished\nTrue\n"
 
-    @pytest.mark.slow
     def test_suppressed_output_is_in_the_log_of_the_worker(self, tmp_path):
         output = run_program(
             """
@@ -135,7 +129,6 @@ class TestPrinting:
         assert len(lines) < 6000 and "in the file: True" in lines
         assert any("rustray.logs(ref)" in line for line in lines)
 
-    @pytest.mark.slow
     def test_a_pipe_gets_each_line(self, tmp_path):
         output = run_program(
             """
@@ -152,6 +145,27 @@ class TestPrinting:
             folder=tmp_path,
         )
         assert output.count("." * 999 + "\n") == 4 * 8000 and "repeated" not in output
+
+    def test_a_full_log_is_reported_and_later_output_arrives(self, tmp_path):
+        output = run_program(
+            """
+            import os, time, rustray
+            rustray.init(num_cpus=1)
+
+            @rustray.remote
+            def fill():
+                os.write(1, (b"." * 9999 + b"\\n") * 1700)
+                while os.fstat(1).st_size:
+                    time.sleep(0.001)
+                os.write(1, b"after the cut\\n")
+
+            rustray.get(fill.remote())
+            rustray.nodes()  # the answer of the node follows its note
+            """,
+            folder=tmp_path,
+        )
+        assert output.count("the log of a worker was full") == 1
+        assert output.count("after the cut") == 1
 
     def test_output_of_c_libraries_and_child_processes(self, tmp_path):
         output = run_program(

@@ -513,7 +513,7 @@ class ActorDead(NodeToClient):
 
 
 class ActorLog(ClientToNode, NodeToClient):
-    """Output of an actor outside of its calls, for the client that created it."""
+    """Output that belongs to no call: of an actor for the client that created it, or about a worker for its driver."""
 
     owner: ClientNumber
     notice: Notice

@@ -28,13 +28,24 @@ def test_task_does_not_fail_if_the_disk_is_full() -> None:
     os.close(fd)
 
 
-def test_truncated_log_is_read_from_its_new_end(tmp_path: Path) -> None:
+def test_emptied_log_is_read_from_its_start(tmp_path: Path) -> None:
     fd = os.open(tmp_path / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     log = WorkerLog(fd)
     log.write("ours, and long\n")
     os.truncate(tmp_path / "log", 0)
+    os.write(fd, b"of a child\n")
     log.write("ours\n")
-    assert log.read_new() == ""
+    assert log.read_new() == "of a child\n"
     os.write(fd, b"of a library\n")
     assert log.read_new() == "of a library\n"
     os.close(fd)
+
+
+def test_a_character_may_arrive_in_two_parts(tmp_path: Path) -> None:
+    with open(tmp_path / "log", "ab", buffering=0) as file:
+        log = WorkerLog(file.fileno())
+        text = ""
+        for byte in "3 µm".encode():
+            file.write(bytes([byte]))
+            text += log.read_new()
+    assert text == "3 µm"
