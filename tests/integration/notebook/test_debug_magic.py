@@ -11,8 +11,6 @@ from rustray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from tests.support import WAIT_S, eventually
 from tests.support.notebook import Notebook, Shown
 
-pytestmark = pytest.mark.slow
-
 
 def answered(notebook: Notebook, source: str, *lines: str) -> Shown:
     cell = notebook.start(source)

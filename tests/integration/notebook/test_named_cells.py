@@ -10,8 +10,6 @@ import pytest
 from tests.support import eventually
 from tests.support.notebook import Notebook
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def notebook() -> Iterator[Notebook]:

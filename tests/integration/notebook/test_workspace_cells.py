@@ -15,8 +15,6 @@ import pytest
 from tests.support import Gate, eventually, is_running
 from tests.support.notebook import OPEN, PATIENT, Notebook, Shown
 
-pytestmark = pytest.mark.slow
-
 RANK = "import os\nrank = int(os.environ['RANK'])\n"
 
 
@@ -285,6 +283,7 @@ def test_settings_stay_until_the_notebook_changes_the_same_one(notebook: Noteboo
     assert notebook.run("decimal.setcontext(decimal.Context())\n_").value == "('0.667', array([0.33333333]))"
 
 
+@pytest.mark.slow
 def test_init_printing_stays(notebook: Notebook) -> None:
     pytest.importorskip("sympy")
     cell(notebook, "import sympy\nsympy.init_printing(use_latex='mathjax')")
@@ -330,6 +329,7 @@ def test_work_that_waits_for_a_workspace_names_it(notebook: Notebook, work: str)
     assert text.count("%rustray close") == 1 and "waiting for 10 s" not in text
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not importlib.util.find_spec("accelerate"), reason="needs Accelerate")
 def test_ranks_refuse_the_state_of_accelerate(notebook: Notebook) -> None:
     notebook.run("import accelerate\naccelerator = accelerate.Accelerator(cpu=True)")
@@ -363,6 +363,7 @@ def test_lost_variables_are_named_and_the_notebook_does_not_replace_them(noteboo
     assert cell(notebook, "weights = 'again'\nweights").value == "'again'"
 
 
+@pytest.mark.slow
 def test_a_rank_that_waits_in_all_reduce_is_killed_after_an_error(notebook: Notebook) -> None:
     pytest.importorskip("torch")
     cell(notebook, RANK + "import torch, torch.distributed as dist\ndist.init_process_group()", "--ranks 2")

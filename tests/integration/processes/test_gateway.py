@@ -16,8 +16,6 @@ from rustray.testing import Cluster
 from tests.integration.processes.functions import names
 from tests.support import eventually, run_program, start_program
 
-pytestmark = pytest.mark.slow
-
 
 class TestGateway:
     @pytest.fixture

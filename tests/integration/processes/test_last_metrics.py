@@ -9,9 +9,6 @@ from rustray._runtime.client.session import current
 from rustray.testing import Cluster
 from tests.support import eventually, run_program
 
-pytestmark = pytest.mark.slow
-
-
 PROGRAM = """
 import os, sys, time, rustray
 rustray.init({address!r}, log_to_driver=False)

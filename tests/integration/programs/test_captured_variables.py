@@ -15,8 +15,6 @@ from rustray._runtime.client.session import current
 from tests.support import WAIT_S, Gate, eventually
 from tests.support.fixtures import cluster_fixture
 
-pytestmark = pytest.mark.slow
-
 SMALL = np.arange(3)
 BIG = np.ones(200_000)
 

@@ -12,8 +12,6 @@ import pytest
 import rustray
 from tests.support.notebook import Notebook
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch) -> Iterator[str]:
