@@ -11,10 +11,14 @@ marked as running. Nothing can repair that, so a worker runs no further task aft
 from __future__ import annotations
 
 import _thread
+import dis
 import signal
+import sys
 import threading
 from dataclasses import dataclass, field
+from types import FrameType
 
+from rustray._base.errors.task_error import is_rustray_file
 from rustray._base.system.programs import Programs
 from rustray._runtime.client.records import Running
 from rustray._runtime.worker.channel import ResultSender
@@ -93,7 +97,7 @@ class Interruption:
             threading.main_thread().ident or 0, signal.SIGURG if self._on_ray else signal.SIGINT
         )
 
-    def _on_signal(self, _number: int, _frame: object) -> None:
+    def _on_signal(self, _number: int, frame: FrameType | None) -> None:
         current = self.current
         cancelled = self.cancelled
         is_own, self._has_signalled = self._has_signalled, False
@@ -110,7 +114,7 @@ class Interruption:
             or not (self.stopping or self.overdue or cancelled == current.number)
         ):
             return
-        if self._own_lock._is_owned():  # type: ignore[attr-defined]
+        if self._own_lock._is_owned() or _is_entering_own_block(frame):  # type: ignore[attr-defined]
             return  # `tick` repeats the signal
         if self.stopping:
             self.stopping = False  # interrupt only once, so that the task can clean up
@@ -123,3 +127,16 @@ class Interruption:
         self.interrupted = current
         current.is_cancelled = True
         raise KeyboardInterrupt("the task was cancelled")
+
+
+def _is_entering_own_block(frame: FrameType | None) -> bool:
+    """Return whether an exception in this frame would skip the `__exit__` of one of RustRay's `with` statements.
+
+    Python 3.14 runs signal handlers between `__enter__` and the block (CPython issue 148874, seen in 3.14.8). A lock
+    would stay taken, and the thread that watches time limits would wait for it forever. The user's code is not
+    protected, because a task that waits for a lock stands at the same instruction, and must be interrupted.
+    """
+    if sys.version_info[:2] != (3, 14) or frame is None or not is_rustray_file(frame.f_code.co_filename):
+        return False
+    previous_opcode = frame.f_code.co_code[frame.f_lasti - 2]  # an instruction has two bytes
+    return dis.opname[previous_opcode] == "LOAD_SPECIAL"

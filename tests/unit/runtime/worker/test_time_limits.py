@@ -27,14 +27,46 @@ class Engine:
 def sleep():
     time.sleep(3600)
 
-for number in (1, 2):
-    request = TaskRequest(7, "", ReplyAddress(None, number), "sleep", Call(number, timeout=0.1), {})
-    error = unpack_error(run_task(Engine, cloudpickle.dumps(sleep), request).answer.outcome.error)
+def time_out(function, number):
+    request = TaskRequest(7, "", ReplyAddress(None, number), "task", Call(number, timeout=0.1), {})
+    error = unpack_error(run_task(Engine, cloudpickle.dumps(function), request).answer.outcome.error)
     assert type(error).__name__ == "TaskTimeoutError", error
 """
 
+ENDS_AT_ITS_LIMIT = """
+from rustray._base.system.programs import Programs
+
+def find_slowly(self):
+    Programs.is_searching = True
+    time.sleep(0.1)  # meanwhile the task ends, and waits for the lock of its clock
+    return []
+
+def end_at_the_limit():
+    while not hasattr(Programs, "is_searching"):
+        time.sleep(0.001)
+
+Programs.find = find_slowly
+signal.pthread_kill = lambda _thread, _number: None  # as with a child process, no signal ends the wait for the lock
+time_out(end_at_the_limit, 1)
+
+def loop():
+    for _ in range(2000):
+        time.sleep(0.01)
+    raise SystemExit("no interrupt has arrived")
+
+time_out(loop, 2)
+"""
+
+
+def run_worker(program: str, folder: Path) -> None:
+    with open(folder / "log", "a") as log:
+        run = subprocess.run([sys.executable, "-c", WORKER + program], stdout=log, stderr=log, cwd=ROOT)
+    assert run.returncode == 0, (folder / "log").read_text()
+
 
 def test_a_blocking_call_is_interrupted(tmp_path: Path) -> None:
-    with open(tmp_path / "log", "a") as log:
-        run = subprocess.run([sys.executable, "-c", WORKER], stdout=log, stderr=log, cwd=ROOT)
-    assert run.returncode == 0, (tmp_path / "log").read_text()
+    run_worker("time_out(sleep, 1)\ntime_out(sleep, 2)", tmp_path)
+
+
+def test_limits_still_work_after_a_task_has_ended_at_its_limit(tmp_path: Path) -> None:
+    run_worker(ENDS_AT_ITS_LIMIT, tmp_path)
