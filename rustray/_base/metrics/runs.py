@@ -66,6 +66,8 @@ class RunLog:
             if entry.run.is_active and is_lost(entry):
                 run = entry.run._replace(state="lost", running=0, remaining_s=None, error=LOST)
                 lost.append(LoggedRun(entry.report._replace(run=run), entry.owner))
+            elif entry.report.is_pending and is_lost(entry):
+                lost.append(LoggedRun(entry.report._replace(is_pending=False), entry.owner))
         if lost:
             self.add(lost)
 

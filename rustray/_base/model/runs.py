@@ -159,6 +159,8 @@ class RunReport(NamedTuple):
         The job and the namespace of the driver that started the run.
     needs_inputs
         Whether the run continues only if this driver sends more inputs.
+    is_pending
+        Whether the run has ended, and its results are still on their way to a kernel or to the disk.
     """
 
     run: Run
@@ -166,3 +168,4 @@ class RunReport(NamedTuple):
     job: Count
     namespace: str
     needs_inputs: bool = False
+    is_pending: bool = False

@@ -12,6 +12,7 @@ from dataclasses import replace
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError
 from rustray._base.model.launches import LABEL
 from rustray._base.model.option_checks import time_span
+from rustray._base.system.processes import descendants, this_machine
 from rustray._base.text import counted, launch_lines, short_duration
 from rustray._base.text.table import html_table
 from rustray._base.wire.messages.queries import ListLaunches
@@ -399,6 +400,7 @@ def _read_lines(path: str, position: int, is_last: bool) -> tuple[list[str], int
 MAX_NODES = 100  # The maximum on one machine. It protects against typing errors.
 STOP_TIMEOUT_S = 15.0
 DRAIN_TIMEOUT_S = 75.0  # longer than a node waits for its tasks, which is 60 s
+SAVE_TIMEOUT_S = 120.0
 
 
 def node_settings(
@@ -475,6 +477,7 @@ def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]
     heads = [process for process in group if process.role == "head"]
     others = [process for process in group if process.role != "head"]
     killed = []
+    _wait_for_pending_results(others)
     if drain:
         killed += processes.end_processes(
             [p for p in others if p.role == "node"], signal.SIGUSR1, DRAIN_TIMEOUT_S
@@ -483,6 +486,29 @@ def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]
         killed += processes.end_processes(part, signal.SIGTERM, STOP_TIMEOUT_S)
     registry.sweep()
     return killed
+
+
+def _wait_for_pending_results(nodes: Sequence[Process]) -> None:
+    """Let the cell servers on these nodes save the runs that have just ended. Any node may have their results.
+
+    This reads the list of runs on the disk, because a cluster must also stop if its heads do not answer.
+    """
+    from rustray._storage.durable.runs import RunStore, read_all
+
+    workers = {pid for node in nodes for pid in descendants(node.pid)}
+    folders = RunStore.here().folders()
+    deadline = time.monotonic() + SAVE_TIMEOUT_S
+    while time.monotonic() < deadline:
+        folders = [
+            stored.folder
+            for stored in read_all(folders)
+            if stored.state.is_pending
+            and stored.state.owner.machine == this_machine()
+            and stored.state.owner.pid in workers
+        ]
+        if not folders:
+            return
+        time.sleep(0.1)
 
 
 def stop_on_server(address: str) -> str:

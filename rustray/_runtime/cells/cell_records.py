@@ -167,6 +167,8 @@ class RunRecord:
                     self.job.release()
                 case Action.DROP:
                     self.job.drop_results()
+        if not self.delivery.is_pending:
+            self.job.end_delivery()
         self._set_timer()
 
     def _set_timer(self) -> None:

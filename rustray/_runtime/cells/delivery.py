@@ -5,6 +5,7 @@ Rule 2. If no kernel has received the results `RECEIPT_S` after the end, they ar
         gets `READING_S`. So a quick cell writes nothing. A background cell is received only by `%rustray get`.
 Rule 3. The results of a background run are *held* for the next kernel, until a run of the same name replaces them.
 Rule 4. Only the first `%rustray attach` gets the results of an ended run from the disk.
+Rule 5. Results are *pending* until rule 1 holds. `rustray runs --wait` and `rustray stop` wait for pending results.
 
 Kernels may report an event twice or late, even before `ENDED`. So no event is an error.
 """
@@ -66,11 +67,17 @@ class Delivery:
     is_taken = False
     is_evicted = False
     is_released = False
+    has_tried_saving = False
 
     @property
     def is_received(self) -> bool:
         """Whether a kernel has got the values, or the user has replaced them."""
         return self.is_released or (self.is_settled and not self.needs_fetch)
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the results have yet to reach a kernel or the disk."""
+        return not (self.is_received or self.has_tried_saving)
 
     @property
     def is_held(self) -> bool:
@@ -84,6 +91,8 @@ class Delivery:
 
     def step(self, event: Event, now: float) -> list[Action]:
         """Handle an event at the time `now`, in seconds. Return what the server must do, in this order."""
+        if event in (Event.SAVED, Event.NOT_SAVED):
+            self.has_tried_saving = True
         match event:
             case Event.ENDED:
                 self.ended_at = now

@@ -72,6 +72,8 @@ class RunTracker:
     ----------
     stop
         The function that stops the job without waiting.
+    awaits_delivery
+        Whether a cell server owns the job. Its results are then pending from `end` until `end_delivery`.
 
     Attributes
     ----------
@@ -83,8 +85,11 @@ class RunTracker:
         The CPU time and memory that the tasks have used so far.
     """
 
-    def __init__(self, session: Session, request: MapRequest, stop: Callable[[], None]) -> None:
+    def __init__(
+        self, session: Session, request: MapRequest, stop: Callable[[], None], awaits_delivery: bool
+    ) -> None:
         self.id = request.id
+        self.awaits_delivery = awaits_delivery
         self.progress = _NO_PROGRESS
         self.needs_inputs = False
         self.usage = RunUsage()
@@ -101,6 +106,7 @@ class RunTracker:
         self._output = ""
         self._notes: Sequence[str] = ()
         self._reported_details: RunDetails | None = None
+        self._has_reported_end = False
 
     def begin(self) -> None:
         if self._program:
@@ -152,6 +158,11 @@ class RunTracker:
         self._failures = conclusion.failures
         self._notes = conclusion.notes
         self._report_end()
+
+    def end_delivery(self) -> None:
+        self.awaits_delivery = False
+        if self._has_reported_end:  # most quick runs are delivered before their first report
+            self._report_end()
 
     def _report_end(self) -> None:
         if self._program:
@@ -222,7 +233,14 @@ class RunTracker:
         # The last report is complete, because a new leader may have missed earlier details.
         is_known = run.is_active and details == self._reported_details
         self._reported_details = details
+        # This comes before the read of `awaits_delivery`, because another thread may be in `end_delivery`.
+        self._has_reported_end = not run.is_active
         info = self._session.info
         return RunReport(
-            run, None if is_known else details, info["job"], info["namespace"], self.needs_inputs
+            run=run,
+            details=None if is_known else details,
+            job=info["job"],
+            namespace=info["namespace"],
+            needs_inputs=self.needs_inputs,
+            is_pending=self.awaits_delivery and not run.is_active,
         )

@@ -134,7 +134,7 @@ class RanksJob(SavingJob):
         self._session = session
         self._request = request
         self._ranks = request.ranks
-        self._tracker = RunTracker(session, request, stop=self._request_stop)
+        self._tracker = RunTracker(session, request, stop=self._request_stop, awaits_delivery=keeps)
         self._output = self._tracker.recording(output)
         self.saver = RunSaver(session, request, self._tracker)
         self._on_end = on_end

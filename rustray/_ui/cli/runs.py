@@ -33,7 +33,7 @@ EXIT_CODES = {"done": 0, "failed": 3, "stopped": 4, "lost": 5}
 NOT_RUNNING = 6
 COMMAND = "rustray runs"
 REPEAT_S = 2.0
-DISK_POLL_S = 0.5
+POLL_S = 0.5
 
 
 def add_commands(parser: Parser) -> None:
@@ -148,17 +148,26 @@ def _connected(address: str) -> Iterator[tuple[RunList, dict[str, Contact]]]:
 
 
 def _wait(run: Run, contact: Contact | None) -> RunView:
-    """Wait for the end of a run. The disk shows this end if its cluster is on other machines, or has stopped."""
+    """Wait until a run has ended, and its results are no longer pending. The next command may stop the machine.
+
+    The disk shows this if the run's cluster is on other machines, or has stopped.
+    """
     from rustray._ui.dashboard.runs import RunView
 
     ended = None
     if contact is not None:
         ended = _wait_in_cluster(run, contact)
+        latest = ended
+        while latest is not None and latest.is_pending:
+            time.sleep(POLL_S)
+            latest = _wait_in_cluster(run, contact)
     store = RunStore.here()
     # A run saves its last values after it has reported its end. A lost run never does.
     is_lost = ended is not None and ended.run.state == "lost"
-    while (stored := store.find(run.id)) and stored.run.is_active and not is_lost:
-        time.sleep(DISK_POLL_S)
+    while (
+        (stored := store.find(run.id)) and (stored.run.is_active or stored.state.is_pending) and not is_lost
+    ):
+        time.sleep(POLL_S)
     if stored is not None and not stored.run.is_active:
         return RunView.of_saved(stored)
     if ended is None:

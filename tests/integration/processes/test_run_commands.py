@@ -1,23 +1,27 @@
-"""`rustray runs --wait` and `rustray cancel`, for scripts that have their own cluster."""
+"""`rustray runs --wait` and `rustray cancel`, for scripts and notebooks, and `rustray stop` after a run."""
 
 from __future__ import annotations
 
 import json
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
 import psutil
 import pytest
 
+import rustray.clusters
 from rustray._base.metrics.runs import QUICK_S
 from rustray._base.wire.messages.queries import AwaitRunEnd
 from rustray._cluster.deploy.connection import Contact
+from rustray._runtime.cells.delivery import RECEIPT_S
+from rustray._storage.durable.runs import UNSAVED, RunStore, StoredRun, read_all
 from rustray._ui.cli import main
 from rustray._ui.cli.runs import EXIT_CODES, NOT_RUNNING
 from tests.support import Gate, eventually, start_program
+from tests.support.notebook import Notebook
 
 SCRIPT = """
 import pathlib, sys, rustray
@@ -28,6 +32,19 @@ saver.QUICK_S = float(sys.argv[2])
 gate = Gate(pathlib.Path("gate"))
 rustray.init("local", num_cpus=1)
 rustray.map(lambda x: gate.wait() or 1 / x, [int(sys.argv[1])], name="nightly fit")
+"""
+SET_TIMES = """
+from rustray._runtime.cells.cell_client import cell_client
+from rustray._runtime.client.session import current
+
+def set_times(_store):
+    from rustray._runtime.cells import delivery
+    from rustray._runtime.maps.history import saver
+
+    delivery.RECEIPT_S = {receipt_s}
+    saver.QUICK_S = {quick_s}
+
+cell_client(current()).in_store(set_times)
 """
 NAME = "nightly fit"
 
@@ -113,3 +130,69 @@ def test_a_run_whose_cluster_is_elsewhere_is_followed_on_the_disk(tmp_path, monk
         clock = SimpleNamespace(sleep=lambda _seconds: Gate(tmp_path / "gate").open())
         monkeypatch.setattr("rustray._ui.cli.runs.time", clock)
         assert main(["runs", NAME, "--wait"]) == EXIT_CODES["failed"]
+
+
+@pytest.fixture
+def notebook(runtime_folder: Path) -> Iterator[Notebook]:
+    cluster = rustray.clusters.start("work", num_cpus=1)
+    try:
+        with closing(Notebook()) as opened:
+            opened.run("%load_ext rustray\n%rustray init work")
+            yield opened
+    finally:
+        cluster.stop()
+
+
+def start_cell(
+    notebook: Notebook, folder: Path, *, receipt_s: float = RECEIPT_S, quick_s: float = QUICK_S
+) -> Gate:
+    """Start a background cell that waits at the returned gate. The times apply to its cell server."""
+    gate = notebook.make_gate(folder / "gate")
+    shown = notebook.run(SET_TIMES.format(receipt_s=receipt_s, quick_s=quick_s))
+    assert not shown.error
+    notebook.run(f"%%remote -b --name {NAME!r}\ngate.wait()\nweights = [3]")
+    gate.wait_for_waiters()
+    return gate
+
+
+def done_on_disk() -> StoredRun:
+    def find() -> list[StoredRun]:
+        return [stored for stored in read_all(RunStore.here().folders()) if stored.run.state == "done"]
+
+    eventually(find)
+    return find()[0]
+
+
+@pytest.mark.parametrize("is_elsewhere", [False, True])
+def test_the_wait_for_a_cell_ends_after_its_variables_are_saved(notebook, tmp_path, capsys, is_elsewhere):
+    gate = start_cell(notebook, tmp_path, quick_s=0.0 if is_elsewhere else 3600.0)
+    with pytest.MonkeyPatch.context() as patch:
+        if is_elsewhere:
+            patch.setattr("rustray._cluster.deploy.registry.clusters", dict)
+            patch.setattr("rustray._ui.cli.runs.time", SimpleNamespace(sleep=lambda _seconds: gate.open()))
+        wait_until_listed(capsys)
+        once_waiting(patch, gate.open)
+        assert main(["runs", NAME, "--wait"]) == 0
+    assert rustray.runs(NAME)[0].variables == {"weights": [3]}
+
+
+def test_a_cluster_stops_after_the_variables_of_an_ended_cell_are_saved(notebook, tmp_path):
+    start_cell(notebook, tmp_path, quick_s=0.0).open()
+    done_on_disk()
+    assert main(["stop", "work"]) == 0
+    assert rustray.runs(NAME)[0].variables == {"weights": [3]}
+    assert not done_on_disk().state.details.notes
+
+
+def test_the_wait_ends_with_a_note_if_the_cell_server_dies_before_it_saves(
+    notebook, tmp_path, monkeypatch, capsys
+):
+    def end_and_kill() -> None:
+        gate.open()
+        psutil.Process(done_on_disk().state.owner.pid).kill()
+
+    gate = start_cell(notebook, tmp_path, receipt_s=3600.0, quick_s=0.0)
+    wait_until_listed(capsys)
+    once_waiting(monkeypatch, end_and_kill)
+    main(["runs", NAME, "--wait"])
+    assert UNSAVED in capsys.readouterr().out

@@ -139,6 +139,7 @@ class RunWriter:
                 driver=self._destination.driver,
                 signature=self.signature,
                 work_s=self.work_s,
+                is_pending=self._tracker.awaits_delivery and not run.is_active,
             )
             if not self.exists:
                 self.folder.create()

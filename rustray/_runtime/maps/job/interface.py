@@ -89,6 +89,10 @@ class RunJob(Protocol):
         """Save all results and this output for a later kernel. Return whether the disk has them."""
         return True
 
+    def end_delivery(self) -> None:
+        """Report that the results are no longer pending: see `cells.delivery`. Further calls do nothing."""
+        return
+
     def release(self) -> None:
         """Mark the saved run, so that `%rustray attach` does not bring it to a later kernel."""
 
@@ -115,6 +119,11 @@ class SavingJob(RunJob):
 
     def save(self, log: TaskLog) -> bool:
         return self.saver.keep(self.labels, self.report(0, 0.0).pieces, self.refs, log)
+
+    def end_delivery(self) -> None:
+        if self._tracker.awaits_delivery:
+            self._tracker.end_delivery()
+            self.saver.update_state()
 
     def release(self) -> None:
         self.saver.release()

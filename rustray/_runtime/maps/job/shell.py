@@ -102,7 +102,7 @@ class MapJob(SavingJob):
         self._core = _new_core(request, _slots(session, request))
         self._can_use_more_workers = not (request.options.max_concurrency or request.rules.max_rate)
         self._events: queue.SimpleQueue[PendingEvent] = queue.SimpleQueue()
-        self._tracker = RunTracker(session, request, stop=self._request_stop)
+        self._tracker = RunTracker(session, request, stop=self._request_stop, awaits_delivery=keeps)
         recorder = None
         if request.options.cache and not request.layout.kind.has_several_tasks:
             recorder = CellRecorder(session, lambda: self.refs)

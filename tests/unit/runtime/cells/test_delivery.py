@@ -47,6 +47,8 @@ class Simulation:
                 case Action.DROP:
                     assert self.is_received or self.is_replaced or self.on_disk
                     self.in_memory = False
+        is_accounted_for = self.is_received or self.is_replaced or self.on_disk or self.is_reported
+        assert self.core.is_pending or is_accounted_for
 
     def wait(self, seconds: float) -> None:
         until = self.now + seconds
@@ -115,7 +117,7 @@ class Simulation:
         self.wait(READING_S + RECEIPT_S)
         while self.open_saves:
             self.finish_save()
-        assert self.core.deadline is None
+        assert self.core.deadline is None and not self.core.is_pending
         if self.is_delivered:
             assert self.is_marked and not self.in_memory
         if self.is_received:
