@@ -12,7 +12,6 @@ from dataclasses import replace
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError
 from rustray._base.model.launches import LABEL
 from rustray._base.model.option_checks import time_span
-from rustray._base.system.processes import descendants, this_machine
 from rustray._base.text import counted, launch_lines, short_duration
 from rustray._base.text.table import html_table
 from rustray._base.wire.messages.queries import ListLaunches
@@ -493,22 +492,13 @@ def _wait_for_pending_results(nodes: Sequence[Process]) -> None:
 
     This reads the list of runs on the disk, because a cluster must also stop if its heads do not answer.
     """
-    from rustray._storage.durable.runs import RunStore, read_all
+    from rustray._storage.durable.runs import runs_on_nodes
 
-    workers = {pid for node in nodes for pid in descendants(node.pid)}
-    folders = RunStore.here().folders()
     deadline = time.monotonic() + SAVE_TIMEOUT_S
     while time.monotonic() < deadline:
-        folders = [
-            stored.folder
-            for stored in read_all(folders)
-            if stored.state.is_pending
-            and stored.state.owner.machine == this_machine()
-            and stored.state.owner.pid in workers
-        ]
-        if not folders:
+        if not any(stored.state.is_pending for stored in runs_on_nodes(node.pid for node in nodes)):
             return
-        time.sleep(0.1)
+        time.sleep(0.25)
 
 
 def stop_on_server(address: str) -> str:

@@ -350,7 +350,7 @@ class NodeProcess(Daemon[NodeSettings]):
                     awaited = left
                     deadline = min(deadline, self.loop.time() + DRAIN_S)
                 awaited &= left
-                if not awaited:
+                if not awaited and not await asyncio.to_thread(_has_undelivered_results):
                     break
         else:
             text = "the node stops before draining is complete. Objects without a copy on another node: %d"
@@ -374,6 +374,16 @@ class NodeProcess(Daemon[NodeSettings]):
         if self._host.agent is not None:
             self._host.agent.neighbours.close()
         self._host.close()
+
+
+def _has_undelivered_results() -> bool:
+    """Return whether a cell server on this node still waits for the task of a cell, or has pending results."""
+    from rustray._storage.durable.runs import runs_on_nodes
+
+    return any(
+        stored.state.is_pending or (stored.run.kind == "cell" and stored.run.is_active)
+        for stored in runs_on_nodes([os.getpid()])
+    )
 
 
 ACCEPT_PAUSE_S = 0.5

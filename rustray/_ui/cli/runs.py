@@ -148,25 +148,25 @@ def _connected(address: str) -> Iterator[tuple[RunList, dict[str, Contact]]]:
 
 
 def _wait(run: Run, contact: Contact | None) -> RunView:
-    """Wait until a run has ended, and its results are no longer pending. The next command may stop the machine.
+    """Wait until a run has ended, and its results are no longer pending. The next command may stop the cluster.
 
     The disk shows this if the run's cluster is on other machines, or has stopped.
     """
     from rustray._ui.dashboard.runs import RunView
 
-    ended = None
+    ended = latest = None
     if contact is not None:
-        ended = _wait_in_cluster(run, contact)
-        latest = ended
+        ended = latest = _wait_in_cluster(run, contact)
         while latest is not None and latest.is_pending:
             time.sleep(POLL_S)
             latest = _wait_in_cluster(run, contact)
     store = RunStore.here()
     # A run saves its last values after it has reported its end. A lost run never does.
     is_lost = ended is not None and ended.run.state == "lost"
-    while (
-        (stored := store.find(run.id)) and (stored.run.is_active or stored.state.is_pending) and not is_lost
-    ):
+    while (stored := store.find(run.id)) and not is_lost:
+        is_pending = latest is None and stored.state.is_pending  # a full disk may keep an outdated state
+        if not (stored.run.is_active or is_pending):
+            break
         time.sleep(POLL_S)
     if stored is not None and not stored.run.is_active:
         return RunView.of_saved(stored)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -20,7 +21,7 @@ from rustray._runtime.cells.delivery import RECEIPT_S
 from rustray._storage.durable.runs import UNSAVED, RunStore, StoredRun, read_all
 from rustray._ui.cli import main
 from rustray._ui.cli.runs import EXIT_CODES, NOT_RUNNING
-from tests.support import Gate, eventually, start_program
+from tests.support import WAIT_S, Gate, eventually, start_program
 from tests.support.notebook import Notebook
 
 SCRIPT = """
@@ -184,12 +185,25 @@ def test_a_cluster_stops_after_the_variables_of_an_ended_cell_are_saved(notebook
     assert not done_on_disk().state.details.notes
 
 
+def test_a_cell_that_ends_while_its_node_drains_is_saved(notebook, tmp_path):
+    gate = start_cell(notebook, tmp_path, quick_s=0.0)
+    eventually(RunStore.here().folders)
+    with ThreadPoolExecutor() as threads:
+        stopping = threads.submit(rustray.clusters.find("work").stop, drain=True)
+        eventually(lambda: "draining" in str(notebook.run("import rustray\nrustray.status().nodes").value))
+        gate.open()
+        assert not stopping.result()
+    assert rustray.runs(NAME)[0].variables == {"weights": [3]}
+
+
 def test_the_wait_ends_with_a_note_if_the_cell_server_dies_before_it_saves(
     notebook, tmp_path, monkeypatch, capsys
 ):
     def end_and_kill() -> None:
         gate.open()
-        psutil.Process(done_on_disk().state.owner.pid).kill()
+        server = psutil.Process(done_on_disk().state.owner.pid)
+        server.kill()
+        server.wait(WAIT_S)
 
     gate = start_cell(notebook, tmp_path, receipt_s=3600.0, quick_s=0.0)
     wait_until_listed(capsys)
