@@ -81,7 +81,8 @@ ENDINGS = {
     "shutdown": "    rustray.shutdown()",
     "return": "",
     "exception": "    raise ValueError('a mistake')",
-    "interrupt": "    time.sleep(60)",
+    # If a signal arrives just as a sleep begins, Python handles it only after this sleep.
+    "interrupt": "    for _ in range(1200): time.sleep(0.1)",
     "killed": "    time.sleep(60)",
 }
 
