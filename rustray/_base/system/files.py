@@ -11,6 +11,7 @@ import os
 import stat
 import struct
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -46,12 +47,25 @@ def uncounted_read(fd: int, size: int, offset: int) -> bytes:
 
 def io_counters() -> IoCounters | None:
     """Return the bytes of all calls of `read` and `write` in this process, or None on systems without /proc."""
+    counters = _read_counters("/proc/self/io")
+    if counters is None:
+        return None
+    return counters._replace(read=counters.read - _uncounted_bytes)
+
+
+def bytes_read_by(thread: threading.Thread) -> int:
+    """Return the bytes of all calls of `read` in a running thread. 0 if they are unknown."""
+    counters = _read_counters(f"/proc/self/task/{thread.native_id}/io")
+    return counters.read if counters else 0
+
+
+def _read_counters(path: str) -> IoCounters | None:
     try:
-        with open("/proc/self/io", "rb", buffering=0) as file:
+        with open(path, "rb", buffering=0) as file:
             words = file.read(1000).split()
     except OSError:
         return None
-    return IoCounters(read=int(words[1]) - _uncounted_bytes, written=int(words[3]))
+    return IoCounters(read=int(words[1]), written=int(words[3]))  # "rchar" and "wchar" in proc_pid_io(5)
 
 
 _tcp_sockets: dict[str, str] = {}

@@ -14,6 +14,7 @@ import time
 from typing import TYPE_CHECKING
 
 from rustray._base.system.children import TRACKER_COMMAND
+from rustray._base.system.files import uncounted_read
 from rustray._base.system.processes import create_time, has_proc
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ class Programs:
         """Leave all existing processes alone. Linux records starts in steps of 10 ms, so also note the newest pid."""
         self._since = time.clock_gettime(time.CLOCK_BOOTTIME) if has_proc() else time.time()
         try:
-            self._newest = os.pread(_open_load(), 128, 0)
+            self._newest = uncounted_read(_open_load(), 128, 0)
         except OSError:
             self._newest = b""
 

@@ -21,13 +21,14 @@ from itertools import islice
 from types import CodeType, FrameType
 from typing import NamedTuple
 
-from rustray._base.system.files import has_open_stream, io_counters, is_virtual
+from rustray._base.system.files import bytes_read_by, has_open_stream, io_counters, is_virtual
 from rustray._runtime.cache import events
 from rustray._runtime.cache.appended import is_log_handler
 from rustray._runtime.cache.element_files import ElementFiles
 from rustray._runtime.cache.holders import Holder, Memo
 from rustray._runtime.cache.stamps import FINE_TICK_S, FOLDER, UNKNOWN, WRITES, Paths, Stamps, Use
 from rustray._runtime.client.clock import SLOW_SHARE
+from rustray._runtime.client.reactor import THREAD_NAME
 
 QUICK_S = 0.05
 """A search for kept files that is faster than this follows each batch. Slower ones take at most 5 % of the time."""
@@ -36,6 +37,7 @@ _REPEATED = 200
 _WRITE_SLACK = 64
 """This many written bytes need no file to explain them: the threads of a worker wake each other with a few bytes."""
 _READ_SLACK = 512
+"""This many read bytes need no file to explain them: reading the counters also counts."""
 
 
 class KeptFiles(NamedTuple):
@@ -232,6 +234,8 @@ class BatchFiles:
         self.elements: dict[int, ElementFiles] = {}
         self._id = os.urandom(8)
         self._refused: dict[int, str] = {}
+        # The background thread is measured first here, and last in `_unseen`, so that none of its reads is missed.
+        self._background_reads = _background_reads()
         self._counters = io_counters()
         self._modules = len(sys.modules)
         self._connections = events.connections
@@ -305,6 +309,8 @@ class BatchFiles:
         if self._overlaps:  # the bytes that were read may belong to other batches
             return False, abs(written) > _WRITE_SLACK
         read = counters.read - self._counters.read - _READ_SLACK
+        if read > 0:
+            read -= _background_reads() - self._background_reads
         for files in elements:
             if read > 0:
                 read -= files.size_of(Use.READ)  # inputs count twice, because a reader may go back
@@ -320,11 +326,13 @@ class BatchFiles:
         return has_unseen_reads, abs(written) > _WRITE_SLACK
 
 
-def _readable_bytes(path: str) -> int:
-    """Return the most bytes that one read of a file can explain.
+def _background_reads() -> int:
+    """Return the bytes that RustRay's background thread has read, for example to measure the free memory."""
+    return sum(bytes_read_by(thread) for thread in threading.enumerate() if thread.name == THREAD_NAME)
 
-    Files in /proc have no size. A worker reads some of them regularly, to measure its memory.
-    """
+
+def _readable_bytes(path: str) -> int:
+    """Return the most bytes that one read of a file can explain. Files in /proc have no size."""
     if not is_virtual(path):
         return os.path.getsize(path)
     with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:

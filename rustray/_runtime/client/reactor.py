@@ -27,6 +27,7 @@ from rustray._base.wire.frames import Connection, ConnectionClosed
 from rustray._runtime.client import clock
 from rustray._runtime.client.threads import Shield
 
+THREAD_NAME = "rustray-io"
 _READ = selectors.EVENT_READ
 _WRITE = selectors.EVENT_WRITE
 _CHECK_TURN_S = 0.003
@@ -102,7 +103,7 @@ class Reactor:
         os.set_blocking(self._wake_reader, False)
         os.set_blocking(self._wake_writer, False)
         self._selector.register(self._wake_reader, _READ, self._drain_wake)
-        self.thread = threading.Thread(target=self._run, name="rustray-io", daemon=True)
+        self.thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
         self._begin = threading.Event()
         self._has_thread_turn = False
 

@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 from rustray._base import patches
-from rustray._base.system.files import path_of, unbuffer_c_output
+from rustray._base.system.files import path_of, unbuffer_c_output, uncounted_read
 from rustray._base.system.modules import imported
 from rustray._base.wire.messages.tasks import Logged, Notice, Printed
 from rustray._integrations import worker_setup
@@ -450,7 +450,8 @@ class WorkerLog:
         try:
             if self._reader is None:
                 self._reader = os.open(self.path(), os.O_RDONLY)
-            self._unread = (self._unread + os.pread(self._reader, end - start, start))[-self.max_read_bytes :]
+            data = uncounted_read(self._reader, end - start, start)
+            self._unread = (self._unread + data)[-self.max_read_bytes :]
         except OSError:
             pass  # the file was deleted
 

@@ -27,6 +27,7 @@ from functools import cache
 from typing import Any, ClassVar, NamedTuple
 
 from rustray._base.system.buffers import address_of
+from rustray._base.system.files import uncounted_read
 from rustray._base.system.mappings import MAX_MAPPINGS, is_unwritten, map_private, unmap
 
 MAX_VIEWS = MAX_MAPPINGS * 3 // 4
@@ -94,7 +95,7 @@ def _copy(fd: int, offset: int, size: int) -> memoryview:
     copy = memoryview(bytearray(size))
     done = 0
     while done < size:
-        piece = os.pread(fd, min(size - done, SMALL_BYTES), offset + done)
+        piece = uncounted_read(fd, min(size - done, SMALL_BYTES), offset + done)
         if not piece:
             raise OSError(
                 f"a file of the object store ends {size - done:,} bytes before the end of its object"

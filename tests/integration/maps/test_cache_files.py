@@ -18,6 +18,7 @@ from rustray._runtime.maps.driver.inputs import READ_S
 from rustray._runtime.maps.driver.reuse import UNSEEN
 from tests.support import eventually, run_program
 from tests.support.data_files import write_number
+from tests.support.notes import notes_of
 from tests.unit.runtime.cache.programs import run
 
 
@@ -130,12 +131,12 @@ def test_only_the_readers_of_a_changed_file_run_again() -> None:
     for x in range(3):
         write_number(f"data/{x}", x)
     first = sweep(source)
-    assert "3 files watched" in first._state.timing() and not first._state.sentences()
+    assert "3 files watched" in first._state.timing() and not notes_of(first)
     for name in ("data/0", "data/new", "analysis.ipynb"):
         write_number(name, 5)
     second = sweep(source)
     assert second[0][0] == "5" and second[1:] == first[1:]
-    assert second._state.sentences() == ["Not from the cache: data/0 has changed."]
+    assert notes_of(second) == ["Not from the cache: data/0 has changed."]
 
 
 def test_a_table_from_pandas_needs_no_note_and_no_whole_folder() -> None:

@@ -22,6 +22,7 @@ from rustray._storage.durable.runs import RunStore, read_all
 from rustray.errors import OptionError, TaskTimeoutError
 from tests.integration.tasks.functions import CPUS
 from tests.support import WAIT_S, eventually, ticks
+from tests.support.notes import notes_of
 from tests.unit.runtime.cache.programs import run
 
 
@@ -40,7 +41,7 @@ def sweep(body: str, inputs: Any = (1, 2, 0), setup: str = "", **options: Any) -
 def test_a_changed_variable_is_named_and_its_run_stays() -> None:
     sweep("A // x", setup="A = 2")
     other = sweep("-A", setup="A = 100", resume=True)
-    assert other == [-100] * 3 and other._state.sentences() == [
+    assert other == [-100] * 3 and notes_of(other) == [
         'Not from the earlier run: `A` has changed. If the values do not depend on this, use ignore=["A"].'
     ]
     assert sweep("-A * B", setup="A = 2; B = 3", resume=True) == [2, 1, -6]
@@ -66,7 +67,7 @@ def test_large_inputs_with_equal_descriptions_do_not_get_each_others_values() ->
     assert earlier.failed[0].input == rows[1]
     results = sweep("-x[-1]", iter(rows), resume=earlier)
     assert results == [-1, 0, -2, 2]
-    assert "large inputs of an iterator" in results._state.sentences()[0]
+    assert "large inputs of an iterator" in notes_of(results)[0]
 
 
 def test_a_value_stays_with_its_random_stream() -> None:
@@ -232,7 +233,7 @@ def test_without_an_edit_each_replicate_gets_new_numbers() -> None:
     f = run("import random\nrng = random.Random(0)\ndef f(x): return rng.random() / x")["f"]
     first, second = (rustray.map(f, [1, 0], errors="keep", resume=True) for _ in range(2))
     assert first[0] != second[0]
-    (note,) = second._state.sentences()
+    (note,) = notes_of(second)
     assert "rng has changed" in note and "create the generator again" in note
 
 

@@ -17,6 +17,7 @@ from rustray._storage.durable.runs import RunStore, read_all
 from rustray._ui.cli import main
 from rustray.errors import RustRayError
 from tests.support import Gate, eventually
+from tests.support.notes import notes_of
 from tests.unit.runtime.cache.programs import run
 
 MB = 1_100_000
@@ -63,7 +64,7 @@ def test_a_run_that_does_not_fit_keeps_a_part_and_leaves_the_cache(monkeypatch: 
     for setting in "RUSTRAY_RUNS_GIB", "RUSTRAY_CACHE_GIB":
         monkeypatch.setenv(setting, str(3.5 * MB / 2**30))
     cached = rustray.map(os.urandom, [8], cache=True)
-    (note,) = sweep(f"bytes({MB} + 1 // x)", range(7))._state.sentences()
+    (note,) = notes_of(sweep(f"bytes({MB} + 1 // x)", range(7)))
     assert "rustray runs --clear" in note and "RUSTRAY_DATA_DIR" in note
     sweep("1 / 0", range(7), resume=True)
     assert megabytes() == [3, 0]
@@ -83,7 +84,7 @@ def test_the_disk_never_fails_a_map(monkeypatch: pytest.MonkeyPatch, is_full: bo
     monkeypatch.setattr(saver, "SAVE_S", 0.0)
     assert sweep("x") == [1, 2, 0]
     failed = sweep("2 // x")
-    (note,) = failed._state.sentences()
+    (note,) = notes_of(failed)
     assert (
         failed[:2] == [2, 1]
         and "cannot be written" in note
@@ -120,12 +121,6 @@ def test_a_success_with_resume_keeps_its_values_unless_it_was_cheap(
     first, second = (sweep(f"os.urandom({MB})", resume=True) for _replicate in range(2))
     assert set(first).isdisjoint(second)
     assert megabytes() == kept
-
-
-def test_a_worker_that_watches_its_memory_has_no_unseen_reads() -> None:
-    sweep("1 / 0", range(8), batch_size=1)  # a worker checks its memory while it keeps a failure
-    results = sweep("__import__('time').sleep(1.2)", range(2), cache=True)
-    assert not results._state.sentences()
 
 
 def test_cache_with_resume_keeps_its_run_while_the_code_is_the_same() -> None:

@@ -14,6 +14,7 @@ import pytest
 import rustray
 from tests.support import eventually, local_modules, run_program
 from tests.support.local_modules import Load, everywhere, module_numbers
+from tests.support.notes import notes_of
 from tests.unit.runtime.cache.programs import run
 
 folder = local_modules.folder
@@ -74,7 +75,7 @@ def test_the_class_in_a_pickle_is_code(load: Load) -> None:
 def test_a_client_in_a_module_needs_ignore(load: Load) -> None:
     module = load("import os\nclient = (n for n in [1])\ndef ask(x): return bool(client), os.urandom(8)")
     name = f"{module.__name__}.client"
-    (note,) = rustray.map(module.ask, [0], cache=True)._state.sentences()
+    (note,) = notes_of(rustray.map(module.ask, [0], cache=True))
     assert f"`{name}` cannot be hashed" in note and f'ignore=["{name}"]' in note
     assert cached(module.ask, ignore=[name]) == cached(module.ask, ignore=[name]) != cached(module.ask)
 

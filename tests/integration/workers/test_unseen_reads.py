@@ -1,0 +1,83 @@
+"""The note about files that the cache cannot see appears for compiled code, and never for the worker's own reads."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import rustray
+from rustray._runtime.maps.driver.reuse import UNSEEN
+from tests.support import WAIT_S
+from tests.support.fixtures import cluster_fixture
+from tests.unit.runtime.cache.programs import run
+
+pytestmark = pytest.mark.linux
+
+cluster = cluster_fixture(num_cpus=1)
+
+FUNCTIONS = """
+import ctypes, os, threading, time
+
+def sleep(x):
+    time.sleep(1.1)
+
+def sleep_unobserved(x):
+    from rustray._runtime.cache.events import unobserved
+    with unobserved():  # as if a busy machine had paused the worker just before the element
+        time.sleep(1.1)
+
+def short(x):
+    time.sleep(0.0002)
+
+def print_in_c(x):
+    os.write(1, b"converged " * 200 + b"\\n")
+    time.sleep(0.3)  # meanwhile, the worker reads this text from its log
+
+def read_in_c(x):
+    libc = ctypes.CDLL(None)
+    file = libc.open(b"elbat"[::-1], os.O_RDONLY)
+    assert libc.read(file, ctypes.create_string_buffer(50_000), 50_000) == 50_000
+    libc.close(file)
+
+def read_in_c_thread(x):
+    thread = threading.Thread(target=read_in_c, args=[x])
+    thread.start()
+    thread.join()
+"""
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path / "store"))
+
+
+def has_note(name: str, count: int = 1, **options: Any) -> bool:
+    function = run(FUNCTIONS)[name]
+    # The first call in a worker imports modules, which explains any read.
+    rustray.map(function, [-1], cache=True, **options)
+    results = rustray.map(function, range(count), cache=True, **options)
+    return UNSEEN.format("depends_on") in results._state.sentences()
+
+
+@pytest.mark.parametrize("name", ["sleep", "sleep_unobserved"])
+def test_no_note_while_the_worker_watches_its_memory(name: str) -> None:
+    rustray.map(run("def f(x): 1 / x")["f"], [0], errors="keep")  # it watches while it keeps a failure
+    assert not has_note(name)
+
+
+def test_no_note_for_many_short_elements_with_a_time_limit() -> None:
+    assert not has_note("short", count=1000, timeout=WAIT_S)
+
+
+def test_no_note_for_the_output_of_compiled_code() -> None:
+    assert not has_note("print_in_c", count=3)
+
+
+@pytest.mark.parametrize("name", ["read_in_c", "read_in_c_thread"])
+def test_a_read_of_compiled_code_gets_the_note(name: str) -> None:
+    Path("table").write_bytes(bytes(50_000))
+    assert has_note(name, count=3)
