@@ -260,7 +260,10 @@ def _active_job(state: ClusterState, number: JobNumber) -> JobRecord:
 def _finish_job(state: ClusterState, job: JobRecord) -> None:
     """The driver has ended and no detached actor is left. Delete the data that only this job used."""
     job.driver_info = b""
-    state.kv.pop(_own_namespace(job.id), None)
+    namespace = _own_namespace(job.id)
+    # A notebook that has lost its node continues as a new job with the same namespace, perhaps before the old job ends.
+    if not any(other.namespace == namespace and other.end is None for other in state.jobs.values()):
+        state.kv.pop(namespace, None)
     _mark_finished(state.jobs, state.ended_jobs, job.id, ENDED_JOBS_KEPT)
 
 

@@ -123,6 +123,15 @@ def test_key_value_pairs_in_the_default_namespace_of_a_job_are_deleted_at_its_en
     assert set(state.kv) == {"shared"}
 
 
+def test_the_end_of_a_job_keeps_the_keys_of_a_notebook_that_has_connected_again() -> None:
+    state = ClusterState()
+    for namespace in ("", "job-1"):
+        state.apply(*commands.start_job(1, "", namespace, b"", {}, 1.0))
+    state.apply(*commands.kv_put("job-1", b"k", b"v"))
+    state.apply(*commands.end_job(1, 2.0))
+    assert state.apply(*commands.kv_get("job-1", b"k"))["value"] == b"v"
+
+
 @pytest.mark.parametrize(
     ("op", "payload"),
     [
