@@ -109,10 +109,13 @@ def _add_audit_hook() -> None:
     sys.addaudithook(_on_audit_event)
 
 
-def _on_audit_event(event: str, args: tuple[Any, ...]) -> None:
-    if event in _listeners:  # each call of `id` is an event, so this test must be all that it costs
+def _on_audit_event(
+    event: str, args: tuple[Any, ...], listeners: dict[str, tuple[Listener, ...]] = _listeners
+) -> None:
+    """`listeners` is a parameter because Python still calls the hook at exit, after it has cleared this module."""
+    if event in listeners:  # each call of `id` is an event, so this test must be all that it costs
         caller = sys._getframe().f_back
-        for listener in _listeners.get(event, ()):
+        for listener in listeners.get(event, ()):
             listener(event, args, caller)
 
 
