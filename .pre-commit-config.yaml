@@ -1,4 +1,4 @@
-# The hooks use the pinned tools that `./install.sh test` has installed into .venv, so they download nothing.
+# The hooks use the pinned tools that `./install.sh test more` has installed into .venv, so they download nothing.
 repos:
   - repo: local
     hooks:

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Installs RustRay into the folder .venv next to this file.
 #
-#   ./install.sh           install, with JupyterLab
-#   ./install.sh demo      install what notebooks/quickstart.ipynb needs, then run it with a new cluster
-#   ./install.sh docs      build the documentation site, and serve it on this machine
-#   ./install.sh test      install with the test tools, then check the source and the documentation, and run the tests that
-#                          are not marked as slow
-#   ./install.sh test all  run all tests, also with other libraries and with real Ray, Dask and Slurm clusters
+#   ./install.sh            install, with JupyterLab
+#   ./install.sh demo       install what notebooks/quickstart.ipynb needs, then run it with a new cluster
+#   ./install.sh docs       build the documentation site, and serve it on this machine
+#   ./install.sh test       run the unit tests, short simulations, and an end-to-end test of each promise of the README
+#   ./install.sh test more  run the other tests that are not marked as slow, and check the source and the documentation
+#   ./install.sh test all   run everything, also with other libraries and with real Ray, Dask and Slurm clusters
 #
 # It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
 # from its configured index. If Python's venv module is missing, apt-get installs it. `test` also installs Chromium; without
@@ -177,6 +177,9 @@ as_root() { if [ "$(id -u)" -eq 0 ]; then DEBIAN_FRONTEND=noninteractive "$@"; e
 # then wait forever with --dist loadfile (pytest-xdist issue 1378).
 in_parallel=(-n 4 --dist loadfile --max-worker-restart=0)
 
+# `test` runs these folders, and `test more` runs all others.
+first_folders=(tests/end_to_end tests/unit)
+
 # Prints the log only after a failure. With --quiet, MkDocs would not count its warnings, and a broken link would pass.
 check_site() {
     local log
@@ -219,16 +222,23 @@ case "$*" in
         exec "$venv/bin/mkdocs" serve
         ;;
     test)
-        install jupyter,examples,test,docs
+        say "With the installation, these tests take about 5 minutes on two cores, and up to 15 on a slow machine."
+        install test
         add_chromium
-        run_tests -m "not slow"
+        # Each process of pytest collects all tests again. For these short tests, more than two would not pay off.
+        "$venv/bin/python" -m pytest "${in_parallel[@]}" -n 2 -m "not slow" "${first_folders[@]}"
+        ;;
+    "test more")
+        install test-more,lint,docs
+        add_chromium
+        run_tests -m "not slow" "${first_folders[@]/#/--ignore=}"
         ;;
     "test all")
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
             || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
         add_pytorch  # first, because the extra `libraries` would bring the default build
-        install jupyter,examples,test,docs,libraries,test-engines,release
+        install test-more,lint,docs,libraries,test-engines,release
         add_old_versions colab
         add_old_versions lowest
         add_ssh_wheels
@@ -251,6 +261,6 @@ case "$*" in
         exit "$failed"
         ;;
     *)
-        die "usage: ./install.sh [demo|docs|test|test all]"
+        die "usage: ./install.sh [demo|docs|test|test more|test all]"
         ;;
 esac

@@ -24,4 +24,4 @@ jobs:
           python-version: "3.15"
       - name: Remove all pins, except for the tools that check the source
         run: sed -i -n -E '/^(ruff|mypy)==/p' constraints.txt
-      - run: ./install.sh test
+      - run: ./install.sh test && ./install.sh test more

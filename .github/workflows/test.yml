@@ -31,7 +31,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: ./install.sh demo
-      - run: ./install.sh test
+      - run: ./install.sh test && ./install.sh test more
         env:
           TMPDIR: /tmp  # tests put sockets into their own folders, and the default path of macOS is too long for that
       - name: Test macOS, by emulation on Linux

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -52,11 +52,14 @@ class Lab:
 
 
 @contextmanager
-def running_lab(folder: Path, installed: Path | None = None) -> Iterator[Lab]:
+def running_lab(
+    folder: Path, installed: Path | None = None, command: Sequence[str] = ("jupyterlab",)
+) -> Iterator[Lab]:
     """Run JupyterLab with all its files in `folder`. At the end, stop it and all clusters.
 
     JUPYTER_RUNTIME_DIR and RUSTRAY_RUNTIME_DIR must be set to a separate runtime folder.
     `installed` is the Python of an environment with RustRay. JupyterLab must then find the extensions there.
+    `command` is the module that starts JupyterLab, and its first arguments.
     """
     runtime, notebooks, log = (
         Path(os.environ["JUPYTER_RUNTIME_DIR"]),
@@ -80,7 +83,7 @@ def running_lab(folder: Path, installed: Path | None = None) -> Iterator[Lab]:
         arguments.append("--allow-root")
     with log.open("wb") as output:
         process = subprocess.Popen(
-            [installed or sys.executable, "-m", "jupyterlab", *arguments],
+            [installed or sys.executable, "-m", *command, *arguments],
             env=environment,
             cwd=notebooks,
             stdin=subprocess.DEVNULL,

@@ -12,9 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from rustray._ui import cli
+from rustray._ui.cli import runs as runs_command
 from rustray.testing import Cluster
 from tests.conftest import folder_until_exit
-from tests.support import run_program, ticks
+from tests.support import eventually, run_program, rustray_command, ticks
 from tests.support.notebook import Notebook, Shown
 from tests.support.patient_head import PatientCluster
 from tests.support.readme import example, first_example
@@ -52,6 +54,13 @@ def test_an_assigned_variable_comes_back(notebook: Notebook) -> None:
     assert succeed(notebook, "area").value == "49"
 
 
+def test_an_array_comes_back_if_only_its_end_has_changed(notebook: Notebook) -> None:
+    # The cell's source does not show the change, because a function makes it.
+    succeed(notebook, "import numpy as np\nfield = np.zeros(1_000_000)\ndef mark(array): array[-1] = 7")
+    succeed(notebook, "%%remote\nmark(field)")
+    assert succeed(notebook, "field[-2:].tolist()").value == "[0.0, 7.0]"
+
+
 def test_the_actor(notebook: Notebook) -> None:
     succeed(notebook, example("%%actor"))
     assert succeed(notebook, "[rustray.get(counter.add.remote(5)) for _ in range(2)]").value == "[5, 10]"
@@ -81,6 +90,8 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     assert "2 of 3 done, 1 failed" in failed.card
     assert "run_1.csv" in failed.card + failed.error
     notebook.wait_until(lambda: "AttributeError" in (notebook.run("%rustray runs fits").value or ""))
+    rows = succeed(notebook, "print(fits.to_pandas()[['path', 'mean']].values.tolist())").text["stdout"]
+    assert rows.strip() == str([[files[0], 1.0], [files[1], float("nan")], [files[2], 3.0]])
     assert computed("--resume") == 1
     assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[1.0, 2.0, 3.0]"
 
@@ -175,6 +186,24 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
 def test_the_card_names_an_element_that_hangs(notebook: Notebook) -> None:
     shown = notebook.run("%%remote --map 'seconds in [3600]' --timeout 0.2\nimport time\ntime.sleep(seconds)")
     assert "seconds=3600" in shown.card and "timed out" in shown.card
+
+
+def test_a_shell_waits_for_the_end_of_a_map(
+    notebook: Notebook, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    cell = notebook.start("%%remote --map 'n in range(3)' -o night\ngate.wait()\nn")
+    eventually(lambda: "night" in rustray_command("runs"))
+    wait = runs_command._wait
+
+    def open_gate_and_wait(*arguments: object) -> object:
+        gate.open()
+        return wait(*arguments)
+
+    monkeypatch.setattr(runs_command, "_wait", open_gate_and_wait)
+    assert cli.main(["runs", "night", "--wait"]) == 0
+    assert "3 of 3 done" in capsys.readouterr().out
+    assert not notebook.finish(cell).error
 
 
 def test_a_quick_cell_does_not_wait_behind_long_tasks(notebook: Notebook, tmp_path: Path) -> None:

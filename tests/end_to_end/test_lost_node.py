@@ -182,9 +182,11 @@ def test_waiting_values_and_background_cells_name_the_lost_node() -> None:
 
 def test_a_notebook_replaces_its_gateway() -> None:
     with Cluster(nodes=0) as cluster, notebook_on(cluster) as notebook:
-        notebook.run("rustray.kv.put('key', b'value')\nimport psutil\npsutil.Process().children()[0].kill()")
+        # The keys in a job's own namespace are deleted if the job ends before the notebook connects again.
+        notebook.run("rustray.kv.put('key', b'value', namespace='kept')")
+        notebook.run("import psutil\npsutil.Process().children()[0].kill()")
         wait_for_loss(notebook)
-        shown = notebook.run("rustray.kv.get('key')")
+        shown = notebook.run("rustray.kv.get('key', namespace='kept')")
         assert shown.value == "b'value'" and AGAIN in shown.text["stderr"]
 
 
