@@ -27,26 +27,20 @@ assert list(scores) == [True, True]
 dask.config.set(scheduler=rustray.util.dask.get)
 assert dask.delayed(is_in_task)().compute()
 """
-ON_DASK = """
-import distributed
-client = distributed.Client(n_workers=1, threads_per_worker=1, dashboard_address=None)
-%load_ext rustray
-%rustray init client
-"""
 
 
 def test_libraries_send_their_work_to_the_cluster(tmp_path: Path) -> None:
     run_program(LIBRARIES, folder=tmp_path)
 
 
-def test_a_cell_and_a_map_run_on_a_dask_cluster() -> None:
+def test_a_notebook_connects_through_its_dask_client() -> None:
     with closing(Notebook()) as notebook:
-        for cell in (
-            ON_DASK,
-            "%%remote\naddress = distributed.get_worker().address",
-            "assert address in client.nthreads()",
-            "%%remote --map 'n in range(4)' -o squares\nn * n",
-            "assert squares == [0, 1, 4, 9]",
-            "%rustray shutdown\nclient.close()",
-        ):
-            assert not notebook.run(cell).error
+        started = notebook.run(
+            "import distributed, os\n"
+            "client = distributed.Client(n_workers=1, host='127.0.0.1', dashboard_address='127.0.0.1:0', timeout=120)\n"
+            "%load_ext rustray\n%rustray init client"
+        )
+        assert not started.error
+        assert not notebook.run("%%remote\nworker = os.getpid()").error
+        assert notebook.run("worker == client.submit(os.getpid).result()").value == "True"
+        assert not notebook.run("%rustray shutdown\nclient.close()").error

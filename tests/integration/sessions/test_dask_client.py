@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.support import run_program
-from tests.support.notebook import Notebook
 
 # Importing distributed changes how all exceptions are pickled, so this runs in its own process.
 PROGRAM = """
@@ -36,16 +34,3 @@ def test_a_map_runs_on_the_cluster_of_a_dask_client(tmp_path: Path) -> None:
     output = run_program(PROGRAM, folder=tmp_path)
     assert "the client still works: 1" in output
     assert "run several tasks in one process" in output
-
-
-def test_a_notebook_connects_through_its_client() -> None:
-    with closing(Notebook()) as notebook:
-        started = notebook.run(
-            "import distributed, os\n"
-            "client = distributed.Client(n_workers=1, host='127.0.0.1', dashboard_address='127.0.0.1:0', timeout=120)\n"
-            "%load_ext rustray\n%rustray init client"
-        )
-        assert not started.error
-        assert not notebook.run("%%remote\nworker = os.getpid()").error
-        assert notebook.run("worker == client.submit(os.getpid).result()").value == "True"
-        assert not notebook.run("%rustray shutdown\nclient.close()").error
