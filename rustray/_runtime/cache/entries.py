@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pickle
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -18,17 +19,24 @@ from rustray._storage.durable.results import Limit, ResultTable, size_limit
 _USES = {str(use): use for use in Use}
 
 
+def new_value_id() -> int:
+    """Return a random id for a saved value. It is so large that a run can number its further values from there."""
+    return int.from_bytes(os.urandom(10))
+
+
 class SavedElement(Struct, frozen=True, gc=False):
     """The saved result of one element, in the cache or in a run.
 
     `value` is encoded, and `seconds` is its run time. `files` are its recorded dependencies. `drawn` contains the
-    numbers of the random generators from which it has drawn.
+    numbers of the random generators from which it has drawn. `id` identifies the call that has computed the value,
+    so its copies in the cache and in later runs have the same id.
     """
 
     value: object
     seconds: float
     files: Evidence
     drawn: Sequence[int]
+    id: int
 
 
 @dataclass(frozen=True)
@@ -69,12 +77,12 @@ class MapCache:
         previous = None
         for index, key in keys.items():
             if (entry := entries.get(key)) is not None:
-                value, plain, drawn = pickle.loads(entry.data)
+                value, plain, drawn, id = pickle.loads(entry.data)
                 # Elements without files can share one object.
                 if plain != previous:
                     previous = plain
                     files = evidence_from(*plain)
-                records[index] = SavedElement(value, entry.seconds, files, drawn)
+                records[index] = SavedElement(value, entry.seconds, files, drawn, id)
         return records
 
     def load_manifests(self, keys: Collection[bytes]) -> dict[bytes, Manifest]:

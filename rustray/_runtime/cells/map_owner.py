@@ -14,7 +14,7 @@ from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.repeated_parts import Keep
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.cells import CellOutput
-from rustray._runtime.maps.driver.reuse import in_store
+from rustray._runtime.maps.driver.lookup import in_store
 from rustray._runtime.maps.driver.run import Owner
 from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store

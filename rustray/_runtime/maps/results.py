@@ -212,7 +212,7 @@ class MapResults(Sequence[T]):
         """Return the value of an element, or its exception if it has failed or was stopped."""
         state = self._state
         if (value := state.value(index)) is not MISSING:
-            return value[self._column] if state.layout.outputs else value
+            return value[self._column] if state.layout.is_cell else value
         if index not in state.errors:
             return self._stopped
         if isinstance(error := unpack_error(state.errors[index]), TaskError):
@@ -250,13 +250,13 @@ class MapResults(Sequence[T]):
         state = self._wait()
         if state.done < len(state.values) or state.layout.may_skip or state.has_stored:
             return [self._value(index) for index in self._indices]
-        return list(map(itemgetter(self._column), state.values)) if state.layout.outputs else state.values
+        return list(map(itemgetter(self._column), state.values)) if state.layout.is_cell else state.values
 
     def _error(self) -> MapError:
         state = self._state
         lines = [f"{state.layout.name}: {state.summary()}", *state.error_details()]
         if state.report.status is Status.GAVE_UP:
-            option = "--keep-errors" if state.layout.outputs else 'errors="keep"'
+            option = "--keep-errors" if state.layout.is_cell else 'errors="keep"'
             lines.append(
                 f"The first {FIRST_ELEMENTS} elements failed in the same way. To run all, add {option}."
             )

@@ -17,7 +17,7 @@ import pytest
 
 import rustray
 from rustray._runtime.client.session import current
-from rustray._runtime.maps.history.segments import read_manifests
+from rustray._runtime.maps.history.segments import read_manifests, read_values
 from rustray._storage.durable.runs import RunStore, read_all
 from rustray.errors import OptionError, TaskTimeoutError
 from tests.integration.tasks.functions import CPUS
@@ -331,3 +331,20 @@ def test_a_script_may_die_twice_and_its_edited_maps_run_again(pipeline: Any) -> 
     edited, notes = pipeline("", edit=" + '!'")
     assert all(value.endswith("!") for value in edited) and "`simulate` has changed" in notes
     assert set(pipeline("")[0]).isdisjoint(first)
+
+
+@pytest.mark.parametrize("cache", [False, True])
+def test_each_value_has_its_own_id_and_its_copy_keeps_it(cache: bool) -> None:
+    """Tiny elements are timed in groups, so equal inputs also have equal run times."""
+    count = 500
+
+    def saved_ids() -> list[int]:
+        sweep("6 // x", [1] * count + [0], resume=True, cache=cache)
+        ids: dict[int, int] = {}
+        for segment in read_values(RunStore.here().folders()[0]):
+            ids.update(zip(segment.indices, segment.value_ids(), strict=True))
+        return [ids[index] for index in range(count)]
+
+    first = saved_ids()
+    assert len(set(first)) == count
+    assert saved_ids() == first

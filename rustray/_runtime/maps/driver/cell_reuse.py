@@ -17,13 +17,15 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 
 from rustray._base.text import clock, short_duration
-from rustray._runtime.cache.entries import MapCache, SavedElement
+from rustray._runtime.cache.entries import SavedElement
 from rustray._runtime.cache.fingerprints import KEY_BYTES, Key
 from rustray._runtime.cache.verdicts import SAME, Verdict
+from rustray._runtime.maps.driver.cached_values import CachedValues
 from rustray._runtime.maps.driver.describer import ChunkInputs
 from rustray._runtime.maps.driver.inputs import InputChunk
+from rustray._runtime.maps.driver.lookup import in_store
 from rustray._runtime.maps.driver.options import Resume
-from rustray._runtime.maps.driver.reuse import UNSEEN, Reuse, in_store
+from rustray._runtime.maps.driver.reuse import UNSEEN, Reuse
 from rustray._runtime.maps.history.cache import noting
 from rustray._runtime.maps.history.cell_results import CellHit, CellSummary
 from rustray._runtime.maps.history.messages import Identity
@@ -57,33 +59,34 @@ class CellReuse(Reuse):
         super().__init__(*args, **kwargs)
 
     def _open(self, resume: Resume, *, uses_cache: bool) -> None:
-        self._fingerprint().ignorable.update(self._cell.global_generators)
+        self._lookup.fingerprint().ignorable.update(self._cell.global_generators)
         super()._open(resume, uses_cache=uses_cache)
 
     def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
         """Return the cell's only chunk. Its element stays in the chunk even after a hit."""
-        cache = self._cache
-        assert cache is not None
+        cached = self._cached
+        assert cached is not None
+        cache = cached.cache
         chunk = Chunk(read.labels, [], inputs.indices, read.items, read.is_plain)
-        key = self._cache_keys[0] = sha256(cache.digest + ascii(self._seeds()).encode()).digest()[:KEY_BYTES]
-        with noting(self._state.notes, "The cache is not used"):
-            record = in_store(self._store, cache.load, {0: key}).get(0)
-            if record is not None and self._is_valid(record, inputs.keys_of(inputs.indices)):
-                chunk.hit = self._hit(cache, key, record)
+        key = cached.new_keys[0] = sha256(cache.digest + ascii(self._seeds()).encode()).digest()[:KEY_BYTES]
+        with noting(self._lookup.state.notes, "The cache is not used"):
+            record = in_store(self._lookup.store, cache.load, {0: key}).get(0)
+            if record is not None and self._is_valid(cached, record, inputs.keys_of(inputs.indices)):
+                chunk.hit = self._hit(cached, key, record)
         self._describer.add(inputs, {})
         return chunk
 
     def _identity(self) -> Identity:
         """Add the possible outputs. A map has none, because one missing file would make all its elements run again."""
-        return super()._identity()._replace(possible_outputs=self._fingerprint().possible_outputs)
+        return super()._identity()._replace(possible_outputs=self._lookup.fingerprint().possible_outputs)
 
     def _seeds(self) -> dict[int, object]:
         """Return the state or the seed of each generator in the compared variables, by its number."""
-        ignored = self._fingerprint().ignored_generators
-        numbered = enumerate(self._splitter.seeds.items())
+        ignored = self._lookup.fingerprint().ignored_generators
+        numbered = enumerate(self._lookup.splitter.seeds.items())
         return {number: seed for number, (generator, seed) in numbered if generator not in ignored}
 
-    def _is_valid(self, record: SavedElement, keys: list[Key]) -> bool:
+    def _is_valid(self, cached: CachedValues, record: SavedElement, keys: list[Key]) -> bool:
         """Return whether the global generators and the files are unchanged. If not, add a note with the reason."""
         summary = record.value
         assert isinstance(summary, CellSummary)
@@ -94,40 +97,40 @@ class CellReuse(Reuse):
         ]
         if changed:
             names = " and ".join(f"`{name}`" for name in changed)
-            advice = self._ignore_advice(
+            advice = self._lookup.ignore_advice(
                 "If any random numbers will do, or the cell sets its own seed", changed
             )
             note = (
                 f"{MISS}: the cell uses the global generator of {names}, which is in another state now. "
                 f"To get the same state, set its seed in an earlier cell.{advice}"
             )
-            self._state.notes[note] = None
+            self._lookup.note(note)
             return False
-        (verdict,) = self._verdicts(self._cache_manifests, keys, [record.files], with_code=True)
+        (verdict,) = self._lookup.verdicts(cached.manifests, keys, [record.files], with_code=True)
         if verdict is not SAME:
-            self._note("the cache", verdict)
+            self._lookup.note_miss("the cache", verdict, self._files_advice(verdict))
         return verdict is SAME
 
-    def _files_advice(self, verdict: Verdict) -> str:
+    def _files_advice(self, verdict: Verdict) -> str | None:
         if not verdict.inputs:
-            return super()._files_advice(verdict)
+            return None
         options = " ".join(f"--depends-on {shlex.quote(path)}" for path in verdict.inputs)
         return f"Use {options} if the cell reads no other files."
 
-    def _hit(self, cache: MapCache, key: bytes, record: SavedElement) -> CellHit:
+    def _hit(self, cached: CachedValues, key: bytes, record: SavedElement) -> CellHit:
         summary = record.value
         assert isinstance(summary, CellSummary)
         # Remove an earlier note about a miss. The last run of this cell may have had other code, while another cell has
         # saved results for the present code.
-        for note in [note for note in self._state.notes if note.startswith(MISS)]:
-            del self._state.notes[note]
+        for note in [note for note in self._lookup.state.notes if note.startswith(MISS)]:
+            del self._lookup.state.notes[note]
         line = f"{HIT}: computed on {clock(summary.ended)}, in {short_duration(record.seconds)}."
         if ignored := self.subject.ignore.names:
             line += f" Not compared: {', '.join(f'`{name}`' for name in ignored)}."
         self._notes_of_hit = [line]
-        if any(earlier.manifest.may_miss_files for earlier in self._cache_manifests.continued.values()):
-            self._notes_of_hit.append(UNSEEN.format(self._depends_on_option))
-        self._note_lost_rows(self._cache_manifests, record)
+        if any(earlier.manifest.may_miss_files for earlier in cached.manifests.continued.values()):
+            self._notes_of_hit.append(UNSEEN.format(self._lookup.depends_on_option))
+        self._lookup.note_lost_rows(cached.manifests, record)
         compared = self._seeds()
         outcome = Outcome(
             values=[summary.value],
@@ -138,9 +141,9 @@ class CellReuse(Reuse):
             },
         )
         piece = Piece([0], outcome, 0, {}, Origin.CACHE)
-        return CellHit(cache, key, summary.token, self._fingerprint().identities, piece)
+        return CellHit(cached.cache, key, summary.token, self._lookup.fingerprint().identities, piece)
 
     def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
         """Show the notes about the hit, once the cell server has really taken the results from the cache."""
         if any(piece.origin is Origin.CACHE for piece, _outcome in pieces):
-            self._state.notes |= dict.fromkeys(self._notes_of_hit)
+            self._lookup.state.notes |= dict.fromkeys(self._notes_of_hit)

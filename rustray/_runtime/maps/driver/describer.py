@@ -90,14 +90,16 @@ class Describer:
             if described >= count or time.thread_time() > began + seconds:
                 break
             evidence = {}
+            reused_ids = {}
             if described == inputs.indices.start and reused:
                 evidence = {index: record.files for index, record in reused.items()}
+                reused_ids = {index: record.id for index, record in reused.items()}
             keys: list[Key] = []
             names = inputs.values
             if not inputs.is_numeric:
                 keys = _keys(inputs, range(described, int(min(count, inputs.indices.stop))), began + seconds)
                 names = [key.name for key in keys]
-            description.inputs.append(InputKeys(described, inputs.streams, names, keys, evidence))
+            description.inputs.append(InputKeys(described, inputs.streams, names, keys, evidence, reused_ids))
             described += len(names)
         answer = send(description)
         self._described = described

@@ -29,7 +29,7 @@ def _check_resume(name: str, value: object) -> Resume:
         return value
     if isinstance(value, str) and value == "force":
         return "force"
-    if isinstance(value, MapResults) and not value._state.layout.outputs:
+    if isinstance(value, MapResults) and not value._state.layout.is_cell:
         return value._state
     raise OptionError(
         f'{name} must be True, False, "force" or the results of rustray.map, not {check.type_text(value)}.'

@@ -31,6 +31,12 @@ class ResumedValues:
         if is_earlier_code:
             self.from_earlier_code += 1
 
+    def clear(self) -> None:
+        self.count = 0
+        self.from_earlier_code = 0
+        self.starts.clear()
+        self.overridden.clear()
+
     def note(self, *, has_script_died: bool) -> str:
         source = f"the run of {clock(min(self.starts))}"
         if len(self.starts) > 1:

@@ -51,9 +51,11 @@ from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.driver.card import MapBar, MapCard
 from rustray._runtime.maps.driver.cell_reuse import CachedCell, CellReuse
+from rustray._runtime.maps.driver.earlier_values import UNKNOWN_NOTEBOOK
 from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk, Inputs
+from rustray._runtime.maps.driver.lookup import Lookup
 from rustray._runtime.maps.driver.options import MapOptions
-from rustray._runtime.maps.driver.reuse import UNKNOWN_NOTEBOOK, Reuse
+from rustray._runtime.maps.driver.reuse import Reuse
 from rustray._runtime.maps.file_access import file_access, works_in_copy
 from rustray._runtime.maps.history.messages import Destination, NewHashes, Saved
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
@@ -449,13 +451,9 @@ class MapRun(MapReader):
             subject = dataclasses.replace(subject, name=cell.name)
             can_defer_hashing = False  # one call of the cell server does all
         reuse = open_reuse(
-            subject,
-            setting.options,
-            self.state,
-            self._splitter,
+            Lookup(subject, setting.options, self.state, self._splitter, access=access, store=saved_runs),
             resume=setting.map_options.resume,
-            access=access,
-            store=saved_runs,
+            uses_cache=setting.options.cache,
             series=setting.destination.series,
             is_copy=setting.is_copy,
             is_blocking=self._block,
@@ -724,9 +722,9 @@ class MapRun(MapReader):
         where = "The attribute `results` of this error has"
         if names := state.layout.outputs[1:]:
             where = f"{', '.join(names)} {'have' if len(names) > 1 else 'has'}"
-        elif state.layout.outputs:
+        elif state.layout.is_cell:
             where = f"rustray_cells[{state.layout.name!r}] has"
-        option = "--resume" if state.layout.outputs else "resume=True"
+        option = "--resume" if state.layout.is_cell else "resume=True"
         lines = []
         if self._session.link.lost_node:
             if self._store is None:  # the lost node was a gateway

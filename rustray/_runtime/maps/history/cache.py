@@ -35,6 +35,7 @@ class CacheSink:
     """Writes stamped elements to the cache. An error of the disk becomes one of the `notes` for the user.
 
     `identities` maps the random identity of each of the driver's classes to a substitute that survives a restart.
+    The id of a value is `first_id` plus its index.
     `recorder` is only for a cell without `--map`, whose variables and output are cached too.
 
     Attributes
@@ -44,8 +45,13 @@ class CacheSink:
     """
 
     def __init__(
-        self, cache: MapCache, identities: Mapping[bytes, bytes], recorder: CellRecorder | None = None
+        self,
+        cache: MapCache,
+        identities: Mapping[bytes, bytes],
+        first_id: int,
+        recorder: CellRecorder | None = None,
     ) -> None:
+        self._first_id = first_id
         self._recorder = recorder
         self.keys: dict[int, bytes] = {}
         self.notes: dict[str, None] = {}
@@ -95,7 +101,8 @@ class CacheSink:
             elif type(value) is Item:
                 of_input = inputs[at].identities if inputs else None
                 value = with_identities(value, of_input or self._identities, is_saved=True)
-            record = value, plain_evidence(stamped.evidence[at]), outcome.drawn.get(index, ())
+            files = plain_evidence(stamped.evidence[at])
+            record = value, files, outcome.drawn.get(index, ()), self._first_id + index
             entries.append(CacheEntry(key, pickle.dumps(record, 5), outcome.seconds[position]))
         return entries
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from rustray._base.errors import RustRayError
+from rustray._runtime.cache.entries import new_value_id
 from rustray._runtime.cache.fingerprints import Key
 from rustray._runtime.cache.observer import FileReport
 from rustray._runtime.cache.run_files import RunFiles
@@ -107,6 +108,8 @@ class ElementSaver:
         self._writer = writer
         self._chunks: list[_ChunkInputs] = []
         self._count = 0
+        self._first_id = new_value_id()
+        self._reused_ids: dict[int, int] = {}
         self._saved: list[Sequence[int]] = []
         self._manifests: dict[bytes, Manifest] = {}
 
@@ -125,14 +128,14 @@ class ElementSaver:
         )
         self.stamper = Stamper(files, access, may_pause=not identity.is_urgent)
         if identity.cache is not None:
-            self.cache = CacheSink(identity.cache, identity.identities, recorder)
+            self.cache = CacheSink(identity.cache, identity.identities, self._first_id, recorder)
 
     def add_keys(self, description: NewHashes) -> None:
         assert self.stamper is not None
         self.stamper.manifests.continue_runs(description.continued)
         if self.cache is not None:
             self.cache.keys.update(description.cache_keys)
-        for first, streams, names, keys, evidence in description.inputs:
+        for first, streams, names, keys, evidence, reused_ids in description.inputs:
             if first >= self._count:  # an interrupt has kept the driver from sending this chunk
                 continue
             inputs = self._inputs_of(first)
@@ -142,6 +145,7 @@ class ElementSaver:
             inputs.names = names
             inputs.keys.update(enumerate(keys, first))
             inputs.evidence.update(evidence)
+            self._reused_ids.update(reused_ids)
             for index, files in evidence.items():
                 if files.stamps or files.folders:
                     self.stamper.files.add_saved(index, files)
@@ -341,6 +345,8 @@ class ElementSaver:
         segment.names = _pick(inputs.names, inputs.first, indices)
         segment.streams = inputs.streams
         segment.files = files
+        segment.first_id = self._first_id
+        segment.reused_ids = {index: self._reused_ids[index] for index in self._reused_ids.keys() & indices}
         if self._identities:
             segment.identities = dict.fromkeys(indices, self._identities)
         for index, key in zip(indices, keys, strict=False):

@@ -80,8 +80,8 @@ class Identity(NamedTuple):
 class InputKeys(NamedTuple):
     """The hashes of consecutive inputs of one chunk, from the index `first`. Numbers have only `names`, and no `keys`.
 
-    `evidence` contains the recorded files of the chunk's reused values, by index. `streams` is the hash of the random
-    seeds of the map, or b"" if it has none.
+    `evidence` and `reused_ids` contain the recorded files and the ids of the chunk's reused values, by index.
+    `streams` is the hash of the random seeds of the map, or b"" if it has none.
     """
 
     first: int
@@ -89,6 +89,7 @@ class InputKeys(NamedTuple):
     names: Sequence[Any]
     keys: Sequence[Key]
     evidence: Mapping[int, Evidence]
+    reused_ids: Mapping[int, int]
 
 
 @dataclass

@@ -1,4 +1,4 @@
-"""Finds the values of earlier attempts for `resume`. `driver/reuse.py` decides which of them are kept.
+"""Finds the values of earlier attempts for `resume`. `driver/earlier_values.py` decides which of them are kept.
 
 `EarlierRuns.open` selects whole attempts, by their variables. `EarlierRuns.take` then finds a value for each input by
 its *address* (`segments.addresses_of`), and checks the files of that value.
@@ -25,7 +25,7 @@ from rustray._runtime.cache.verdicts import SAME, Manifest, State, Verdict, wors
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.maps.history import segments
 from rustray._runtime.maps.history.repairs import Attempt, can_be_repair
-from rustray._runtime.maps.history.scripts import Call, this_script
+from rustray._runtime.maps.history.scripts import this_script
 from rustray._runtime.maps.history.segments import ValueSegment
 from rustray._runtime.maps.records import Origin
 from rustray._runtime.maps.saved import with_identities
@@ -152,7 +152,7 @@ class EarlierRuns:
         The manifests of these values.
     is_latest_unfinished
         Whether no finished run has followed the attempts.
-    has_strangers
+    has_unrelated_runs
         Whether a notebook without a known file has a run of this name, with other code.
     has_used_orphan
         Whether the map has taken values from a script that has died.
@@ -164,7 +164,7 @@ class EarlierRuns:
         self.accepted: dict[str, Mapping[str, bytes]] = {}
         self.manifests = Manifests()
         self.is_latest_unfinished = False
-        self.has_strangers = False
+        self.has_unrelated_runs = False
         self.has_used_orphan = False
         self._code = b""  # the hash of the new map's code
         self._unfinished: list[SourceRun] = []  # also with changed variables, the oldest first
@@ -173,8 +173,8 @@ class EarlierRuns:
         # The successful runs of dead scripts by their ids, and those that are not read yet, the oldest first.
         self._orphans: set[str] = set()
         self._unread: list[SourceRun] = []
-        self._calls: dict[str, set[Call]] = {}  # only with orphans: the calls that each run has
-        self._taken: set[Call] = set()  # the calls that this map has taken
+        self._value_ids: dict[str, set[int]] = {}  # only with orphans: the values of each run
+        self._taken: set[int] = set()  # the ids of the values that this map has taken
 
     @property
     def has_earlier(self) -> bool:
@@ -224,7 +224,7 @@ class EarlierRuns:
             if stored.has_succeeded and not (is_cached or is_orphan):
                 continue
             if not is_same_program(signature, own):
-                self.has_strangers = True
+                self.has_unrelated_runs = True
                 continue
             verdict = compare(signature.variables)
             edit = listed([title_of(part) for part in _edited_parts(signature, own)])
@@ -261,26 +261,27 @@ class EarlierRuns:
             if not source.edit and segment.origin is not Origin.EARLIER:
                 origin = Origin.RESUMED
             addresses = segments.addresses_of(segment.streams, segment.indices, segment.names)
+            ids = segment.value_ids()
             for at, index in enumerate(segment.indices):
                 if index not in segment.unusable:
                     value = with_identities(
                         segment.values[at], segment.identities.get(index, {}), is_saved=True
                     )
                     record = SavedElement(
-                        value, segment.seconds[at], segment.files[at], segment.drawn.get(index, ())
+                        value, segment.seconds[at], segment.files[at], segment.drawn.get(index, ()), ids[at]
                     )
                     code = segment.codes.get(index, b"")
                     candidates[index] = addresses[at], Candidate(record, source.verdict, origin, code, source)
         if self._orphans:
-            self._calls[stored.run.id] = {_call_of(*pair) for pair in candidates.values()}
+            self._value_ids[stored.run.id] = {saved.record.id for _address, saved in candidates.values()}
         # A run has copies of the values that it has resumed. Equal inputs must not get a value and also its copy.
         own: dict[bytes, list[Candidate]] = defaultdict(list)
         for index in sorted(candidates, reverse=True):
             address, candidate = candidates[index]
             own[address].append(candidate)
         for address, group in own.items():
-            calls = {_call_of(address, candidate) for candidate in group}
-            older = [other for other in self._earlier[address] if _call_of(address, other) not in calls]
+            own_ids = {candidate.record.id for candidate in group}
+            older = [other for other in self._earlier[address] if other.record.id not in own_ids]
             self._earlier[address] = older + group
 
     def _is_from_orphan(self, candidate: Candidate) -> bool:
@@ -307,9 +308,7 @@ class EarlierRuns:
         missing = wanted.copy()
         for address in wanted & self._earlier.keys():
             group = self._earlier[address]
-            group[:] = [
-                candidate for candidate in group if _call_of(address, candidate) not in this_script.taken
-            ]
+            group[:] = [candidate for candidate in group if candidate.record.id not in this_script.taken]
             if any(map(self._is_from_orphan, group)):
                 missing.remove(address)
         return missing
@@ -318,7 +317,7 @@ class EarlierRuns:
         """Return the ids of the runs whose values the map has all taken, or None if it has used no orphan."""
         if not self.has_used_orphan:
             return None
-        return [id for id, calls in self._calls.items() if calls <= self._taken]
+        return [run_id for run_id, value_ids in self._value_ids.items() if value_ids <= self._taken]
 
     def take(
         self,
@@ -361,7 +360,7 @@ class EarlierRuns:
                 elif key.doubt or candidate.code != key.code:  # the cache would refuse this input too
                     continue
                 taken[index] = candidate
-                self._note_taken(address, candidate)
+                self._note_taken(candidate)
         return taken
 
     def _with_edit(self, candidate: Candidate, key: Key) -> Candidate:
@@ -420,11 +419,10 @@ class EarlierRuns:
                     return Verdict(State.CHANGED, OTHER_POSITIONS)
         return SAME
 
-    def _note_taken(self, address: bytes, candidate: Candidate) -> None:
-        call = _call_of(address, candidate)
-        self._taken.add(call)
+    def _note_taken(self, candidate: Candidate) -> None:
+        self._taken.add(candidate.record.id)
         if self._orphans:
-            this_script.taken.add(call)
+            this_script.taken.add(candidate.record.id)
         if self._is_from_orphan(candidate) and candidate.verdict is SAME:
             self.has_used_orphan = True
 
@@ -436,7 +434,7 @@ class EarlierRuns:
         """The cache has given these values. A further equal input must not get one of them again."""
         for index, record in cached.items():
             if group := self._earlier.get(addresses[index]):
-                group[:] = [candidate for candidate in group if candidate.record.seconds != record.seconds]
+                group[:] = [candidate for candidate in group if candidate.record.id != record.id]
 
     def other_notebooks_hint(self, name: str) -> str:
         """Return a hint for the user if another notebook has an unfinished run of this name."""
@@ -446,14 +444,6 @@ class EarlierRuns:
             return any(run.size and run.state.signature and not run.is_finished for run in runs)
 
         return adoption_hint("such a run", has_run)
-
-
-def _call_of(address: bytes, candidate: Candidate) -> Call:
-    """Identify the call that has computed a value. A resumed copy has the manifest and the duration of its original.
-
-    If two different calls agree in all three, one of them merely runs again.
-    """
-    return address, candidate.record.files.manifest, candidate.record.seconds
 
 
 def _attempts(series: str, store: RunStore) -> list[StoredRun]:

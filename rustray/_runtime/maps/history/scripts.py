@@ -27,9 +27,6 @@ from rustray._storage.durable.runs import SILENT_S, RunFolder, StoredRun
 TOUCH_S = SILENT_S / 6
 """A script touches its holds this often, so that other machines see that it is running."""
 
-Call = tuple[bytes, bytes, float]
-"""Identifies one call of the user's function: the address of its input, the key of its manifest, and its duration."""
-
 
 def is_script() -> bool:
     """Return whether this is the main process of a script. Only its end shows whether the values are still needed."""
@@ -47,7 +44,7 @@ class ScriptHolds:
     Attributes
     ----------
     taken
-        The calls whose values this process has got in a successful map, or while there were orphans.
+        The ids of the values that this process has got in a successful map, or while there were orphans.
     used_runs
         The ids of the unfinished runs whose streams a successful map of this process has continued.
     """
@@ -56,7 +53,7 @@ class ScriptHolds:
         self.forget()
 
     def forget(self) -> None:
-        self.taken: set[Call] = set()
+        self.taken: set[int] = set()
         self.used_runs: set[str] = set()
         self._lock = threading.Lock()
         self._files: list[str] = []

@@ -6,6 +6,7 @@ import marshal
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from hashlib import sha256
 from typing import Any, NamedTuple
 
 import msgspec
@@ -55,6 +56,8 @@ class ValueSegment:
         The elements that resume must compute again, such as the failed ones.
     omitted
         The elements whose values are not stored, because they contain refs or actor handles.
+    first_id, reused_ids
+        The id of a computed value is `first_id` plus its index. A reused value keeps the id of its original.
     """
 
     indices: Sequence[int]
@@ -71,6 +74,20 @@ class ValueSegment:
     identities: dict[int, Mapping[bytes, bytes]] = field(default_factory=dict)
     unusable: set[int] = field(default_factory=set)
     omitted: set[int] = field(default_factory=set)
+    first_id: int | None = None
+    reused_ids: dict[int, int] = field(default_factory=dict)
+
+    def value_ids(self) -> list[int]:
+        """Return the `SavedElement.id` of each element. The segment must have `names`."""
+        if self.first_id is not None:
+            return [self.reused_ids.get(index, self.first_id + index) for index in self.indices]
+        # Version 0.5 saved no ids. There, a copy has the address, the manifest and the run time of its original.
+        ids = []
+        addresses = addresses_of(self.streams, self.indices, self.names)
+        for address, files, seconds in zip(addresses, self.files, self.seconds, strict=True):
+            digest = sha256(ascii((address, files.manifest, seconds)).encode()).digest()
+            ids.append(int.from_bytes(digest))
+        return ids
 
 
 class Attachment(NamedTuple):
@@ -117,6 +134,8 @@ def pack(content: ValueSegment | Attachment) -> FileRecord:
         "files": [plain[key] for key in map(id, content.files)],
         "codes": content.codes,
         "identities": content.identities,
+        "first_id": content.first_id,
+        "reused_ids": content.reused_ids,
     }
     return FileRecord(head, [*blobs, marshal.dumps(body, MARSHAL_VERSION)])
 

@@ -39,7 +39,7 @@ def save(values: dict[int, object], name: str = "f", seconds: float = 1.0) -> li
     outcome = Outcome(encoded, array("d", [seconds] * len(values)))
     report = FileReport(batch=b"", since=0.0, own={}, loaded={}, refused={})
     finished = Finished(Piece(list(values), outcome, 0, {}), report, [*map(Key, values)])
-    sink = CacheSink(cache(name), identities={})
+    sink = CacheSink(cache(name), identities={}, first_id=0)
     sink.keys = addresses(name, values)
     sink.save({}, [Stamped(finished, [Evidence({})] * len(values))])
     return list(sink.notes)
