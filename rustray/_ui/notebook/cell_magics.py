@@ -124,9 +124,12 @@ def _run(
     prepared = None
     if workspace is not None:
         prepared = _prepare_workspace(options)
+    existing = code.binds.union(code.reads, prepared.own if prepared else ())
+    source = code.source
     for variable in wanted:
-        if prepared is None or variable not in prepared.own:
+        if variable not in existing:
             check_wanted(variable, code, is_map=bool(loops))
+            source = code.source_with_value
     if loops and wanted:
         name = options.get("name", wanted[0])
     else:
@@ -139,7 +142,7 @@ def _run(
     if prepared is None:
         note_pyro_parameters(code, shell.user_ns, name)
     is_blocking = not options.pop("background", False)
-    cell = Cell(code, name, CellInput(code.source, file, wanted, is_blocking, shell.user_ns))
+    cell = Cell(code, name, CellInput(source, file, wanted, is_blocking, shell.user_ns))
     if loops:
         value = run_map(shell, session, cell, options, repeat)
     else:

@@ -287,11 +287,9 @@ def check_combination(options: CellOptions, code: CellCode) -> None:
 
 
 def check_wanted(name: str, code: CellCode, *, is_map: bool) -> None:
-    """Raise OptionError if a variable of `-o` cannot get a value, or looks like a typing error."""
-    if name in code.binds or name in code.reads:
-        return
+    """Raise OptionError if a new variable of `-o` cannot get the cell's value, or looks like a typing error."""
     if code.has_value and (is_map or not suggestion(name, code.binds)):
-        return  # it gets the value of the cell
+        return
     if not code.binds:
         raise OptionError(f"%%remote -o {name}: this cell assigns no variables and has no value.")
     raise unknown_name("variable that this cell assigns", name, code.binds)

@@ -53,6 +53,8 @@ class CellCode:
         Whether it contains only these definitions and imports.
     has_value
         Whether it ends with an expression.
+    hides_value
+        Whether it ends with a semicolon.
     may_skip
         Whether it has a `continue` for the loop of `--map`.
     """
@@ -69,7 +71,13 @@ class CellCode:
     classes: tuple[str, ...]
     only_defines: bool
     has_value: bool
+    hides_value: bool
     may_skip: bool
+
+    @property
+    def source_with_value(self) -> str:
+        """The source without a final semicolon, after which a worker would not send the value."""
+        return re.sub(r";(?=\s*\Z)", "", self.source)
 
 
 def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
@@ -111,7 +119,8 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
         made=tuple(dict.fromkeys(node.name for node in made)),
         classes=tuple(dict.fromkeys(node.name for node in made if isinstance(node, ast.ClassDef))),
         only_defines=_only_defines(tree),
-        has_value=ends_with_expression and not source.rstrip().endswith(";"),
+        has_value=ends_with_expression,
+        hides_value=source.rstrip().endswith(";"),
         may_skip=skips.found,
     )
 

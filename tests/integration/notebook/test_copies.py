@@ -144,3 +144,12 @@ def test_the_recursion_limit_travels(notebook: Notebook) -> None:
     finally:
         notebook.run("sys.setrecursionlimit(limit)")
     assert run(notebook, "%%remote\nsys.getrecursionlimit() == limit") == "True"
+
+
+@pytest.mark.parametrize(("loop", "fits"), [("--map 'n in range(3)'", "[0, 111, 222]"), ("", "222")])
+def test_a_semicolon_only_hides_the_value_of_an_output(notebook: Notebook, loop: str, fits: str) -> None:
+    run(notebook, "%reset -f\nn = 2")
+    shown = notebook.run(f"%%remote {loop} -o fits\n111 * n;")
+    assert not shown.error and shown.value is None
+    assert not any("111, 222" in data.get("text/plain", "") for data in shown.displays)
+    assert run(notebook, "str(fits)") == repr(fits)

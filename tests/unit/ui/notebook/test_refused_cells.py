@@ -18,7 +18,7 @@ from rustray._ui.notebook.cell_magics import CellMagics
         ("--cache -w train", "fit()", "--cache cannot be combined with -w"),
         ("--cache", "def fit(): pass", "--cache needs a cell that runs something"),
         ("--profile -b", "fit()", "Remove -b"),
-        ("-o result", "fit();", "assigns no variables and has no value"),
+        ("-o result", "assert fit()", "assigns no variables and has no value"),
         ("--setup -b", "connect()", "only be combined with --name"),
         ("--setup", "await connect()", "cannot use `await`"),
     ],
