@@ -12,10 +12,10 @@ from rustray._base.model.atoms import ATOMS
 from rustray._integrations.autoreload import autoreloaded
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.global_names import names_in_text
+from rustray._pickling.serialization.parts import NEAR_PARTS, parts_of
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
 from rustray._runtime.cells.cell_input import CellInput
-from rustray._runtime.cells.variables.parts import NEAR_PARTS, parts_of
 from rustray._runtime.cells.variables.sharing import to_check
 from rustray._runtime.workspaces.workspace import Prepared
 from rustray._ui.notebook.cell_source import CellCode, Skips

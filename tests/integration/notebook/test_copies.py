@@ -153,3 +153,14 @@ def test_a_semicolon_only_hides_the_value_of_an_output(notebook: Notebook, loop:
     assert not shown.error and shown.value is None
     assert not any("111, 222" in data.get("text/plain", "") for data in shown.displays)
     assert run(notebook, "str(fits)") == repr(fits)
+
+
+def test_a_note_precedes_a_map_over_the_parts_of_a_variable(notebook: Notebook) -> None:
+    run(notebook, "%reset -f\nmodel = [[1], [10], [100]]\nfor part in model: pass\ndef clear(): part.clear()")
+    cell = "%%remote --map 'part in iter(model)' --map 'k in [1]'\nimport sys\nprint('runs', file=sys.stderr)\nclear()\nmodel"
+    assert (
+        notebook.run(cell)
+        .text["stderr"]
+        .startswith("rustray: The inputs of this map are also inside `model`, but")
+    )
+    assert "rustray:" not in notebook.run(cell).text["stderr"]

@@ -18,11 +18,11 @@ from rustray._integrations.registry import SETTINGS_CLASSES
 from rustray._pickling import serialization
 from rustray._pickling.serialization import classes
 from rustray._pickling.serialization.hashing import fast_hash
+from rustray._pickling.serialization.parts import Part, connected, parts_of
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cells.variables import buffers
 from rustray._runtime.cells.variables.cacheable import refusal_of_variables
 from rustray._runtime.cells.variables.digests import digest
-from rustray._runtime.cells.variables.parts import Part, connected, parts_of
 from rustray._runtime.cells.variables.pickles import Writer
 from rustray._runtime.cells.variables.process_changes import ProcessWatch
 from rustray._runtime.cells.variables.records import (

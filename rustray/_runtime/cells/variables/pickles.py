@@ -18,6 +18,7 @@ from rustray._pickling.serialization import classes, writable
 from rustray._pickling.serialization.global_names import global_names
 from rustray._pickling.serialization.hooks import collecting
 from rustray._pickling.serialization.local import origins
+from rustray._pickling.serialization.parts import Part, Place, find, place_of
 from rustray._pickling.serialization.pickler import (
     ByValuePickler,
     NumberedUnpickler,
@@ -26,7 +27,6 @@ from rustray._pickling.serialization.pickler import (
 )
 from rustray._pickling.serialization.random_generators import GeneratorSearch
 from rustray._runtime.cells.variables.buffers import Sources, join
-from rustray._runtime.cells.variables.parts import Part, Place, find, place_of
 from rustray._runtime.cells.variables.records import Bundle
 from rustray._runtime.maps.records import Item, decode
 from rustray.stable import stable_name

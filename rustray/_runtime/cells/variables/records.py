@@ -8,8 +8,8 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from rustray._pickling.serialization import serialize
+from rustray._pickling.serialization.parts import Path, Place
 from rustray._pickling.serialization.pickler import OnArrival
-from rustray._runtime.cells.variables.parts import Path, Place
 from rustray._runtime.cells.variables.random_states import States
 from rustray._runtime.cells.variables.sharing import SharedPart
 from rustray._runtime.maps.records import Item, decode

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 from types import FunctionType
 
 from rustray._pickling.serialization.global_names import global_names
-from rustray._runtime.cells.variables.parts import (
+from rustray._pickling.serialization.parts import (
     NEAR_PARTS,
     Part,
     Place,

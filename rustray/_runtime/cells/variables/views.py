@@ -15,7 +15,7 @@ from rustray._base.model.atoms import ATOMS
 from rustray._integrations import class_name
 from rustray._integrations.array_memory import arrays_of, have_other_items, memory_of, share_memory
 from rustray._pickling.serialization.hooks import writable_map
-from rustray._runtime.cells.variables.parts import NEAR_PARTS, Part, Path, parts_of
+from rustray._pickling.serialization.parts import NEAR_PARTS, Part, Path, parts_of
 
 
 def _arrays_in(variables: Mapping[str, object]) -> dict[Path, Any]:

@@ -40,6 +40,17 @@ CHUNK_BYTES = 4 << 20
 """A chunk ends when its inputs have about this size."""
 READ_S = 0.05
 """A chunk also ends after this many seconds of reading. So the first inputs of a slow iterator start early."""
+FIRST_INPUTS = 5
+"""How many inputs `shared_inputs` looks for in the variables."""
+
+
+class Combinations(list[Any]):
+    """The points of a grid. They have copies of an iterator's items, and `originals` has the first of these items."""
+
+    originals: Sequence[object] = ()
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return list, (list(self),)
 
 
 def grid(**values: Iterable[object]) -> list[Point]:
@@ -62,16 +73,25 @@ def grid(**values: Iterable[object]) -> list[Point]:
             raise OptionError(
                 f"grid() needs a list for {name}, not {type_text(options)}. Write {name}=[{options!r}]."
             )
-    return [Point(zip(values, point, strict=True)) for point in combinations(values.values())]
+    points = combinations(values.values())
+    points[:] = [Point(zip(values, point, strict=True)) for point in points]
+    return points
 
 
-def combinations(iterables: Iterable[Iterable[object]]) -> list[tuple[object, ...]]:
+def combinations(iterables: Iterable[Iterable[object]]) -> Combinations:
     """Return all combinations, like `itertools.product`. A generator may reuse an object, so its items are copied."""
-    return list(
-        itertools.product(
-            *(iterable if _is_stored(iterable) else map(_copy, iterable) for iterable in iterables)
-        )
-    )
+    originals: list[object] = []
+
+    def copies(iterable: Iterable[object]) -> Iterator[object]:
+        for position, value in enumerate(iterable):
+            if position < FIRST_INPUTS:
+                originals.append(value)
+            yield _copy(value)
+
+    axes = [iterable if _is_stored(iterable) else copies(iterable) for iterable in iterables]
+    points = Combinations(itertools.product(*axes))
+    points.originals = originals
+    return points
 
 
 def _copy(value: object) -> object:
@@ -178,6 +198,8 @@ class Inputs:
         The length that the iterable claims to have. A `for` loop does not rely on it, so it never limits the inputs.
     index
         The index of the iterable if it is a pandas Series, or None.
+    originals
+        `Combinations.originals` of a grid, or ().
     hides_column
         Whether the inputs are pandas groups with a column "name". `group.name` is the key, so the user gets a note.
     count
@@ -196,6 +218,7 @@ class Inputs:
         self.expected = expected or _length(iterable)
         self.has_keys = has_keys
         self.index = _index_of(iterable)
+        self.originals = iterable.originals if type(iterable) is Combinations else ()
         self._values: Sequence[Any] = ()
         self._iterator: Iterator[Any] | None = None
         self.shown: Sequence[object] = ()

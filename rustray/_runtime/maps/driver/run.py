@@ -52,10 +52,11 @@ from rustray._runtime.console.output import output_of
 from rustray._runtime.maps.driver.card import MapBar, MapCard
 from rustray._runtime.maps.driver.cell_reuse import CachedCell, CellReuse
 from rustray._runtime.maps.driver.earlier_values import UNKNOWN_NOTEBOOK
-from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk, Inputs
+from rustray._runtime.maps.driver.inputs import FIRST_INPUTS, MAX_CHUNK, InputChunk, Inputs
 from rustray._runtime.maps.driver.lookup import Lookup
 from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.reuse import Reuse
+from rustray._runtime.maps.driver.shared_inputs import note_shared_inputs
 from rustray._runtime.maps.file_access import file_access, works_in_copy
 from rustray._runtime.maps.history.messages import Destination, NewHashes, Saved
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
@@ -381,6 +382,7 @@ class MapRun(MapReader):
         state = self.state = card.state if card else MapState(layout, time.time())
         state.keeps_stored = not self._block
         self._take_inputs(inputs)
+        self._unchecked: Work | None = work  # until its variables are compared with the first inputs
         environment = class_environment(session, options.runtime_env, start_owner is not own_job)
         taken = self._take_snapshot(work)
         setting = _Setting(
@@ -604,6 +606,7 @@ class MapRun(MapReader):
         first = inputs.count
         with noted_code as definitions:
             read = inputs.read(self._session, count, state.layout.name, self._keep)
+        self._check_first_inputs([*read.values[:FIRST_INPUTS], *inputs.originals])
         if inputs.repeats.found:
             state.notes[SAME_NUMBERS] = None
         if inputs.total is None:
@@ -634,6 +637,11 @@ class MapRun(MapReader):
             while self._unsent:
                 self._owner.add(self._unsent.pop(0))
         return not chunk.is_last
+
+    def _check_first_inputs(self, values: list[object]) -> None:
+        if (work := self._unchecked) is not None:
+            self._unchecked = None
+            note_shared_inputs(values, subject=work.subject, cell=work.cell, content=work.content)
 
     def _split(self, taken: PackedSnapshot) -> SeededSnapshot:
         """Add the seeds to a snapshot. Raises OptionError if an async map uses a random generator."""
@@ -700,7 +708,7 @@ class MapRun(MapReader):
         finally:
             _running.discard(self)
             # Free the inputs and the variables, because a traceback may keep this object alive.
-            self._inputs = self._added = self._reuse = None
+            self._inputs = self._added = self._reuse = self._unchecked = None
             self._large = {}
             self._unsent = []
             self._splitter.end()

@@ -23,10 +23,10 @@ from rustray._base.system import limits
 from rustray._base.text import byte_size
 from rustray._integrations.settings.cell_settings import receive_changes
 from rustray._pickling.serialization import classes
+from rustray._pickling.serialization.parts import MAX_PARTS, NEAR_PARTS, Path, parts_of
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.buffers import Sources
-from rustray._runtime.cells.variables.parts import MAX_PARTS, NEAR_PARTS, Path, parts_of
 from rustray._runtime.cells.variables.random_states import write_states
 from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, WaitingSummary
 from rustray._runtime.cells.variables.sharing import report_separation

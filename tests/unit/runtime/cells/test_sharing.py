@@ -7,7 +7,7 @@ import io
 import pickle
 from types import SimpleNamespace
 
-from rustray._runtime.cells.variables.parts import parts_of
+from rustray._pickling.serialization.parts import parts_of
 from rustray._runtime.cells.variables.sharing import report_separation, shared_parts, with_globals
 
 

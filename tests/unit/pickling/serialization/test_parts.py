@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rustray._runtime.cells.variables.parts import find, parts_of, place_of
+from rustray._pickling.serialization.parts import find, parts_of, place_of
 
 Layer = namedtuple("Layer", "weights")
 

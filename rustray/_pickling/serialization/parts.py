@@ -7,6 +7,7 @@ their indexes and data types without any effect for the user. Its length is limi
 from __future__ import annotations
 
 import functools
+import inspect
 import logging
 from collections import deque
 from collections.abc import Iterable, Mapping
@@ -135,6 +136,20 @@ def parts_of(
             if role is not _Role.TRANSPARENT:
                 parts[id(child)] = waiting[-1]
     return parts
+
+
+def is_mutable(value: object) -> bool:
+    """Return whether a value is data whose items or attributes can be assigned."""
+    kind: Any = type(value)
+    if _role(kind) not in (_Role.OPEN, _Role.CLOSED):
+        return False
+    if hasattr(kind, "__setitem__") or issubclass(kind, set):
+        return True
+    is_function = inspect.isroutine(value) or class_name(kind) in ("functools.partial", "numpy.ufunc")
+    # This is how dataclasses, attrs and pydantic freeze a class.
+    is_frozen = kind.__hash__ not in (None, object.__hash__) and kind.__setattr__ is not object.__setattr__
+    has_attributes = bool(kind.__dictoffset__ or getattr(kind, "__slots__", ()))
+    return has_attributes and not (is_function or is_frozen)
 
 
 def holds_data(value: object) -> bool:

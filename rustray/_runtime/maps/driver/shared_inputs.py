@@ -1,0 +1,131 @@
+"""Notices that the inputs of a map are parts of a variable that its code reads. The result is only for a note.
+
+Inputs are pickled apart from the variables. So in a map over `model.parts`, a change of the part does not reach
+`model`. They must stay copies: an element that fails would leave its part changed for all later elements.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from time import thread_time
+from types import CodeType, FunctionType, MethodType
+
+from rustray._base.advice import advise
+from rustray._base.model.atoms import ATOMS
+from rustray._integrations import class_name
+from rustray._pickling.serialization.bindings import Bindings, Variable, is_code
+from rustray._pickling.serialization.local.reach import MAX_FUNCTIONS
+from rustray._pickling.serialization.parts import NEAR_PARTS, is_mutable, parts_of
+from rustray._runtime.cache.fingerprints import Subject
+from rustray._runtime.client import clock
+from rustray._runtime.maps.records import Point
+
+SEARCH_SHARE = 200
+"""In a loop of maps, the searches take at most one part in this many of the time."""
+COPIES = (
+    "The inputs of this map are also inside {0}, but each element gets a separate copy of its input. A change of the "
+    "input does not reach {0}, and `is` gives False. If that matters, map over indexes or keys, and look up each part "
+    "in the {1}."
+)
+
+
+@dataclass
+class _History:
+    """The variables that notes about one function or cell have named, and its last search."""
+
+    named: set[str] = field(default_factory=set)
+    input_classes: set[str] = field(default_factory=set)
+    next_search: float = 0.0
+
+
+_histories: dict[bytes | str, _History] = defaultdict(_History)
+
+
+def note_shared_inputs(
+    inputs: Iterable[object], *, subject: Subject, cell: CodeType | None, content: bytes | None
+) -> None:
+    """Name the variables that contain one of these inputs, once. The other arguments are fields of `Work`."""
+    mutable = {id(value): class_name(type(value)) for value in _unpacked(inputs) if is_mutable(value)}
+    if not mutable:
+        return
+    history = _histories[content or subject.name]
+    input_classes = set(mutable.values())
+    if input_classes == history.input_classes and clock.now() < history.next_search:
+        return
+    began = thread_time()
+    variables = (
+        _function_variables(subject.code) if cell is None else _cell_variables(cell, subject.variables)
+    )
+    names = {
+        name
+        for name, value in variables
+        if name not in history.named and not parts_of({name: value}).keys().isdisjoint(mutable)
+    }
+    history.named |= names
+    history.input_classes = input_classes
+    history.next_search = clock.now() + SEARCH_SHARE * (thread_time() - began)
+    if names:
+        listed = ", ".join(f"`{name}`" for name in sorted(names))
+        advise(COPIES.format(listed, "function" if cell is None else "cell"))
+
+
+def _unpacked(inputs: Iterable[object]) -> list[object]:
+    """Return the inputs, and the values in their tuples and points, without numbers and strings."""
+    values = list(inputs)
+    for value in values:  # the list grows during the loop
+        if len(values) > NEAR_PARTS:
+            break
+        if type(value) is Point:
+            values += value.values()
+        elif isinstance(value, tuple):
+            values += value[:NEAR_PARTS]
+    return [value for value in values if type(value) not in ATOMS]
+
+
+def _cell_variables(cell: CodeType, variables: dict[str, object]) -> Iterator[tuple[str, object]]:
+    bindings = Bindings(limit=MAX_FUNCTIONS)
+    bindings.add_cell(cell, variables)
+    # An earlier loop may have left `part` in the notebook, but the functions see the `part` of their element.
+    own = set(cell.co_names) - variables.keys()
+    return _data(variable for variable in bindings.variables if variable.name not in own)
+
+
+def _function_variables(function: object) -> Iterator[tuple[str, object]]:
+    """Yield the variables that a callable reads. The arguments of a `partial` and `self` are variables too."""
+    if isinstance(function, functools.partial):
+        parameters = _parameters(function.func)
+        yield from zip(parameters, function.args, strict=False)
+        yield "args", function.args[len(parameters) :]
+        yield from function.keywords.items()
+        yield from _function_variables(function.func)
+    elif isinstance(function, MethodType):
+        yield "self", function.__self__
+        yield from _function_variables(type(function.__self__))
+    elif is_code(function):
+        bindings = Bindings(limit=MAX_FUNCTIONS)
+        bindings.add(function)
+        yield from _data(bindings.variables)
+    else:
+        yield "self", function
+        yield from _function_variables(type(function))
+
+
+def _data(variables: Iterable[Variable]) -> Iterator[tuple[str, object]]:
+    """Yield the names and values. A default value has the name of its parameter."""
+    for variable in variables:
+        if variable.key == "__defaults__" and variable.value:
+            yield from zip(reversed(_parameters(variable.owner)), reversed(variable.value), strict=False)
+        elif variable.key == "__kwdefaults__" and variable.value:
+            yield from variable.value.items()
+        else:
+            yield variable.name, variable.value
+
+
+def _parameters(function: object) -> tuple[str, ...]:
+    """Return the names of the positional parameters of a plain function, or () for another callable."""
+    if not isinstance(function, FunctionType):
+        return ()
+    return function.__code__.co_varnames[: function.__code__.co_argcount]

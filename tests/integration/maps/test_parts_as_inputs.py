@@ -1,0 +1,38 @@
+"""A map over the parts of a real model gets a note, and the form that the note advises gives the loop's values."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+import rustray
+
+
+def test_a_quiet_map_over_a_grid(cluster: object) -> None:
+    particles = [{"mass": 1}, {"mass": 10}]
+
+    def others(particle: object) -> int:
+        return sum(other["mass"] for other in particles if other is not particle)
+
+    with pytest.warns(rustray.RustRayWarning, match="inside `particles`.*indexes or keys"):
+        rustray.map(others, rustray.grid(particle=iter(particles)), progress=False)
+    assert rustray.map(lambda index: others(particles[index]), range(2)) == [10, 1]
+
+
+@pytest.mark.slow
+def test_the_edges_of_a_graph(cluster: object) -> None:
+    nx = pytest.importorskip("networkx")
+    graph = nx.karate_club_graph()
+
+    def without(data: dict[str, Any]) -> float:
+        weight = data.pop("weight")
+        try:
+            return graph.size("weight")
+        finally:
+            data["weight"] = weight
+
+    with pytest.warns(rustray.RustRayWarning, match="inside `graph`"):
+        rustray.map(lambda edge: without(edge[2]), graph.edges(data=True))
+    expected = [without(data) for _start, _end, data in graph.edges(data=True)]
+    assert rustray.map(lambda key: without(graph.edges[key]), list(graph.edges)) == expected
