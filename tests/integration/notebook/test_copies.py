@@ -108,6 +108,28 @@ def test_a_line_names_views_once(notebook: Notebook, before: str, cell: str, nam
     assert named_views(notebook, cell) == []
 
 
+@pytest.mark.parametrize(
+    ("before", "cell", "named"),
+    [
+        ("grid = np.ones(4)\ntrain, test = grid[:2], grid[2:]", "grid /= 2", ["grid", "test", "train"]),
+        ("train, test = grid[:2], grid[:1:-1]", "test += 1", ["test", "grid"]),
+        ("left, right = grid[:, 0], grid[:, 1]\ndel grid", "left += 1", []),
+        ("state = {'top': grid[0]}", "grid += 1", ["grid", "state"]),
+        (INNER, "total = inner.sum() + grid.sum()", []),
+        (INNER, "grid = grid + 1", []),
+        (INNER, INNER + "\ninner += 1", []),
+        (INNER + ".copy()", "grid += 1", []),
+    ],
+)
+def test_a_line_names_returned_views_once(
+    notebook: Notebook, before: str, cell: str, named: list[str]
+) -> None:
+    run(notebook, "%reset -f\nimport numpy as np\ngrid = np.zeros((4, 4))")
+    assert named_views(notebook, before) == []
+    assert named_views(notebook, cell) == named
+    assert named_views(notebook, cell) == []
+
+
 @pytest.mark.slow
 def test_a_line_names_views_of_tensors(notebook: Notebook) -> None:
     if importlib.util.find_spec("torch") is None:
@@ -115,6 +137,8 @@ def test_a_line_names_views_of_tensors(notebook: Notebook) -> None:
     run(notebook, "%reset -f\nimport torch\ngrid = torch.zeros(4, 4)\nleft, right = grid[:, 0], grid[:, 1]")
     run(notebook, "others = grid.to_sparse(), torch.empty(0), grid.to('meta'), torch.nn.LazyLinear(1)")
     assert named_views(notebook, "left += 1") == ["left", "grid"]
+    assert named_views(notebook, "top = left[:1]") == []
+    assert named_views(notebook, "left += 1") == ["left", "top"]
     run(notebook, "grid.resize_(100);")
 
 

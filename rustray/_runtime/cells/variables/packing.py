@@ -34,7 +34,7 @@ from rustray._runtime.cells.variables.records import (
     WaitingSummary,
 )
 from rustray._runtime.cells.variables.sharing import shared_parts
-from rustray._runtime.cells.variables.views import ArrayWatch
+from rustray._runtime.cells.variables.views import ArrayWatch, view_pairs
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.kinds import FAILED, CellResults
 from rustray._runtime.maps.records import Item, live_part
@@ -121,6 +121,10 @@ class Packer:
             returned.waiting.append(WaitingSummary(tuple(sorted(lost)), Reason.NEVER_REPLACED, ""))
         assigned = rebound | returned.in_place
         self._pack_values(assigned - imports - fixed, waiting_inputs=self._waiting_inputs & after.keys())
+        returned.views = view_pairs(
+            sent={name: after[name] for name in assigned - imports},
+            unchanged={name: old for name, old in self._before.items() if name not in assigned},
+        )
 
         for cls in self._writer.classes:
             classes.hand_over(cls)

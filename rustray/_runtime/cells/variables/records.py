@@ -12,6 +12,7 @@ from rustray._pickling.serialization.parts import Path, Place
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cells.variables.random_states import States
 from rustray._runtime.cells.variables.sharing import SharedPart
+from rustray._runtime.cells.variables.views import ViewPair
 from rustray._runtime.maps.records import Item, decode
 from rustray.stable import stable_name
 
@@ -202,6 +203,8 @@ class Returned:
         The variables of `changed` that still have their old object.
     kept_arrays
         The arrays in the `changed` variables that the cell has not replaced. It may have written to them.
+    views
+        The arrays that shared memory at the end of the cell, and that the notebook has separately.
     value_name
         A variable that has the same object as the value of the cell, or "".
     settings
@@ -215,6 +218,7 @@ class Returned:
     changed: set[str] = field(default_factory=set)
     in_place: set[str] = field(default_factory=set)
     kept_arrays: frozenset[Path] = frozenset()
+    views: Sequence[ViewPair] = ()
     value_name: str = ""
     random_states: States = field(default_factory=dict)
     settings: dict[str, bytes] = field(default_factory=dict)

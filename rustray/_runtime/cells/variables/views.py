@@ -2,20 +2,33 @@
 
 A pickle gives each view its own memory. So in a worker, a write to `inner = grid[1:-1]` does not reach `grid`. Only the
 kernel knows which arrays shared memory. Only the worker knows whether the cell has kept an array or assigned a new one.
+
+A view that a cell creates also returns with its own memory. The worker lists such views, and the kernel remembers them.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
 from rustray._integrations import class_name
-from rustray._integrations.array_memory import arrays_of, have_other_items, memory_of, share_memory
+from rustray._integrations.array_memory import (
+    arrays_of,
+    byte_range,
+    have_other_items,
+    memory_of,
+    share_memory,
+)
 from rustray._pickling.serialization.hooks import writable_map
 from rustray._pickling.serialization.parts import NEAR_PARTS, Part, Path, parts_of
+
+ViewPair = tuple[Path, Path]
+"""The paths of two arrays that share memory."""
+_former_views: dict[frozenset[int], list[weakref.ref[Any]]] = {}
+"""The pairs of the kernel's arrays that shared memory in a worker, by their ids. A pair ends with either array."""
 
 
 def _arrays_in(variables: Mapping[str, object]) -> dict[Path, Any]:
@@ -62,6 +75,49 @@ def _views_in(variables: Mapping[str, object]) -> dict[Path, _View]:
     return {path: view for path, view in views.items() if view.memory is not None}
 
 
+def view_pairs(sent: Mapping[str, object], unchanged: Mapping[str, object]) -> list[ViewPair]:
+    """In the worker: return the arrays of the `sent` variables that share memory with an array of another variable."""
+    views = _views_in(sent)
+    if not views:
+        return []
+    views |= _views_in(unchanged)
+    ranges = {path: byte_range(view.memory) for path, view in views.items()}
+
+    def is_pair(path: Path, other: Path) -> bool:
+        if path[0] == other[0] or views[path].array is views[other].array:
+            return False
+        return (path[0] in sent or other[0] in sent) and share_memory(views[path].memory, views[other].memory)
+
+    # A model has hundreds of arrays. In the order of their addresses, each is compared only with a few others.
+    pairs = []
+    overlapping: list[Path] = []
+    for path in sorted(ranges, key=lambda path: ranges[path].start):
+        overlapping = [other for other in overlapping if ranges[path].start in ranges[other]]
+        pairs += [(other, path) for other in overlapping if is_pair(path, other)]
+        overlapping.append(path)
+    return pairs
+
+
+def remember_views(pairs: Sequence[ViewPair], variables: Mapping[str, object]) -> None:
+    """In the kernel: record the result of `view_pairs` for `separated_views`. This keeps no array alive."""
+    names = {path[0] for pair in pairs for path in pair}
+    arrays = _arrays_in({name: variables[name] for name in names & variables.keys()})
+    for first, second in pairs:
+        if first in arrays and second in arrays:
+            _remember(arrays[first], arrays[second])
+
+
+def _remember(*arrays: object) -> None:
+    key = frozenset(map(id, arrays))
+    _former_views[key] = [weakref.ref(array, lambda _ref: _former_views.pop(key, None)) for array in arrays]
+
+
+def _were_connected(first: _View, second: _View) -> bool:
+    return frozenset((id(first.array), id(second.array))) in _former_views or share_memory(
+        first.memory, second.memory
+    )
+
+
 def separated_views(
     replaced: Mapping[str, object],
     new: Mapping[str, object],
@@ -85,7 +141,7 @@ def separated_views(
     after = _views_in(new)
 
     def is_separated(path: Path, other: Path) -> bool:
-        if not share_memory(before[path].memory, before[other].memory):
+        if not _were_connected(before[path], before[other]):
             return False
         if other[0] in replaced and before[path].array is before[other].array:
             return False  # one pickle has kept the object shared

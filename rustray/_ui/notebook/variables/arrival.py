@@ -30,7 +30,7 @@ from rustray._runtime.cells.variables.buffers import Sources
 from rustray._runtime.cells.variables.random_states import write_states
 from rustray._runtime.cells.variables.records import Bundle, Reason, Returned, WaitingSummary
 from rustray._runtime.cells.variables.sharing import report_separation
-from rustray._runtime.cells.variables.views import is_inner_view, separated_views
+from rustray._runtime.cells.variables.views import is_inner_view, remember_views, separated_views
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.kinds import CellResults
@@ -161,6 +161,7 @@ def receive(
     write_states(returned.random_states)
     receive_changes(returned.settings)
     _update(shell, values, groups, returned.deleted.difference(conflicts), returned)
+    remember_views(returned.views, received | values)
     _report(sentences + _waiting_sentences([group.summary for group in groups], fixed, leaving, space))
     if interrupt is not None:
         raise interrupt
