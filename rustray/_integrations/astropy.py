@@ -1,4 +1,4 @@
-"""astropy: readers share the data of quantities and of the columns of tables."""
+"""astropy: readers share the data of quantities and of the columns of tables, and a table keeps its groups."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rustray._integrations.numpy import reduce_subclass
 from rustray.stable import stable_name
 
 if TYPE_CHECKING:
-    from astropy.table import Column
+    from astropy.table import Column, Table
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -21,6 +21,9 @@ def find_reducer(kind: type) -> Reducer | None:
     units = imported("astropy.units.quantity")
     if units is not None and issubclass(kind, units.Quantity) and pickles_like(kind, units.Quantity):
         return reduce_subclass
+    tables = imported("astropy.table")
+    if tables is not None and pickles_like(kind, tables.Table):
+        return _reduce_table
     return None
 
 
@@ -42,3 +45,22 @@ def _reduce_column(column: Column) -> Reduced:
 @stable_name("astropy_column")
 def _column(kind: type[Column], data: np.ndarray, options: dict[str, object]) -> Column:
     return kind(data, **options, copy=False)
+
+
+def _reduce_table(table: Table) -> Reduced:
+    from astropy.table import TableGroups
+
+    reduced = table.__reduce_ex__(5)
+    # The first use of `groups` creates a reference cycle, which would keep a large table alive for longer.
+    if TableGroups not in map(type, vars(table).values()) or table.groups.keys is None:
+        return reduced
+    create, arguments, state, *_items = reduced
+    return create, arguments, (state, table.groups.indices, table.groups.keys), None, None, _fill_table
+
+
+@stable_name("fill_astropy_table")
+def _fill_table(table: Table, state: tuple[object, np.ndarray, object]) -> None:
+    own_state, indices, keys = state
+    table.__setstate__(own_state)
+    # `groups` cannot be assigned, and `group_by` would sort the rows again.
+    table.groups.__init__(table, indices=indices, keys=keys)

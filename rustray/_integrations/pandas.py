@@ -12,15 +12,22 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import numpy as np
 import pandas
 from pandas._libs import internals
 from pandas.core.internals.blocks import Block
 from pandas.core.internals.managers import SingleBlockManager
 
-from rustray._integrations import Reduced, Reducer, Settings, SettingsAccess
+from rustray._integrations import Reduced, Reducer, Settings, SettingsAccess, pickles_like
 from rustray.stable import stable_name
 
 _config = pandas._config.config
+_WITH_CALENDAR = (
+    pandas.offsets.CustomBusinessDay,
+    pandas.offsets.CustomBusinessHour,
+    pandas.offsets.CustomBusinessMonthBegin,
+    pandas.offsets.CustomBusinessMonthEnd,
+)
 
 
 def find_reducer(kind: type) -> Reducer | None:
@@ -32,7 +39,21 @@ def find_reducer(kind: type) -> Reducer | None:
         return _reduce_series_manager
     if _uses_array(kind):
         return _reduce_with_refs
+    if issubclass(kind, _WITH_CALENDAR) and any(pickles_like(kind, base) for base in _WITH_CALENDAR):
+        return _reduce_offset
     return None
+
+
+def _reduce_offset(offset: Any) -> Reduced:
+    """pandas leaves out the calendar. But if the user has passed a NumPy calendar, only this has the working days."""
+    create, arguments, *state = offset.__reduce_ex__(5)
+    return _offset, (create, arguments, offset.calendar.weekmask.tolist(), offset.calendar.holidays), *state
+
+
+@stable_name("pandas_offset")
+def _offset(kind: type, arguments: tuple[object, ...], working_days: list[bool], free_days: Any) -> object:
+    n, normalize, weekmask, holidays, _calendar, *rest = arguments
+    return kind(n, normalize, weekmask, holidays, np.busdaycalendar(working_days, free_days), *rest)
 
 
 def _uses_array(kind: type) -> bool:

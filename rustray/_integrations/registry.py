@@ -19,8 +19,19 @@ from rustray._integrations import Reducer, package_of
 WITH_REDUCERS = frozenset(
     {
         *("accelerate", "anndata", "astropy", "bokeh", "cvxpy", "h5py", "holoviews", "ipywidgets", "jaxlib"),
-        *("keras", "lmfit", "loguru", "numpy", "pandas", "pint", "polars", "pyarrow", "rdkit", "scipy"),
-        *("spacy", "sqlalchemy", "sympy", "torch", "tqdm", "traitlets"),
+        *("keras", "lmfit", "loguru", "mpmath", "numpy", "obspy", "pandas", "pendulum", "pint", "polars"),
+        *(
+            "pyarrow",
+            "pyvista",
+            "rdkit",
+            "scipy",
+            "spacy",
+            "sqlalchemy",
+            "sympy",
+            "torch",
+            "tqdm",
+            "traitlets",
+        ),
     }
 )
 """The packages of the classes. A file is also asked about subclasses from other packages."""
@@ -31,16 +42,17 @@ WITH_SETTINGS = (
     *("rdkit.Chem", "warnings", "xarray"),
 )
 """The modules that have the settings."""
-SETTINGS_CLASSES = frozenset(
-    {
-        "matplotlib.RcParams",
-        "mpmath.ctx_mp.MPContext",
-        "pandas._config.config.DictWrapper",
-        "plotly.io._renderers.RenderersConfig",
-        "plotly.io._templates.TemplatesConfig",
-    }
-)
-"""An assignment inside such an object changes a setting. So a cell prints no note that its module has changed."""
+SETTINGS_CLASSES = {
+    "matplotlib.RcParams": "matplotlib.rcParams",
+    "mpmath.ctx_mp.MPContext": "mpmath.mp",
+    "pandas._config.config.DictWrapper": "pandas.options",
+    "plotly.io._renderers.RenderersConfig": "plotly.io.renderers",
+    "plotly.io._templates.TemplatesConfig": "plotly.io.templates",
+}
+"""Each class with the library's own instance, which travels by its name wherever the settings are sent.
+
+An assignment inside such an object changes a setting. So a cell prints no note that its module has changed.
+"""
 WITH_WORKER_SETUP = (
     "IPython",
     "cvxpy",

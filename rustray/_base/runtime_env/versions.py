@@ -84,7 +84,11 @@ def used() -> dict[str, str]:
     Local packages are left out, because their code is synced.
     """
     values = list(vars(sys.modules["__main__"]).values())
-    modules = {value.__name__ for value in values if type(value) is ModuleType}
+    # `vars` would load a lazy module.
+    namespaces = [
+        object.__getattribute__(value, "__dict__") for value in values if issubclass(type(value), ModuleType)
+    ]
+    modules = {namespace.get("__name__", "") for namespace in namespaces}
     modules |= {str(value.__module__) for value in values if type(value) in (type, FunctionType)}
     tops = {name.partition(".")[0] for name in modules} - {"rustray", "IPython"}
     names = {name for name, package in packages().items() if tops & modules_of(package)}

@@ -48,8 +48,16 @@ def _decimal(decimal: ModuleType) -> Access:
 
 def _mpmath(mpmath: ModuleType) -> Access:
     mp = mpmath.mp
-    mark = partial(getattr, mp, "prec")
-    return Access({"prec": 53}, lambda: {"prec": mp.prec}, lambda prec: setattr(mp, "prec", prec), mark)
+    defaults: Settings = {"prec": 53}
+    if hasattr(mp, "rounding"):  # since mpmath 1.4
+        defaults["rounding"] = "n"
+
+    def apply(**settings: object) -> None:
+        for name, value in settings.items():
+            setattr(mp, name, value)
+
+    mark = partial(attrgetter(*defaults), mp)
+    return Access(defaults, lambda: {name: getattr(mp, name) for name in defaults}, apply, mark)
 
 
 def _numpy(np: ModuleType) -> Access:

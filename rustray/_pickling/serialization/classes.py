@@ -54,6 +54,7 @@ from rustray._pickling.serialization.class_states import (
     take_snapshot,
 )
 from rustray._pickling.serialization.hooks import collecting
+from rustray._pickling.serialization.library_objects import reduce_exported_class
 from rustray._pickling.serialization.local import origins
 from rustray.stable import stable_name
 
@@ -192,7 +193,7 @@ def is_pickled_by_value(cls: type) -> bool:
     if modules.find(cls.__module__):
         # The worker's import of this local module gives another class, even if the name is the same.
         return True
-    return cls.__module__ != "builtins" and not is_pickled_by_name(cls)
+    return cls.__module__ != "builtins" and not (is_pickled_by_name(cls) or reduce_exported_class(cls))
 
 
 def reduce_class(cls: type, complete: bool) -> Reduced:

@@ -39,6 +39,8 @@ class _Pickler(ByValuePickler):
     code itself, with its variables, as joblib does.
     """
 
+    sends_settings = True
+
     def __init__(
         self, is_like_loky: bool, namespaces: SentNamespaces | None, *args: Any, **options: Any
     ) -> None:

@@ -9,7 +9,7 @@ import pytest
 import rustray
 
 
-def test_a_quiet_map_over_a_grid(cluster: object) -> None:
+def test_a_quiet_map_over_a_grid() -> None:
     particles = [{"mass": 1}, {"mass": 10}]
 
     def others(particle: object) -> int:
@@ -21,7 +21,7 @@ def test_a_quiet_map_over_a_grid(cluster: object) -> None:
 
 
 @pytest.mark.slow
-def test_the_edges_of_a_graph(cluster: object) -> None:
+def test_the_edges_of_a_graph() -> None:
     nx = pytest.importorskip("networkx")
     graph = nx.karate_club_graph()
 

@@ -181,10 +181,37 @@ def test_a_semicolon_only_hides_the_value_of_an_output(notebook: Notebook, loop:
 
 def test_a_note_precedes_a_map_over_the_parts_of_a_variable(notebook: Notebook) -> None:
     run(notebook, "%reset -f\nmodel = [[1], [10], [100]]\nfor part in model: pass\ndef clear(): part.clear()")
-    cell = "%%remote --map 'part in iter(model)' --map 'k in [1]'\nimport sys\nprint('runs', file=sys.stderr)\nclear()\nmodel"
+    cell = "%%remote --map 'part in iter(model)' --map 'k in [1]'\n"
+    cell += "import sys\nprint('runs', file=sys.stderr)\nclear()\nmodel"
     assert (
         notebook.run(cell)
         .text["stderr"]
         .startswith("rustray: The inputs of this map are also inside `model`, but")
     )
     assert "rustray:" not in notebook.run(cell).text["stderr"]
+
+
+def test_the_settings_of_a_library_travel_by_name_where_they_are_sent(notebook: Notebook) -> None:
+    run(
+        notebook,
+        """%reset -f
+import matplotlib, rustray
+from matplotlib import rcParams
+from pandas import options
+from rustray.util.executor import Executor
+KEY = 'lines.markersize'
+both = [rcParams.copy(), rcParams]
+stored = rustray.put(rcParams)
+def read(_): return [(one[KEY], one is matplotlib.rcParams) for one in both]
+def cached(): return rustray.map(lambda _: rcParams[KEY], [0], cache=True)[0]""",
+    )
+    assert notebook.run("cached()").value == "6.0"
+    try:
+        run(notebook, "%%remote\nrcParams[KEY] = 7\noptions.display.width = 7\nalias = rcParams")
+        assert run(notebook, "rcParams[KEY], options.display.width, alias is rcParams") == "(7.0, 7, True)"
+        for call in ("rustray.map(read, [0])[0]", "Executor().submit(read, 0).result()", "%%remote\nread(0)"):
+            assert run(notebook, call) == "[(6.0, False), (7.0, True)]"
+        assert run(notebook, "rustray.get(rustray.remote(read).remote(0))") == "[(6.0, False), (7.0, False)]"
+        assert notebook.run("cached(), rustray.get(stored)[KEY]").value == "(7.0, 6.0)"
+    finally:
+        notebook.run("rcParams[KEY] = 6\noptions.display.width = 80")

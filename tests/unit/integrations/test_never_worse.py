@@ -250,3 +250,77 @@ def test_rdkit() -> None:
         chemistry.MolToSmarts,
         lambda molecule: molecule.note,
     )
+
+
+def test_business_days() -> None:
+    import pandas as pd
+
+    offsets = [
+        pd.offsets.CustomBusinessDay(-3, normalize=True, weekmask="Mon Sat", offset=pd.Timedelta(hours=1)),
+        pd.offsets.CustomBusinessHour(start="07:00", holidays=["2024-01-04"]),
+        pd.offsets.CustomBusinessMonthEnd(),
+    ]
+    check(
+        offsets, lambda offset: pd.Timestamp("2024-01-04 03:00") + offset, repr, hash, lambda offset: offset
+    )
+
+
+@pytest.mark.slow
+def test_grouped_tables() -> None:
+    tables = pytest.importorskip("astropy.table")
+    table = tables.QTable({"star": [3, 1, 3], "size": [1, 2, 3]}, units={"size": "m"}, meta={"night": 4})
+    indexed = table.group_by("star")
+    indexed.add_index("star")
+    values = [table, indexed, table.group_by("size"), table[:0].group_by("star")]
+    check(values, repr, lambda value: value.meta, lambda value: len(value.indices))
+
+
+@pytest.mark.slow
+def test_mpmath() -> None:
+    mpmath = pytest.importorskip("mpmath")
+    check([mpmath.mpf(-1) / 3, mpmath.mpc(0, 2), mpmath.inf, mpmath.nan], repr)
+
+
+@pytest.mark.slow
+def test_pendulum() -> None:
+    pendulum = pytest.importorskip("pendulum")
+    start = pendulum.datetime(2025, 1, 2, microsecond=3, tz="Asia/Tokyo")
+    times = [start, start.naive(), start.date(), start.time()]
+    lengths = [
+        start - start.add(months=1),
+        pendulum.duration(seconds=-1.5),
+        start.time().diff(pendulum.time(4)),
+    ]
+    check([*times, *lengths], repr, hash, lambda length: length.total_seconds())
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::DeprecationWarning:obspy")
+def test_obspy() -> None:
+    events = pytest.importorskip("obspy.core.event")
+    noted = events.ResourceIdentifier("quake")
+    noted.note = "kept"
+    check(
+        [noted, events.ResourceIdentifier(prefix="lab"), events.read_events()],
+        lambda value: value,
+        lambda value: value.note,
+        lambda value: (value.fixed, value.prefix, value.uuid),
+    )
+
+
+@pytest.mark.slow
+@in_own_process("pyvista")
+def test_pyvista() -> None:
+    import pyvista
+
+    grid = pyvista.ImageData(dimensions=(2, 3, 4))
+    grid["wet"] = np.arange(24) > 4
+    grid.cell_data["depth"] = np.arange(6) / 3
+    grid.user_dict["site"] = "north"
+    check(
+        [grid, pyvista.ImageData(), pyvista.MultiBlock({"grid": grid, "empty": pyvista.ImageData()})],
+        lambda data: data.bounds,
+        lambda data: [repr(data[name].tolist()) for name in data.array_names],
+        lambda data: (data.active_scalars_name, dict(data.user_dict)),
+        lambda data: data.keys(),
+    )

@@ -5,6 +5,7 @@ The tests of libraries that RustRay does not need are skipped if the library is 
 
 from __future__ import annotations
 
+import gc
 import subprocess
 import sys
 import threading
@@ -340,3 +341,76 @@ def test_dimensions_of_unyt_keep_their_identity() -> None:
     angle, unit, speed, other = deserialize(packed.pickle, packed.buffers)
     assert np.sin(angle) == np.sin(90 * unit) == np.sin(speed * (2 * unyt.s)) == 1
     assert other == symbol
+
+
+@pytest.mark.parametrize("unit", ["Day", "Hour", "MonthBegin", "MonthEnd"])
+def test_business_days_keep_their_calendar(unit: str) -> None:
+    import pandas as pd
+
+    calendar = np.busdaycalendar("Sun Mon Tue Wed Thu", holidays=["2024-01-07"])
+    offset = getattr(pd.offsets, f"CustomBusiness{unit}")(2, calendar=calendar)
+    back = through_pickle(offset)
+    days = pd.date_range("2024-01-04", periods=50, freq="5D")
+    assert [day + back for day in days] == [day + offset for day in days]
+
+
+@pytest.mark.slow
+def test_pendulum_keeps_units_and_the_repeated_hour() -> None:
+    pendulum = pytest.importorskip("pendulum")
+    late = pendulum.datetime(2025, 10, 26, 1, 30).in_tz("Europe/Paris")
+    start = late.subtract(hours=5)
+    assert str(through_pickle(late)) == str(late)
+    assert through_pickle(late - start).in_hours() == 5
+    for units in ({"months": 1}, {"years": -4, "days": 2}, {"hours": 24}, {"days": 1}):
+        duration = pendulum.duration(**units)
+        unread = serialize(duration).pickle
+        back = through_pickle(duration)
+        assert (start + back, start - back, repr(back)) == (
+            start + duration,
+            start - duration,
+            repr(duration),
+        )
+        assert serialize(duration).pickle == unread
+
+
+@pytest.mark.slow
+@in_own_process("pyvista")
+def test_a_pyvista_image_keeps_its_place() -> None:
+    import pyvista
+
+    grid = pyvista.ImageData(
+        dimensions=(2, 3, 4), origin=(0, 5412345.5, 0), spacing=(1 / 3, 1, 1), offset=(1, 2, 3)
+    )
+    grid.direction_matrix = [[0, -1, 0], [1, 0, 0], [0, 0, 1]]
+    blocks = pyvista.MultiBlock([None, pyvista.Line(), pyvista.MultiBlock([grid])])
+    for back in (through_pickle(grid), through_pickle(blocks)[2][0]):
+        assert back.extent == grid.extent and np.array_equal(back.points, grid.points)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::DeprecationWarning:obspy")
+def test_obspy_events_keep_their_preferred_values() -> None:
+    obspy = pytest.importorskip("obspy")
+    data = serialize(obspy.read_events()).pickle
+    gc.collect()  # the ids of a living catalog would hide the fault
+    for event in (*deserialize(data), *deserialize(data)):
+        assert event.preferred_magnitude() is event.magnitudes[0]
+        assert event.preferred_origin() is event.origins[0]
+
+
+@pytest.mark.slow
+def test_astropy_tables_keep_their_groups() -> None:
+    tables = pytest.importorskip("astropy.table")
+    for kind in (tables.Table, tables.QTable):
+        table = kind({"star": [1, 3, 1, 3], "flux": [10.0, 30.0, 20.0, 50.0]})
+        by_star = table.group_by("star")
+        for grouped in (
+            by_star,
+            table.group_by(np.array([1, 1, 1, 0])),
+            by_star.groups[1:],
+            by_star.groups[0],
+        ):
+            back = through_pickle(grouped)
+            assert repr(back.groups.keys) == repr(grouped.groups.keys)
+            assert repr(back.groups.aggregate(np.mean)) == repr(grouped.groups.aggregate(np.mean))
+        assert through_pickle(by_star)["flux"].groups.aggregate(np.mean).tolist() == [15, 40]

@@ -18,6 +18,7 @@ from rustray._integrations.registry import SETTINGS_CLASSES
 from rustray._pickling import serialization
 from rustray._pickling.serialization import classes
 from rustray._pickling.serialization.hashing import fast_hash
+from rustray._pickling.serialization.library_objects import reduce_settings
 from rustray._pickling.serialization.parts import Part, connected, parts_of
 from rustray._pickling.serialization.pickler import OnArrival
 from rustray._runtime.cells.variables import buffers
@@ -151,7 +152,7 @@ class Packer:
         edited = {id(self._space[name]) for name in self._targets.edited if name in self._space}
         changed = set()
         for name, old in self._before.items():
-            if type(old) in ATOMS:
+            if type(old) in ATOMS or reduce_settings(old):  # settings return separately
                 continue
             if id(old) in edited:
                 changed.add(name)

@@ -46,6 +46,8 @@ class OnGpu(Exception):
 class _Pickler(ByValuePickler):
     """Leaves out the global variables of the functions that belong to `space`, and collects their names in `reads`."""
 
+    sends_settings = True
+
     def __init__(self, file: Any, space: dict[str, Any], *, allows_gpu: bool) -> None:
         self.buffers: list[pickle.PickleBuffer] = []
         pickle.Pickler.__init__(self, file, 5, buffer_callback=self.buffers.append)
