@@ -15,7 +15,6 @@ from types import CodeType, FunctionType, MethodType
 
 from rustray._base.advice import advise
 from rustray._base.model.atoms import ATOMS
-from rustray._integrations import class_name
 from rustray._pickling.serialization.bindings import Bindings, Variable, is_code
 from rustray._pickling.serialization.local.reach import MAX_FUNCTIONS
 from rustray._pickling.serialization.parts import NEAR_PARTS, is_mutable, parts_of
@@ -48,12 +47,15 @@ def note_shared_inputs(
     inputs: Iterable[object], *, subject: Subject, cell: CodeType | None, content: bytes | None
 ) -> None:
     """Name the variables that contain one of these inputs, once. The other arguments are fields of `Work`."""
-    mutable = {id(value): class_name(type(value)) for value in _unpacked(inputs) if is_mutable(value)}
-    if not mutable:
+    values = _unpacked(inputs)
+    if not values:
         return
     history = _histories[content or subject.name]
-    input_classes = set(mutable.values())
+    input_classes = {type(value).__name__ for value in values}
     if input_classes == history.input_classes and clock.now() < history.next_search:
+        return
+    mutable = {id(value) for value in values if is_mutable(value)}
+    if not mutable:
         return
     began = thread_time()
     variables = (
