@@ -230,6 +230,7 @@ case "$*" in
         ;;
     "test more")
         install test-more,lint,docs
+        add_old_versions bokeh
         add_chromium
         run_tests -m "not slow" "${first_folders[@]/#/--ignore=}"
         ;;
@@ -239,6 +240,7 @@ case "$*" in
             || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
         add_pytorch  # first, because the extra `libraries` would bring the default build
         install test-more,lint,docs,libraries,test-engines,release
+        add_old_versions bokeh
         add_old_versions colab
         add_old_versions lowest
         add_ssh_wheels

@@ -139,7 +139,7 @@ def add_tooltip(
 
 def add_marks(plot: figure, source: Source) -> None:
     """Mark the events of the cluster with a line, and with a triangle on the time axis that shows their sentences."""
-    plot.vspan(x="ago", source=source, line_color="color", line_dash=[3, 3])
+    plot.vspan(x="ago", source=source, line_color="color", line_dash="dotted")
     triangles = plot.scatter(
         "ago",
         0,

@@ -1,0 +1,32 @@
+"""pip keeps the Bokeh that an environment already has. So the panels must work with the lowest allowed version."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+from packaging.version import Version
+
+from tests.support import ROOT
+
+FOLDER = Path(sys.prefix) / "bokeh"
+PROGRAM = """
+import json, sys
+sys.path.insert(0, sys.argv[1])
+import bokeh
+from rustray._ui.dashboard import PANELS, plots
+
+json.dumps(plots.items(list(PANELS)))
+assert bokeh.__version__.encode() in plots.bokehjs()
+print(bokeh.__version__)
+"""
+
+
+def test_the_lowest_bokeh_builds_each_panel() -> None:
+    assert FOLDER.is_dir(), "`./install.sh test more` installs tests/bokeh-versions.txt"
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    (bound,) = (line.removeprefix("bokeh>=") for line in extras["notebook"] if line.startswith("bokeh"))
+    used = subprocess.check_output([sys.executable, "-c", PROGRAM, FOLDER], cwd=ROOT, text=True)
+    assert Version(used) == Version(bound)
