@@ -43,6 +43,16 @@ def dashboard_path(connection_file: Path, cluster: str) -> str:
         return ""
 
 
+def serves_anywidget(connection_file: Path) -> bool:
+    """Return whether the kernel's server is known to give its pages the extension of anywidget."""
+    try:
+        server = _server(connection_file)
+        _get(f"{server['url']}lab/extensions/anywidget/package.json", server["token"])
+    except (OSError, ValueError, KeyError, TypeError):
+        return False
+    return True
+
+
 def _server(connection_file: Path) -> dict[str, str]:
     server_file = connection_file.with_name(f"jpserver-{os.environ.get('JPY_PARENT_PID')}.json")
     return dict(json.loads(server_file.read_bytes()))

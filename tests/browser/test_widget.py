@@ -50,12 +50,11 @@ def test_widget_updates_while_the_kernel_is_busy_and_after_a_restart(
     write_notebook(lab.notebooks / "widget.ipynb", DASHBOARD, BUSY)
     page.goto(lab.page("widget", "widget.ipynb"))
     kernel_is_ready(page)
-    run_cell(cell_with(page, "dashboard tasks"))
+    run_command(page, "notebook:run-all-cells")  # the kernel then receives no message of the page
     panels = cell_with(page, "dashboard tasks").locator("[data-rustray-state]")
     expect(panels).to_have_attribute("data-rustray-state", "live")
 
     busy = cell_with(page, "until_told").locator(".jp-InputPrompt")
-    run_cell(cell_with(page, "until_told"))
     first = seen(page, lambda: bars(page))
     seen(page, lambda: set(bars(page)) - set(first))
     seen(page, lambda: running(panels))

@@ -247,10 +247,10 @@ def test_the_dashboard_shows_a_task_while_the_kernel_is_busy(notebook: Notebook)
     # No page is open that would report the widget as visible.
     succeed(notebook, "from rustray._ui.dashboard import widget\nwidget.VISIBLE_S = 3600.0")
     shown = succeed(notebook, "panels = rustray.dashboard('tasks')\ndisplay(panels)")
-    assert "application/vnd.jupyter.widget-view+json" in shown.displays[0]
+    notebook.announce_page(shown)
     succeed(
         notebook,
         "import time\n@rustray.remote\ndef watched(): time.sleep(0.2)\n"
         "rustray.get(watched.remote())\n"
-        "eventually(lambda: 'watched' in panels.widget.tables['tasks']['bars']['function'])",
+        "eventually(lambda: panels.widget.tables and 'watched' in panels.widget.tables['tasks']['bars']['function'])",
     )

@@ -69,9 +69,9 @@ def test_the_dashboard_shows_nodes_resources_and_tasks(notebook: Notebook) -> No
     notebook.run("@rustray.remote\ndef brief():\n    time.sleep(0.2)\nrustray.get(brief.remote())")
     shown = notebook.run("panels = rustray.dashboard('nodes', 'resources', 'tasks')\npanels")
     assert not shown.error and not shown.text["stderr"]
-    assert notebook.run("list(panels.widget.tables)").value == "['nodes', 'resources', 'tasks']"
-    assert "'brief'" in (notebook.run("set(panels.widget.tables['tasks']['bars']['function'])").value or "")
-    workers = notebook.run("panels.widget.tables['nodes']['nodes']['workers']").value
+    assert notebook.run("list(panels.tables)").value == "['nodes', 'resources', 'tasks']"
+    assert "'brief'" in (notebook.run("set(panels.tables['tasks']['bars']['function'])").value or "")
+    workers = notebook.run("panels.tables['nodes']['nodes']['workers']").value
     assert " of " in (workers or "")
 
 
@@ -79,7 +79,7 @@ def test_the_overview_shows_a_run_that_nobody_has_watched(notebook: Notebook) ->
     notebook.run(
         "def unwatched(seconds): time.sleep(seconds)\nbegan = time.time()\nrustray.map(unwatched, [5])"
     )
-    assert not notebook.run("ended = time.time()\ntables = rustray.dashboard().widget.tables").error
+    assert not notebook.run("ended = time.time()\ntables = rustray.dashboard().tables").error
     for check in (
         "'unwatched' in tables['runs']['rows']['name']",
         "any(began < at / 1000 < ended for at in tables['resources']['samples']['time'])",

@@ -196,5 +196,5 @@ def test_the_story_of_the_readme(backend: Backend, notebook: Notebook, tmp_path:
     assert "pip install ipython" in notebook.run("%%remote\n!ls").error
 
     run("panels = rustray.dashboard('nodes', 'resources', 'tasks')\npanels")
-    assert run("'fits' in panels.widget.tables['tasks']['bars']['function']").value == "True"
+    assert run("'fits' in panels.tables['tasks']['bars']['function']").value == "True"
     assert "still running" in run("%rustray shutdown").text["stdout"]

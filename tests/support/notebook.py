@@ -124,6 +124,12 @@ class Notebook:
         """Run short cells until the condition is true. The kernel's messages are read only while a cell runs."""
         eventually(lambda: (self.run("1"), condition())[1])
 
+    def announce_page(self, dashboard: Shown, **message: object) -> None:
+        """Send a message to the widget in this output, as its page does."""
+        model = dashboard.displays[0]["application/vnd.jupyter.widget-view+json"]["model_id"]
+        content = {"comm_id": model, "data": {"method": "custom", "content": message}}
+        self.client.shell_channel.send(self.client.session.msg("comm_msg", content))
+
     def make_gate(self, path: Path) -> Gate:
         """Return a new gate. Cells use it as the variable `gate`."""
         self.run(

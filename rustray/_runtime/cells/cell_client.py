@@ -276,6 +276,14 @@ def _home_node(session: Session) -> str:
     return session.info["node"]
 
 
+def report_runs(session: Session) -> None:
+    """A cell that has just ended must be in the list."""
+    session.runs.send()
+    for client in known_clients(session):
+        with contextlib.suppress(RustRayError):  # the list shows what has become of its cells
+            client.report_runs()
+
+
 def _leave(client: CellClient) -> None:
     """Handle the end of the session: stop the cells of this kernel, unless the kernel restarts."""
     restarts = is_restarting()

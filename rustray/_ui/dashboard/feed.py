@@ -5,6 +5,7 @@ Each query requests only new samples and events. Readers add these to the earlie
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from threading import Lock
@@ -34,7 +35,9 @@ from rustray._base.wire.messages.queries import (
     Querier,
     Query,
 )
+from rustray._cluster.deploy import registry
 from rustray._cluster.deploy.local_health import restartable
+from rustray._runtime.client.session import Session
 from rustray._ui.dashboard.cluster_tables import (
     cluster_table,
     gpus_table,
@@ -103,12 +106,17 @@ class Feed:
 
     def __init__(self, clock: Callable[[], float], cluster: str = "", own_node: str = "") -> None:
         self._clock = clock
-        self._cluster = cluster
+        self.cluster = cluster
         self._own_node = own_node
         self._lock = Lock()
         self._readers = new_readers()
         self._queried: dict[str, float] = {}
         self._colours = Colours()
+
+    @classmethod
+    def of_session(cls, session: Session) -> Feed:
+        title = registry.cluster_of(session.info["folder"])
+        return cls(time.time, title if registry.is_name(title) else "", own_node=session.info["node"])
 
     def fetch(self, query: Querier, panels: Iterable[str]) -> dict[str, PanelTable]:
         """Query the cluster and return the current tables: {panel: {source: columns}}. Errors of `query` propagate."""
@@ -122,7 +130,7 @@ class Feed:
 
     def complete(self, answers: Answers, now: float) -> None:
         """Add the entries that all panels share."""
-        health = cluster_health(answers.setdefault("report", HealthReport()), now, restartable(self._cluster))
+        health = cluster_health(answers.setdefault("report", HealthReport()), now, restartable(self.cluster))
         answers["health"] = health
         answers["names"] = Names(health.names, answers.get("actors", ()))
         answers["colours"] = self._colours

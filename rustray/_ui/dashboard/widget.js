@@ -158,10 +158,13 @@ async function draw(model, el) {
     panels.setState("live", "The kernel of this cell has stopped. The data now comes from the Jupyter server.");
   });
   let newest = 0;
+  let dataTime = 0; // of the kernel's tables that the panels show
   const showTables = async () => {
     const number = ++newest;
-    const tables = await decompressed(model.get("tables")).json();
-    if (number === newest) panels.update(tables);
+    const { time, tables } = await decompressed(model.get("tables")).json();
+    if (number !== newest) return;
+    dataTime = time;
+    panels.update(tables);
   };
   const update = () => {
     lastUpdate = Date.now();
@@ -179,15 +182,17 @@ async function draw(model, el) {
   model.on("change:tables", update);
   model.on("change:cluster", onCluster);
   await showTables();
+  el.classList.add(`rustray-live-${model.get("key")}`); // hides the picture, see `picture.py`
 
   // The kernel sends data only while it receives these messages. Some contain a picture, which the notebook file keeps.
   let lastPicture = 0;
   const reportVisible = () => {
     if (!visible) return;
-    const picture = Date.now() - lastPicture >= PICTURE_MS && hasKernel ? panels.picture() : "";
+    const showsKernelData = hasKernel && !server.live && !model.get("ended");
+    const picture = showsKernelData && Date.now() - lastPicture >= PICTURE_MS ? panels.picture() : "";
     if (picture) lastPicture = Date.now();
     try {
-      model.send({ visible: true, picture });
+      model.send({ picture, time: dataTime });
       hasKernel = true;
     } catch {
       hasKernel = false; // the kernel stopped or was restarted
@@ -238,12 +243,46 @@ async function draw(model, el) {
   };
 }
 
+// Announces this page, and resolves when the kernel has sent the plots. A busy kernel may answer only after its cells.
+function plotsReceived(model, el, signal) {
+  return new Promise((resolve) => {
+    if (model.get("bokehjs_gz")?.byteLength) return resolve();
+    const announce = () => {
+      try {
+        model.send({});
+      } catch {
+        stop(); // the kernel stopped or was restarted
+      }
+    };
+    const timer = setInterval(announce, VISIBLE_INTERVAL_MS);
+    const stop = () => {
+      clearInterval(timer);
+      if (!model.get("bokehjs_gz")?.byteLength) el.textContent = "";
+    };
+    el.textContent = "The plots appear when the kernel answers.";
+    signal.onabort = stop;
+    model.on("change:ended", stop);
+    model.on("change:bokehjs_gz", () => {
+      stop();
+      resolve();
+    });
+    announce();
+    if (model.get("ended")) stop();
+  });
+}
+
 export default {
   // JupyterLab adds the element to the page after this function has returned.
   render({ model, el }) {
-    el.classList.add(`rustray-live-${model.get("key")}`); // hides the picture, see `widget.py`
+    el.classList.add(`rustray-widget-${model.get("key")}`); // see `picture.py`
     el.textContent = "Loading the dashboard …";
-    const drawn = laidOut(el).then(() => draw(model, el));
-    return () => drawn.then((remove) => remove());
+    const removal = new AbortController();
+    const drawn = plotsReceived(model, el, removal.signal)
+      .then(() => laidOut(el))
+      .then(() => draw(model, el));
+    return () => {
+      removal.abort();
+      drawn.then((remove) => remove());
+    };
   },
 };

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import sys
 from collections import defaultdict
 from collections.abc import Collection, Sequence
@@ -13,11 +12,11 @@ from rustray._base.errors import OptionError, RustRayError
 from rustray._base.errors.error_packing import unpack_error
 from rustray._base.model.runs import ID_DIGITS, Failure, Run, RunDetails, RunKind, latest_state, replaced_ids
 from rustray._base.wire.messages.queries import DescribeRuns, ListRuns, Querier, StopRun
-from rustray._runtime.cells.cell_client import known_clients
+from rustray._runtime.cells.cell_client import report_runs
 from rustray._runtime.cells.map_owner import saved_runs_of
 from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.records import Returned
-from rustray._runtime.client.session import Session, current_or_none
+from rustray._runtime.client.session import current_or_none
 from rustray._runtime.maps.history.loading import LoadedRun, load_run
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.kinds import CellResults
@@ -203,7 +202,7 @@ class RunList:
         if session is not None and session.ended is None:
             if (access := saved_runs_of(session)) is not in_local_store:
                 listing._add_store(access)
-            _report_runs(session)
+            report_runs(session)
             listing.add_cluster(session.requests.query)
         return listing
 
@@ -274,14 +273,6 @@ class RunList:
 
     def view(self, run: Run) -> RunView:
         return self.views([run])[0]
-
-
-def _report_runs(session: Session) -> None:
-    """A cell that has just ended must be in the list."""
-    session.runs.send()
-    for client in known_clients(session):
-        with contextlib.suppress(RustRayError):  # the list shows what has become of its cells
-            client.report_runs()
 
 
 def _read(store: RunStore) -> list[StoredRun]:

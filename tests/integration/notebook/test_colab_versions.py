@@ -116,6 +116,7 @@ def test_the_dashboard_sends_updates(notebook: Notebook) -> None:
     shown = notebook.run("%rustray dashboard")
     assert not shown.error
     model = shown.displays[0]["application/vnd.jupyter.widget-view+json"]["model_id"]
+    notebook.announce_page(shown)
     notebook.run("rustray.get(rustray.remote(lambda: 1).remote())")
     notebook.read(
         lambda message: (

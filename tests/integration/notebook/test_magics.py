@@ -148,8 +148,8 @@ def test_status_and_dashboard(notebook: Notebook) -> None:
 
 
 def show_panels(notebook: Notebook) -> None:
-    notebook.run("shown = rustray.dashboard('resources', 'tasks', 'nodes')\nshown")
-    notebook.run("def newest(): return shown.widget.tables['resources']['samples']['time'][-1:]")
+    notebook.announce_page(notebook.run("shown = rustray.dashboard('resources', 'tasks', 'nodes')\nshown"))
+    notebook.run("def newest(): return shown.tables['resources']['samples']['time'][-1:]")
 
 
 @pytest.mark.slow
@@ -190,7 +190,7 @@ def test_hidden_panels_are_not_updated(notebook: Notebook) -> None:
 @pytest.mark.slow
 def test_updates_of_a_dashboard_do_not_answer_later_requests(notebook: Notebook) -> None:
     """A page that restores its widgets takes the first answer to its request for the whole state."""
-    assert not notebook.run("%rustray dashboard resources").error
+    notebook.announce_page(notebook.run("%rustray dashboard resources"))
     later = notebook.start("__import__('time').sleep(1.5)")
     assert "comm_msg" not in notebook.finish(later).order
     notebook.read(lambda message: message["msg_type"] == "comm_msg")

@@ -65,6 +65,12 @@ def new_updater(session: Session) -> widget._Updater:
     return widget._Updater(session)  # type: ignore[arg-type]
 
 
+def on_page(updater: widget._Updater, panels: list[str]) -> widget.Dashboard:
+    dashboard = updater.add(panels)
+    updater.on_visible(dashboard)
+    return dashboard
+
+
 def hide(dashboard: widget.Dashboard) -> None:
     """Let the dashboard count as hidden."""
     dashboard.seen = -widget.VISIBLE_S
@@ -74,7 +80,7 @@ def hide(dashboard: widget.Dashboard) -> None:
 def test_widget_shows_errors_and_updates_continue(
     session: Session, error: Exception, caplog: pytest.LogCaptureFixture
 ) -> None:
-    shown = new_updater(session).add(["queues"]).widget
+    shown = on_page(new_updater(session), ["queues"]).widget
     session.error = error
     eventually(lambda: str(error).partition("\n")[0] in shown.problem)
     assert "\n" not in shown.problem
@@ -90,18 +96,18 @@ def test_widget_shows_errors_and_updates_continue(
 @pytest.mark.parametrize("error", [UnsupportedError("no such data"), ValueError("a bug")])
 def test_panels_without_data_do_not_stop_the_updates_of_others(session: Session, error: Exception) -> None:
     updater = new_updater(session)
-    other, mixed = updater.add(["tasks"]).widget, updater.add(["queues", "tasks"]).widget
+    other, mixed = on_page(updater, ["tasks"]).widget, on_page(updater, ["queues", "tasks"]).widget
     session.failing, session.error = "levels", error
     eventually(lambda: str(error) in mixed.problem)
     other.tables = {}
-    mixed.tables = {"queues": mixed.tables["queues"]}
+    mixed.tables = {}
     eventually(lambda: "tasks" in other.tables and "tasks" in mixed.tables)
     assert other.problem == "" and "queues" in mixed.tables
 
 
 def test_broken_page_does_not_affect_other_dashboards(session: Session) -> None:
     updater = new_updater(session)
-    broken, other = updater.add(["queues"]), updater.add(["queues"])
+    broken, other = on_page(updater, ["queues"]), on_page(updater, ["queues"])
     broken.widget.observe(lambda _change: 1 / 0, "tables")
     updates: list[int] = []
     other.widget.observe(lambda _change: updates.append(1), "tables")
@@ -110,7 +116,7 @@ def test_broken_page_does_not_affect_other_dashboards(session: Session) -> None:
 
 def test_widgets_are_updated_during_a_long_cell(session: Session) -> None:
     updater = new_updater(session)
-    visible, hidden = updater.add(["queues"]), updater.add(["queues"])
+    visible, hidden = on_page(updater, ["queues"]), on_page(updater, ["queues"])
     updater._cell_began = 100.0
     visible.seen, hidden.seen = 99.0, 0.0
     eventually(lambda: updater._dashboards == {visible})
@@ -120,7 +126,7 @@ def test_widgets_are_updated_during_a_long_cell(session: Session) -> None:
 
 def test_widgets_are_updated_during_a_long_cell_of_marimo(session: Session) -> None:
     updater = new_updater(session)
-    visible, replaced = updater.add(["queues"]), updater.add(["queues"])
+    visible, replaced = on_page(updater, ["queues"]), on_page(updater, ["queues"])
     assert visible._display_() is visible.widget and replaced._display_() is replaced.widget
     replaced.seen, visible.seen = -200.0, -100.0
     assert updater._update() and updater._dashboards == {visible}
@@ -128,7 +134,7 @@ def test_widgets_are_updated_during_a_long_cell_of_marimo(session: Session) -> N
 
 def test_visible_and_reappearing_widgets_show_that_the_session_ended(session: Session) -> None:
     updater = new_updater(session)
-    visible, hidden = updater.add(["queues"]), updater.add(["queues"])
+    visible, hidden = on_page(updater, ["queues"]), on_page(updater, ["queues"])
     hide(hidden)
     updater._wake.set()
     eventually(lambda: hidden not in updater._dashboards)
@@ -153,14 +159,14 @@ def test_end_message_has_the_state_of_the_cluster(
     monkeypatch.setattr(registry, "cluster_of", lambda _folder: "work")
     session.closed = closed
     session.has_own_server = is_own
-    shown = new_updater(session).add(["queues"]).widget
+    shown = on_page(new_updater(session), ["queues"]).widget
     session.on_end.pop()()
     eventually(lambda: shown.ended == text)
 
 
 def test_hidden_dashboards_are_not_kept_in_memory(session: Session) -> None:
     updater = new_updater(session)
-    dashboard = updater.add(["queues"])
+    dashboard = on_page(updater, ["queues"])
     reference = weakref.ref(dashboard)
     hide(dashboard)
     eventually(lambda: not updater._dashboards)
@@ -182,7 +188,7 @@ def test_a_silent_page_gets_fewer_and_compressed_updates(
     monkeypatch.setattr(widget._Updater, "_run", lambda _self: None)
     monkeypatch.setattr(widget, "UPDATE_S", 0.5)
     updater = new_updater(session)
-    dashboard = updater.add(["queues"])
+    dashboard = on_page(updater, ["queues"])
     sent: list[bytes] = []
     dashboard.widget.observe(
         lambda _change: sent.append(dashboard.widget.get_state("tables")["tables"]), "tables"
@@ -192,7 +198,7 @@ def test_a_silent_page_gets_fewer_and_compressed_updates(
     assert all(updater._update() for _ in range(8)) and len(sent) == 2
     updater.on_visible(dashboard)
     assert all(updater._update() for _ in range(8)) and len(sent) == 10
-    assert list(json.loads(gzip.decompress(sent[0]))) == ["queues"]
+    assert list(json.loads(gzip.decompress(sent[0]))["tables"]) == ["queues"]
 
     dashboard.confirmed = -widget.VISIBLE_S
     dashboard.widget.unpaid_bytes = 12 * widget.UPDATE_S * widget.UNCONFIRMED_BYTES_PER_S  # large tables

@@ -1,0 +1,66 @@
+"""The dashboard of a kernel without a page that can show the widget."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from rustray._base.text import clock
+from tests.support.notebook import Notebook, Shown
+
+INIT = "%rustray init --num-cpus 1"
+
+
+@pytest.fixture(scope="module")
+def notebook() -> Iterator[Notebook]:
+    with contextlib.closing(Notebook()) as opened:
+        assert not opened.run(f"%load_ext rustray\n{INIT}").error
+        yield opened
+
+
+def picture(dashboard: Shown) -> str:
+    return "".join(dashboard.html.values())
+
+
+def test_only_the_newest_view_follows_the_work(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    older = notebook.run("%rustray dashboard nodes")
+    newest = notebook.run("%rustray dashboard")
+    assert "healthy" in picture(newest) and "anywidget" in picture(newest)
+    cell = notebook.start("rustray.map(lambda _: gate.wait(), [1], name='watched')")
+    notebook.read(lambda _message: "0 of 1 done" in picture(newest))
+    gate.open()
+    notebook.finish(cell)
+    notebook.wait_until(lambda: "1 of 1 done" in picture(newest))
+    assert "watched" not in picture(older) and "renewed" not in picture(older)
+
+    notebook.run("%rustray shutdown")
+    notebook.wait_until(lambda: "no longer connected" in picture(newest))
+    assert "1 of 1 done" in picture(newest)
+    notebook.run(INIT)
+    notebook.wait_until(lambda: "No runs yet" in picture(newest))
+
+
+def test_a_batch_runner_gets_the_last_state_and_no_plots(
+    notebook: Notebook, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(notebook.client, "allow_stdin", False)
+    shown = notebook.run("board = %rustray dashboard\nboard")
+    notebook.run("rustray.map(abs, range(7))")
+    assert "7 of 7 done" in picture(shown)
+    assert notebook.run("len(repr(board.widget.get_state())) < 100_000").value == "True"
+
+
+def test_a_picture_from_the_page_has_the_time_of_its_data(notebook: Notebook) -> None:
+    shown = notebook.run("board = %rustray dashboard\nboard")
+    data_time = time.time() + 3600
+    notebook.announce_page(shown, picture="newer plots", time=data_time)
+    notebook.announce_page(shown, picture="older plots", time=data_time - 1)
+    notebook.wait_until(lambda: "anywidget" not in picture(shown))
+    assert "newer plots" in picture(shown)
+    assert f"Not live: a picture from {clock(data_time)}" in picture(shown)
+    assert notebook.run("bool(board.widget.bokehjs_gz)").value == "True"

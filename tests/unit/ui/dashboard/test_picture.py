@@ -1,0 +1,51 @@
+"""What the plain view contains, and when it is sent."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from rustray._base.model.health import HealthReport
+from rustray._base.model.runs import Run
+from rustray._ui.dashboard.feed import Feed
+from rustray._ui.dashboard.picture import UNCONFIRMED_BYTES_PER_S, Schedule
+from rustray._ui.dashboard.plain_view import PLAIN_PANELS, plain_html
+from tests.support.dashboard_rows import ANSWERS, NOW, node, node_sample
+from tests.support.queries import name_of
+
+
+def seconds_with_updates(schedule: Schedule, work_s: int, size: int) -> list[int]:
+    sent = []
+    for second in range(60):
+        state = min(second, work_s)
+        if schedule.on_data(second, state, has_work=second < work_s, after_cell=False):
+            schedule.on_sent(second, state, size)
+            sent.append(second)
+        if schedule.is_idle(second):
+            return sent
+    raise AssertionError("the queries never end")
+
+
+@pytest.mark.parametrize(("size", "expected"), [(100, [0, 2, 4, 6]), (20 * UNCONFIRMED_BYTES_PER_S, [0, 20])])
+def test_updates_are_limited_and_end_with_the_outcome_of_the_work(size: int, expected: list[int]) -> None:
+    assert seconds_with_updates(Schedule(), work_s=5, size=size) == expected
+
+
+def test_a_page_with_plots_gets_only_the_outcome() -> None:
+    assert seconds_with_updates(Schedule(has_plots=True), work_s=5, size=100) == [5]
+
+
+def test_the_view_of_a_large_cluster_is_small_and_escaped() -> None:
+    tag = "<script>"
+    nodes = [node(f"{tag}{number}") for number in range(64)]
+    nodes[-1]["silent_s"] = 60.0
+    samples = {row["name"]: node_sample(machine_cpu=99.0) for row in nodes}
+    failed: Run = ANSWERS["runs"][0]._replace(state="failed", error=tag + "x" * 5000, first_line=tag)
+    runs = [failed._replace(id=str(number), name=f"{tag}{number}") for number in range(100)]
+    answers: Any = {**ANSWERS, "runs": runs, "report": HealthReport(nodes=nodes, samples=samples)}
+    html = plain_html(Feed(lambda: NOW).fetch(lambda query: answers[name_of(query)], PLAIN_PANELS))
+    assert tag not in html and len(html) < 8000
+    assert "&lt;script&gt;63 is silent" in html
+    assert "all programs 99 %" in html
+    assert "%rustray nodes" in html and "%rustray runs" in html
