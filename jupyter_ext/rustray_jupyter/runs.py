@@ -9,12 +9,12 @@ from http import HTTPStatus
 from jupyter_server.auth.decorator import authorized
 from tornado import web
 
-from rustray._base.model.runs import Run, RunDetails, latest_state
+from rustray._base.model.runs import Run, latest_state
 from rustray._base.text import colours
 from rustray._base.wire.messages.queries import ListRuns, StopRun
 from rustray._runtime.console.bars import laid_out
 from rustray._storage.durable.runs import RunStore, read_all
-from rustray._ui.dashboard.runs import GONE, RunView, read_run, state_text, summary
+from rustray._ui.dashboard.runs import GONE, RunView, read_run, short_line, state_text, summary
 from rustray_jupyter.clusters import ClusterManager
 from rustray_jupyter.handlers import ClusterAPIHandler
 
@@ -23,14 +23,13 @@ MAX_SAVED = 50
 """The sidebar lists this many saved runs."""
 
 
-def _row(view: RunView) -> dict[str, object]:
-    run = view.run
+def _row(run: Run) -> dict[str, object]:
     return run._asdict() | {
         "is_active": run.is_active,
         "state_text": state_text(run),
         "summary": summary(run),
+        "line": short_line(run),
         "colour": colours.OF_RUNS[run.state],
-        "next_step": view.next_step,
     }
 
 
@@ -39,8 +38,8 @@ class RunsHandler(ClusterAPIHandler):
     @authorized
     async def get(self, name: str) -> None:
         runs = await self.clusters.ask(name, lambda query: query(ListRuns()))
-        views = await asyncio.to_thread(_with_saved_state, runs)
-        self.finish(json.dumps([_row(view) for view in views]))
+        runs = await asyncio.to_thread(_with_saved_state, runs)
+        self.finish(json.dumps([_row(run) for run in runs]))
 
 
 class RunHandler(ClusterAPIHandler):
@@ -53,7 +52,7 @@ class RunHandler(ClusterAPIHandler):
             self.set_status(HTTPStatus.NOT_FOUND)
             self.finish({"message": GONE, "reason": "NoSuchRun"})
             return
-        self.finish(_row(view) | {"title_html": view.title_html(), "body_html": view.body_html()})
+        self.finish(_row(view.run) | {"title_html": view.title_html(), "body_html": view.body_html()})
 
     @web.authenticated
     @authorized
@@ -89,26 +88,20 @@ class SavedRunsHandler(ClusterAPIHandler):
     @authorized
     async def get(self) -> None:
         """Return the latest saved run of each name."""
-        views = await asyncio.to_thread(_latest_saved)
-        self.finish(json.dumps([_row(view) for view in views]))
+        runs = await asyncio.to_thread(_latest_saved)
+        self.finish(json.dumps([_row(run) for run in runs]))
 
 
-def _latest_saved() -> list[RunView]:
+def _latest_saved() -> list[Run]:
     store = RunStore.here()
     store.expire()
-    return [RunView.of_saved(stored) for stored in read_all(store.folders(per_series=1)[:MAX_SAVED])]
+    return [stored.run for stored in read_all(store.folders(per_series=1)[:MAX_SAVED])]
 
 
-def _with_saved_state(runs: list[Run]) -> list[RunView]:
-    """Complete the runs of a cluster with what the disk knows about them. The views have no details."""
-    saved = {view.run.id: view for view in _latest_saved()}
-    views = []
-    for run in runs:
-        if on_disk := saved.get(run.id):
-            views.append(RunView(latest_state(run, on_disk.run), RunDetails(), on_disk.next_step))
-        else:
-            views.append(RunView(run, RunDetails()))
-    return views
+def _with_saved_state(runs: list[Run]) -> list[Run]:
+    """Complete the runs of a cluster with what the disk knows about them."""
+    saved = {run.id: run for run in _latest_saved()}
+    return [latest_state(run, saved.get(run.id)) for run in runs]
 
 
 def _saved_view(id: str) -> RunView | None:
@@ -123,7 +116,7 @@ def _saved_view(id: str) -> RunView | None:
 async def _find_run(clusters: ClusterManager, id: str, name: str = "") -> RunView | None:
     """Look on the disk, and ask this cluster or all. Raise the error of a cluster only if nothing has the run."""
     saved = await asyncio.to_thread(_saved_view, id)
-    if saved is not None and not saved.run.is_active:
+    if saved is not None and not saved.run.is_active and saved.run.state != "lost":
         return saved
     names = [name]
     if not name:
@@ -131,9 +124,13 @@ async def _find_run(clusters: ClusterManager, id: str, name: str = "") -> RunVie
     answers = await asyncio.gather(
         *(clusters.ask(name, lambda query: read_run(query, id)) for name in names), return_exceptions=True
     )
-    for answer in *answers, saved:
-        if isinstance(answer, RunView):
-            return answer
+    live = next((answer for answer in answers if isinstance(answer, RunView)), None)
+    if saved is not None and saved.run.state == "lost":
+        if live is not None and live.run.state == "lost":
+            saved.run = latest_state(live.run, saved.run)
+        return saved
+    if view := live or saved:
+        return view
     for answer in answers:
         if isinstance(answer, BaseException):
             raise answer

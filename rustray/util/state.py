@@ -19,9 +19,9 @@ from rustray._base.errors import OptionError
 from rustray._base.metrics.task_events import CANCELLED, FAILED, OK, RUNNING
 from rustray._base.model.ids import is_internal_code, node_of
 from rustray._base.model.option_checks import unknown_name
-from rustray._base.model.resources import MEMORY, is_shown
 from rustray._base.model.rows import ObjectRow, StoreRow
-from rustray._base.text import amounts, byte_size, duration
+from rustray._base.text import byte_size, duration
+from rustray._base.text.cluster import node_resources
 from rustray._base.text.table import Column, Row, Table
 from rustray._base.wire.messages import queries
 from rustray._runtime.client.cancellation import unfinished_tasks
@@ -346,10 +346,6 @@ def _if_any(show: Callable[[T], str]) -> Callable[[T], str]:
     return lambda number: show(number) if number else ""
 
 
-def _node_resources(resources: Mapping[str, float]) -> str:
-    return amounts({name: amount for name, amount in resources.items() if is_shown(name) or name == MEMORY})
-
-
 def _labels(labels: Mapping[str, str]) -> str:
     return ", ".join(f"{name}={value}" for name, value in labels.items())
 
@@ -367,8 +363,8 @@ NODES = {
     "is_head_node": _Field(
         lambda row: "node:__internal_head__" in row.get("resources", {}), "head", _yes, detail=True
     ),
-    "resources_total": _Field(lambda row: row.get("resources", {}), "total", _node_resources),
-    "resources_available": _Field(lambda row: row.get("available", {}), "free", _node_resources),
+    "resources_total": _Field(lambda row: row.get("resources", {}), "total", node_resources),
+    "resources_available": _Field(lambda row: row.get("available", {}), "free", node_resources),
     "labels": _Field("labels", "labels", _labels, detail=True),
     "end_time": _Field(lambda row: row.get("removed"), "left at", _time, detail=True),
     "death_cause": _Field(lambda row: row.get("cause", ""), "cause"),

@@ -77,6 +77,6 @@ def test_a_later_view_shows_the_failed_run_and_restarts_dead_heads(
         expect(overview.get_by_role("alert").first).to_contain_text(text)
         assert overview.evaluate(FITS)
     overview.reload()  # it forgets the last answers of the heads
-    overview.get_by_role("button", name="Restart now").click()
+    overview.get_by_role("button", name="Start dead processes").click()
     expect(overview.locator("[data-rustray-value=heads]")).to_have_text("3 of 3")
     expect(overview.locator("[data-level=error]")).to_have_count(0)

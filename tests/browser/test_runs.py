@@ -95,10 +95,12 @@ def test_a_map_fails_while_its_page_is_closed(lab: Lab, page: Page, cluster: Clu
     # The saved runs arrive first. They must make way for the cluster's list at once.
     page.route(CLUSTER_RUNS, lambda route: route.fulfill(json=[]))
     rows = open_sidebar(page).get_by_role("listitem")
-    fit = rows.filter(has_text="map · sweep.ipynb")
-    train = rows.filter(has=page.get_by_text("train", exact=True), has_text="training.ipynb")
-    workspace = rows.filter(has_text="workspace · training.ipynb")
-    expect(fit).to_contain_text("no <table> in the page")
+    fit = rows.filter(has=page.get_by_title("map · sweep.ipynb"))
+    train = rows.filter(has=page.get_by_text("train", exact=True)).filter(
+        has=page.get_by_title("training.ipynb")
+    )
+    workspace = rows.filter(has=page.get_by_title("workspace · training.ipynb"))
+    expect(fit).to_have_text("fit358 of 360 done, 2 failed")
     page.unroute(CLUSTER_RUNS)
     expect(workspace).to_be_visible()
     assert fit.count() == 1
@@ -168,7 +170,7 @@ def test_a_failed_run_is_there_after_a_restart_of_everything(
         eventually(lambda: "15 of 360 done" in file.read_text())
         sidebar = open_sidebar(evening)
         expect(sidebar.get_by_role("listitem").filter(has_text="repaired")).to_have_text(
-            [re.compile("done after")]
+            [re.compile("1 of 1 done")]
         )
         idle, connected = sidebar.locator(".rr-Card").all()
         eventually(lambda: connected.bounding_box()["y"] < idle.bounding_box()["y"])
@@ -183,7 +185,7 @@ def test_a_failed_run_is_there_after_a_restart_of_everything(
         card = card_of(morning, "def fit")
         expect(card).to_contain_text("358 of 360 done, 2 failed")
         rows = open_sidebar(morning).get_by_role("listitem")
-        expect(rows).to_contain_text(["no <table> in the page", "done after"])
+        expect(rows).to_contain_text(["2 failed", "1 of 1 done"])
         kernel_is_ready(morning)
         run_cell(cell_with(morning, "%rustray runs"))
         expect(output_of(cell_with(morning, "%rustray runs"))).to_contain_text("Saved runs use")

@@ -384,7 +384,7 @@ def test_a_button_restarts_a_dead_head(lab: Lab, page: Page, tmp_path: Path) -> 
         expect(shown).to_contain_text("1 of 3 heads is down")
         expect(shown.locator(".rr-Card-dot")).to_have_attribute("data-level", "error")
         shown.screenshot(path=tmp_path / "card.png")
-        shown.get_by_role("button", name="Restart now").click()
+        shown.get_by_role("button", name="Start dead processes").click()
         expect(shown).to_contain_text("3 heads · 1 node")
         expect(shown.get_by_role("button", name="Restart")).to_have_count(0)
     finally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 import rustray
 from rustray._runtime.maps.history.segments import saved_addresses
 from rustray._storage.durable.runs import RunStore
+from rustray._ui.notebook.run_list import RunList
 from rustray.errors import SessionError
 from rustray.testing import Cluster
 from rustray.util.multiprocessing import Pool
@@ -98,18 +100,24 @@ def test_a_map_reaches_all_values_whichever_process_is_killed() -> None:
         assert not notebook.finish(cell).error
         cluster.add_node(1)
 
+        with rustray.init(cluster.address):
+            (title,) = (node.title for node in rustray.status().nodes if node.name == own.name)
         cell = start_map(notebook, "own")
-        loss = f"The notebook's node {own.name} was lost"
+        loss = f"node {title} ({own.name}) was lost"
         cluster.kill_node(own)
         error = notebook.finish(cell).error
         assert error.count(loss) == 1
         assert "The cluster is still running" in error
         assert "2 values are saved" in error and "--resume" in error
+        assert "missing" in notebook.shown[cell].card
+        with rustray.init(cluster.address):
+            eventually(lambda: any(loss in run.error for run in RunList.of_session().runs))
         open_gate("own")
         resumed = notebook.run(MAP.format(name="own"))
         assert resumed.text["stderr"].count(AGAIN) == 1
         assert "2 from the earlier run" in resumed.card
         assert notebook.run("head0 == head1 == head2 == other == own == [0, 1, 4, 9, 16, 25]").value == "True"
+        assert re.search(f"{title} +lost", notebook.run("%rustray nodes").value or "")
 
 
 def test_the_next_call_connects_again_and_never_starts_a_cluster() -> None:
@@ -135,7 +143,7 @@ def test_the_next_call_connects_again_and_never_starts_a_cluster() -> None:
             "settings.remote(actor)",
             "rustray.kill(actor)",
         ):
-            assert f"lost with the node {name}" in notebook.run(use).error, use
+            assert re.search(rf"lost with the node \S+ #\d \({name}\)", notebook.run(use).error), use
 
         # Within one cell, a remote function remembers its session.
         shown = notebook.run(
@@ -176,7 +184,7 @@ def test_waiting_values_and_background_cells_name_the_lost_node() -> None:
         wait_for_loss(notebook)
         assert notebook.run("%rustray get fit\nmodel").value == "[0, 1]"
         for use in ("len(field)", "%%remote\nlen(field)", "%rustray get early", "%rustray get"):
-            assert f"node {name}" in notebook.run(use).error, use
+            assert f"({name})" in notebook.run(use).error, use
         assert "Disconnected" in notebook.run("%rustray shutdown").text["stdout"]
 
 

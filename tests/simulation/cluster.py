@@ -279,6 +279,7 @@ class _FailOnLoggedError(logging.Handler):
         time = SimpleNamespace(monotonic=lambda: clock.now, time=clock.wall)
         self._patches = [
             mock.patch.object(connections, "time", time),
+            mock.patch("rustray._cluster.head.server.time", time),
             mock.patch.object(connections, "refuses_connections", self._cluster._refuses_connections),
             mock.patch.object(node_head, "DISCONNECTED_S", DISCONNECTED_S),
             mock.patch.object(neighbours, "IDLE_S", 1.0),

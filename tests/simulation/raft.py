@@ -85,6 +85,15 @@ class Replica:
     def majority(self) -> int:
         return len(self._peers) // 2 + 1
 
+    def heads(self) -> list[dict[str, str]]:
+        """Return the state of each head, as the leader sees it."""
+        rows = [{"address": self.address, "state": "leader"}]
+        for peer in self._peers:
+            if peer != self.address:
+                is_up = self._clock.now - self._heard_from.get(peer, 0.0) < self.fallback_s
+                rows.append({"address": peer, "state": "follower" if is_up else "unreachable"})
+        return rows
+
     # -- commands
 
     def submit(self, op: str, payload: dict[str, Any], then: Then) -> None:

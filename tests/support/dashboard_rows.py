@@ -27,6 +27,7 @@ def sample(**changes: Any) -> dict[str, Any]:
         "memory": 2 * GIB,
         "memory_total": 8 * GIB,
         "tasks_per_s": 12_345.6,
+        "finished": 0.0,
         "failed_per_s": 0.0,
         "workers": 3,
         "busy": 2,

@@ -77,7 +77,7 @@ export function Card({ cluster, operation, isVisible, notebook, server, actions 
             title="Start the dead heads and nodes of this machine again. Running work continues"
             {...onClickUnless(operation !== '', () => actions.repair(name))}
           >
-            Restart now
+            Start dead processes
           </button>
         </div>
       )}

@@ -140,22 +140,23 @@ function shortList(attempts: IRun[]): IRun[] {
 function Row({ run, cluster, actions }: { run: IRun; cluster: string; actions: IRunActions }): JSX.Element {
   const action = hasElements(run) ? 'Stop' : 'Close';
   const started = new Date(run.started * 1000).toLocaleString(undefined, DATE_FORMAT);
+  const origin = [run.kind, run.notebook, started].filter(Boolean).join(' · ');
+  const tooltip = [run.first_line, origin, run.state_text, run.summary, run.error, 'Click for details'];
   return (
     <li className="rr-Run" data-state={run.state}>
       <button
         className="rr-Run-open"
-        title="Click for its errors and output"
+        title={tooltip.filter(Boolean).join('\n')}
         onClick={() => actions.openRun(cluster, run)}
       >
         <span className="rr-Run-name">
           <span className="rr-Run-dot" style={{ background: run.colour }} aria-hidden="true" />
           {run.name}
         </span>
-        {run.first_line && <code className="rr-Run-code">{run.first_line}</code>}
-        <span>{[run.kind, run.notebook, started].filter(Boolean).join(' · ')}</span>
-        <span>{[run.state_text, run.summary].filter(Boolean).join(' · ')}</span>
-        {run.error && <span className="rr-Run-error">{run.error}</span>}
-        {run.next_step && <span>{run.next_step}</span>}
+        {run.state === 'running' && run.kind === 'map' && run.total !== null && (
+          <progress className="rr-Run-bar" max={run.total} value={run.done + run.failed} />
+        )}
+        <span className="rr-Run-line">{run.line}</span>
       </button>
       {run.is_active && cluster !== SAVED && (
         <button

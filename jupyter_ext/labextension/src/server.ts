@@ -62,6 +62,10 @@ export interface IRun {
   first_line: string;
   state: string;
   started: number;
+  /** The elements of a map. Their total may be unknown. */
+  total: number | null;
+  done: number;
+  failed: number;
   error: string;
   workspace: string;
   is_active: boolean;
@@ -69,9 +73,9 @@ export interface IRun {
   state_text: string;
   /** For example "15 of 360 done, 2 failed". */
   summary: string;
+  /** The most useful part of these two texts. */
+  line: string;
   colour: string;
-  /** How to continue a saved run or to fetch its values, or "". */
-  next_step: string;
 }
 
 export function hasElements(run: IRun): boolean {

@@ -13,7 +13,7 @@ MAX_ENDED = 100
 MAX_QUICK = 20
 QUICK_S = 10.0
 """Successful runs below this duration have their own limit. So a loop over small maps cannot push out a failed run."""
-LOST = "Its script, kernel or cluster was stopped or killed."
+LOST = "Its script, kernel, node or cluster has ended."
 
 
 class LoggedRun(NamedTuple):
@@ -59,12 +59,12 @@ class RunLog:
             del self.entries[run.id]
             self.unsent.discard(run.id)
 
-    def mark_lost(self, is_lost: Callable[[LoggedRun], bool]) -> None:
+    def mark_lost(self, is_lost: Callable[[LoggedRun], bool], cause: Callable[[LoggedRun], str]) -> None:
         """End the runs that cannot continue. Their owners may be unable to report that."""
         lost = []
         for entry in self.entries.values():
             if entry.run.is_active and is_lost(entry):
-                run = entry.run._replace(state="lost", running=0, remaining_s=None, error=LOST)
+                run = entry.run._replace(state="lost", running=0, remaining_s=None, error=cause(entry))
                 lost.append(LoggedRun(entry.report._replace(run=run), entry.owner))
             elif entry.report.is_pending and is_lost(entry):
                 lost.append(LoggedRun(entry.report._replace(is_pending=False), entry.owner))

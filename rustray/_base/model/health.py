@@ -5,12 +5,12 @@ from typing import Literal, NamedTuple
 
 from rustray._base.model.rows import GoneNodeRow, HeadRow, NodeRow, NodeSample
 
-EventKind = Literal["lost", "memory", "leader", "left", "joined"]
+EventKind = Literal["lost", "memory", "leader", "left", "joined", "head down", "head back"]
 MAX_EVENTS = 100
 
 
 class ClusterEvent(NamedTuple):
-    """A node was lost, has left or has joined, a worker was killed for its memory, or a head became the leader.
+    """A node was lost, has left or has joined, a worker was killed for its memory, or a head has changed its state.
 
     `subject` is the id of the node or the address of the head. `detail` is the cause of a loss, or the killed worker.
     """

@@ -269,6 +269,7 @@ class Sample(TypedDict):
     disk_write_per_s: float
     net_in_per_s: float
     net_out_per_s: float
+    finished: float  # the tasks since the start of the node or the cluster
     tasks_per_s: float
     failed_per_s: float
     workers: int | float
@@ -283,7 +284,6 @@ class Sample(TypedDict):
 
 class NodeSample(Sample):
     objects: float
-    finished: float  # the tasks since the start of the node
     failed: float
     disk_free: float  # in the folder for spilled objects
     gpus: list[GpuRow]

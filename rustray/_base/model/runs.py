@@ -126,9 +126,11 @@ def replaced_ids(runs: Iterable[Run]) -> set[str]:
 
 def latest_state(live: Run, saved: Run | None) -> Run:
     """Choose between the cluster's and the disk's state of one run. A lost run remains only on the disk."""
-    if live.state == "lost" and saved is not None and not saved.is_active:
-        return saved
-    return live
+    if live.state != "lost" or saved is None or saved.is_active:
+        return live
+    if saved.state == "lost":
+        return saved._replace(error=live.error)  # only the cluster knows the cause
+    return saved
 
 
 class Failure(NamedTuple):

@@ -1,11 +1,18 @@
-"""Lines about waiting tasks, for `status` and `explain`."""
+"""Lines about nodes and waiting tasks, for `status` and `explain`."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from rustray._base.model.descriptions import DemandFacts
 from rustray._base.model.ids import is_internal_code
+from rustray._base.model.resources import MEMORY, is_shown
 from rustray._base.model.rows import TaskCountRow, WaitingRow
-from rustray._base.text import counted, demand_text, infeasible_text
+from rustray._base.text import amounts, counted, demand_text, infeasible_text
+
+
+def node_resources(resources: Mapping[str, float]) -> str:
+    return amounts({name: amount for name, amount in resources.items() if is_shown(name) or name == MEMORY})
 
 
 def waiting_lines(slots: list[WaitingRow], tasks: list[TaskCountRow]) -> list[str]:

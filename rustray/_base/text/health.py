@@ -13,7 +13,7 @@ from typing import Literal, NamedTuple
 
 from rustray._base.model.health import NOT_RESTARTABLE, ClusterEvent, EventKind, HealthReport, Restartable
 from rustray._base.model.launches import LABEL, LAUNCHER_LABEL
-from rustray._base.model.rows import NODE_LEFT, GoneNodeRow, HeadRow, NodeRow, NodeSample
+from rustray._base.model.rows import NODE_LEFT, GoneNodeRow, HeadRow, NodeIdentity, NodeRow, NodeSample
 from rustray._base.text import counted, short_duration
 
 LOST_S = 86_400.0
@@ -25,6 +25,13 @@ FULL = 0.9
 KILLED_S = 60.0
 """It is also short of memory for this time after it has killed a worker, although that has freed some memory."""
 NAMES_SHOWN = 3
+
+SCOPES = {
+    "": {"cpu": "used by RustRay", "memory": "used by all programs"},
+    "Dask": {"cpu": "used by Dask", "memory": "used by Dask"},
+    "Ray": {"cpu": "reserved", "memory": "reserved"},
+}
+"""What the numbers for CPU and memory include, by `ClusterHealth.engine`."""
 
 Level = Literal["ok", "warning", "error"]
 AnyNode = NodeRow | GoneNodeRow
@@ -156,9 +163,8 @@ def cluster_health(
     report: HealthReport, now: float, restartable: Restartable = NOT_RESTARTABLE
 ) -> ClusterHealth:
     """Return the health at the time `now`, in seconds since the epoch."""
-    lost = _unreplaced(report, now)
-    # A node that has gone for good does not make its successor on the same host need a number.
-    names = _names([*report.nodes, *report.gone]) | _names([*report.nodes, *lost])
+    lost = _unreplaced(report.nodes, report.gone, now)
+    names = node_names(report.nodes, report.gone, now)
     killed_at = {event.subject: event.time for event in report.events if event.kind == "memory"}
     nodes = [_lost_node(row, names, now) for row in lost]
     nodes += [
@@ -185,14 +191,27 @@ def _head(row: HeadRow) -> HeadHealth:
 # -- nodes -------------------------------------------------------------------------------------------------
 
 
-def _unreplaced(report: HealthReport, now: float) -> list[GoneNodeRow]:
+def node_names(members: Sequence[NodeIdentity], removed: Sequence[GoneNodeRow], now: float) -> dict[str, str]:
+    """Return the name for the id of each node."""
+    # A node that has gone for good does not make its successor on the same host need a number.
+    return _names([*members, *removed]) | _names([*members, *_unreplaced(members, removed, now)])
+
+
+def name_with_id(name: str, node_id: str) -> str:
+    """Return for example "lab #2 (node-75aa7db2)", for errors and events. Logs have only the id."""
+    return node_id if name in ("", node_id) else f"{name} ({node_id})"
+
+
+def _unreplaced(
+    members: Sequence[NodeIdentity], removed: Sequence[GoneNodeRow], now: float
+) -> list[GoneNodeRow]:
     """Return the lost nodes. Each node that has joined later replaces one lost node of the same origin."""
-    rows: list[AnyNode] = [*report.nodes, *report.gone]
+    rows = [*members, *removed]
     joins: dict[str, list[float]] = {}
     for row in sorted(rows, key=lambda row: -row["joined"]):
         joins.setdefault(_origin(row), []).append(row["joined"])
     lost = []
-    for gone in sorted(report.gone, key=lambda row: row["removed"]):
+    for gone in sorted(removed, key=lambda row: row["removed"]):
         # No node could replace one of unknown origin. RustRay 0.4 did not store the hosts.
         if gone["cause"] == NODE_LEFT or not _origin(gone):
             continue
@@ -206,14 +225,14 @@ def _unreplaced(report: HealthReport, now: float) -> list[GoneNodeRow]:
     return lost
 
 
-def _origin(row: AnyNode) -> str:
+def _origin(row: NodeIdentity) -> str:
     """Return the Slurm launcher of a node, which may start a successor on any host. Otherwise return its host."""
     if launcher := row["labels"].get(LAUNCHER_LABEL):
         return f"launcher {launcher}"
     return row["hostname"]
 
 
-def _names(rows: Sequence[AnyNode]) -> dict[str, str]:
+def _names(rows: Sequence[NodeIdentity]) -> dict[str, str]:
     """A node has the name of its host. If the host has several nodes, their numbers are added."""
     hosts = Counter(map(_host, rows))
     names = {}
@@ -223,7 +242,7 @@ def _names(rows: Sequence[AnyNode]) -> dict[str, str]:
     return names
 
 
-def _host(row: AnyNode) -> str:
+def _host(row: NodeIdentity) -> str:
     """Return the host without its domain."""
     host = row["hostname"] or "node"
     first_part = host.partition(".")[0]
@@ -237,7 +256,7 @@ def _worst_first(node: NodeHealth) -> tuple[int, int, str]:
 
 
 def _lost_node(row: GoneNodeRow, names: Mapping[str, str], now: float) -> NodeHealth:
-    # Errors and logs name a node by its id.
+    # Logs name a node by its id.
     reason = f"{row['name']} was lost {_age(row['removed'], now)} ago."
     if row["cause"]:
         reason += f" Cause: {_with_names(row['cause'], names)}."
@@ -338,6 +357,8 @@ _EVENT_TEXTS: dict[EventKind, str] = {
     "lost": "{name_and_id} was lost: {detail}.",
     "memory": "{name} ran out of memory, and {detail} was killed.",
     "leader": "The head {name} became the leader.",
+    "head down": "The head {name} is down or cannot be reached.",
+    "head back": "The head {name} is back.",
     "left": "{name_and_id} left the cluster.",
     "joined": "{name} joined the cluster.",
 }
@@ -345,7 +366,7 @@ _EVENT_TEXTS: dict[EventKind, str] = {
 
 def _described(event: ClusterEvent, names: Mapping[str, str]) -> DescribedEvent:
     name = names.get(event.subject, event.subject)
-    name_and_id = name if name == event.subject else f"{name} ({event.subject})"
+    name_and_id = name_with_id(name, event.subject)
     detail = _with_names(event.detail, names) if event.kind == "lost" else event.detail
     text = _EVENT_TEXTS[event.kind].format(name=name, name_and_id=name_and_id, detail=detail)
     return DescribedEvent(event.time, event.kind, text)

@@ -153,7 +153,7 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
     record = _member_node(state, node)
     record.removed = time
     record.cause = cause
-    reason = f"its node #{record.number} on {record.hostname or record.address} was lost: {cause}"
+    reason = f"its node {state.node_title(record, time)} was lost: {cause}"
     result: Result = {"restarting": [], "dead": []}
     for actor in [
         candidate

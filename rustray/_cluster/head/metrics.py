@@ -17,7 +17,7 @@ from rustray._base.metrics.runs import LoggedRun, RunLog
 from rustray._base.metrics.task_events import FinishedTask, RunningTask, TaskEvents
 from rustray._base.metrics.usage_history import Buckets, UsageHistory
 from rustray._base.model.health import MAX_EVENTS, ClusterEvent
-from rustray._base.model.rows import ClusterSample, GpuRow, NodeSample
+from rustray._base.model.rows import ClusterSample, GpuRow, HeadRow, NodeSample
 from rustray._base.text import byte_size
 from rustray._base.wire.codec import decoder_of, encode
 from rustray._base.wire.messages import Message
@@ -105,15 +105,18 @@ class RecentSamples:
         self._latest: dict[str, UsageSample] = {}
         self._gateways: dict[str, UsageSample] = {}
         self._nodes: dict[str, deque[StoredSample]] = {}
+        self._finished = 0.0
 
     def become_leader(self) -> None:
         """This head becomes the leader. No node has sent it a sample yet."""
         self._latest.clear()
         self._gateways.clear()
+        self._finished = self._cluster[-1]["finished"] if self._cluster else 0.0
 
     def add(self, node: str, sample: UsageSample, scheduler: SchedulerValues, gateway: bool = False) -> None:
         """Add a sample of a node or gateway."""
         values = sample.values
+        self._finished += values["newly_finished"]
         if gateway:
             self._gateways[node] = sample
         else:
@@ -139,6 +142,7 @@ class RecentSamples:
         for name in _OF_DRIVERS:
             total[name] += sum(gateway.values[name] for gateway in self._gateways.values())
         total["time"] = time
+        total["finished"] = self._finished
         cpus = max(1, total["cpus"])
         total["cpu"] = min(100.0, sum(node.values["cpu"] * node.values["cpus"] for node in nodes) / cpus)
         total["machine_cpu"] = sum(job["machine_cpu"] * job["cpus"] for job in jobs) / cpus
@@ -284,6 +288,7 @@ class HistoryChanges(Message):
     errors: list[LoggedGroup]
     usage: Buckets | None
     cluster_events: list[ClusterEvent] | None  # all of them, or None if they have not changed
+    heads_up: dict[str, bool]
 
 
 class History:
@@ -300,6 +305,8 @@ class History:
         self.errors = ErrorLog()
         self.cluster_events: deque[ClusterEvent] = deque(maxlen=MAX_EVENTS)
         self._sent_events: list[ClusterEvent] = []
+        self._heads_up: dict[str, bool] = {}
+        """By address. A head appears when a leader first reaches it, because the heads start one after another."""
         self._epoch = 0
         self._sent_until = 0.0
         self._messages = 0
@@ -310,6 +317,17 @@ class History:
         self.samples.become_leader()
         self.functions.become_leader()
         self.events.become_leader(epoch << EPOCH_SHIFT)
+
+    def on_heads(self, heads: Iterable[HeadRow], time: float) -> None:
+        """Record an event for each head that has gone down or has come back."""
+        for head in heads:
+            address = head["address"]
+            is_up = head["state"] != "unreachable"
+            if is_up:
+                self._heads_up.setdefault(address, True)
+            if self._heads_up.get(address, is_up) != is_up:
+                self._heads_up[address] = is_up
+                self.cluster_events.append(ClusterEvent(time, "head back" if is_up else "head down", address))
 
     def changes(self) -> bytes:
         """Return the changes since the previous call, or b"" if they are too large to send to the other heads."""
@@ -332,6 +350,7 @@ class History:
             errors=self.errors.unsent.take(),
             usage=self.samples.history.buckets() if everything else None,
             cluster_events=cluster_events if sends_events else None,
+            heads_up=self._heads_up,
         )
         packed = encode([changes])
         return packed if len(packed) <= MAX_MESSAGE_BYTES else b""
@@ -341,6 +360,7 @@ class History:
         (changes,) = decoder_of(HistoryChanges).decode(packed)
         if isinstance(changes, HistoryChanges) and changes.epoch >= self._epoch:
             self._epoch = changes.epoch
+            self._heads_up = changes.heads_up
             self.samples.apply(changes.cluster, changes.nodes)
             if changes.usage is not None:
                 self.samples.history.restore(changes.usage)

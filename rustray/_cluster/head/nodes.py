@@ -323,7 +323,7 @@ class NodeMembership(HeadPart):
             rejoined = self._nodes.by_name.get(name)
             if rejoined is not None and rejoined.number == node.number:
                 self._disconnect(name, cause)  # it joined again too late
-            self._nodes.to_all(NodeDown(node.number))
+            self._nodes.to_all(NodeDown(node.number, self._state.node_title(node, since)))
             for old in self._nodes.info.keys() - self._state.nodes.keys():
                 del self._nodes.info[old]
             self._actors.remove_node(name)

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import TypedDict, Unpack
 
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, JobNumber, NodeNumber
+from rustray._base.model.rows import NodeIdentity
 from rustray._base.wire.messages.specs import JobOptions
 
 # States of actors
@@ -84,6 +85,17 @@ class NodeRecord:
     @property
     def is_gateway(self) -> bool:
         return not self.total
+
+    def identity(self) -> NodeIdentity:
+        return NodeIdentity(
+            name=self.name,
+            number=self.number,
+            alive=self.removed is None,
+            address=self.address,
+            hostname=self.hostname,
+            joined=self.joined,
+            labels=dict(self.labels),
+        )
 
 
 @dataclass(slots=True)

@@ -11,6 +11,7 @@ import logging
 import os
 import shutil
 import signal
+import time
 from typing import TYPE_CHECKING, cast
 
 from rustray._base.errors import ClusterStartError, OptionError
@@ -172,6 +173,7 @@ class HeadProcess(Daemon[HeadSettings]):
     def _send_history(self) -> None:
         assert self._replica is not None
         self._history_timer = self.loop.call_later(SEND_EVERY_S, self._send_history)
+        self._history.on_heads(self._replica.heads(), time.time())
         if changes := self._history.changes():
             self._replica.broadcast(changes)
 

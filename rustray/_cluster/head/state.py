@@ -16,6 +16,8 @@ from dataclasses import asdict
 from typing import Any, ClassVar
 
 from rustray._base.model.ids import JobNumber, NodeNumber
+from rustray._base.model.rows import GoneNodeRow
+from rustray._base.text.health import name_with_id, node_names
 from rustray._cluster.head import commands
 from rustray._cluster.head.records import (
     DEAD,
@@ -127,6 +129,25 @@ class ClusterState:
     def member_numbers(self) -> set[NodeNumber]:
         """Return the numbers of the nodes that have not left the cluster."""
         return {node.number for node in self.nodes.values() if node.removed is None}
+
+    def gone_nodes(self) -> list[GoneNodeRow]:
+        """Return a row for each node that was removed recently, except gateways, in the order of removal."""
+        rows = [
+            GoneNodeRow(**node.identity(), removed=node.removed, cause=node.cause)
+            for node in self.nodes.values()
+            if node.removed is not None and not node.is_gateway
+        ]
+        return sorted(rows, key=lambda row: row["removed"])
+
+    def node_title(self, node: NodeRecord, now: float) -> str:
+        """Return how errors name a node: with its name in `rustray status`, and with its id."""
+        members = [
+            other.identity()
+            for other in self.nodes.values()
+            if other.removed is None and not other.is_gateway
+        ]
+        names = node_names(members, self.gone_nodes(), now)
+        return name_with_id(names.get(node.name, node.hostname), node.name)
 
     def actor_named(self, namespace: str, name: str) -> ActorRecord | None:
         actor = self.names.get((namespace, name))

@@ -424,7 +424,7 @@ class RemoteLeases:
         for node in client.nodes:
             self._neighbours.send(node, node_head.ClientGone(client.client))
 
-    def on_node_up(self, node: NodeNumber, name: str) -> None:
+    def name_node(self, node: NodeNumber, name: str) -> None:
         self._names[node] = name
 
     def on_node_down(self, node: NodeNumber) -> None:

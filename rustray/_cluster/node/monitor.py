@@ -63,6 +63,7 @@ class Monitor:
         self._samples = 0
         self._cpus = 0.0
         self._busy = 0
+        self._finished = 0  # the tasks of the owners on this node, until the latest sample
         self._rates = Rates()
         # Otherwise, the work before the first sample would be in no rate.
         counters = "tasks", "failed", "ran", "ran_failed", "spilled", "restored"
@@ -128,9 +129,11 @@ class Monitor:
             "spilled": store["spilled_bytes"],
             "objects": store["objects"],
             "finished": metrics.ran - metrics.errors,
+            "newly_finished": metrics.finished - self._finished,
             "failed": metrics.errors,
             "disk_free": self._disk_free,
         }
+        self._finished = metrics.finished
         node.head(
             UsageSample(self._id, values, self._gpus.rows, self._link_rows(now), batch_jobs.slurm_job())
         )

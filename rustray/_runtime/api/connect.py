@@ -431,7 +431,9 @@ def _connect(
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     reconnects = node.is_in_notebook and _can_replace(node.process)
     describe_loss = partial(node.describe_loss, reconnects=reconnects)
-    session = Session(NodeBackend(sock, Hello(builds.VERSIONS, "driver", hello), describe_loss), output)
+    session = Session(
+        NodeBackend(sock, Hello(builds.VERSIONS, "driver", hello), describe_loss, node.title), output
+    )
     if log_to_driver:
         wait_warnings.attach(session)  # before `start`, because `start` may wait for a head
     session.start(CONNECT_TIMEOUT_S)

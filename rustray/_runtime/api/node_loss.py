@@ -10,9 +10,11 @@ import os
 import shlex
 from collections.abc import Callable
 
-from rustray._base.errors import ClusterStartError
+from rustray._base.errors import ClusterStartError, RustRayError
+from rustray._base.text.health import name_with_id
 from rustray._base.wire.security import is_loopback, split_address
 from rustray._cluster.deploy import discovery, registry
+from rustray._cluster.deploy.local_health import local_health
 from rustray._cluster.deploy.registry import Process
 from rustray._integrations.ipykernel import kernel_shell
 
@@ -34,6 +36,19 @@ class DriverNode:
     @property
     def heads(self) -> str:
         return ",".join(self.process.heads)
+
+    def title(self, node_id: str) -> str:
+        """Return the node's name in `rustray status`, and its id. Without the node, only the registry can be asked."""
+        if self.process.role == "node" and not self.process.gateway:
+            with contextlib.suppress(OSError, RustRayError):  # the id is enough
+                group = [
+                    process
+                    for process in discovery.find_processes(self.heads)
+                    if process.folder != self.process.folder
+                ]
+                names = local_health([*group, self.process]).names
+                return name_with_id(names[self.process.folder], node_id)
+        return node_id
 
     def describe_loss(self, name: str, *, reconnects: bool) -> str:
         """Return the error of the session whose node, with this name, has just closed the connection."""

@@ -40,7 +40,9 @@ class NodeBackend:
     hello
         None for a worker, which the node knows already.
     describe_loss
-        Returns the text of the session's error if the node closes the connection. It gets the name of the node.
+        Returns the text of the session's error if the node closes the connection. It gets the title of the node.
+    node_title
+        Returns how errors name the node. It gets the id of the node.
     """
 
     is_native = True
@@ -50,10 +52,12 @@ class NodeBackend:
         sock: socket.socket,
         hello: client_node.Hello | None = None,
         describe_loss: Callable[[str], str] = NODE_ENDED.format,
+        node_title: Callable[[str], str] = str,
     ) -> None:
         self.connection = Connection(sock, NodeToClient, takes_fds=True)
         self._hello = hello
         self._describe_loss = describe_loss
+        self._node_title = node_title
         self._welcome = Reply()
 
     def send(self, *messages: ClientToNode) -> None:
@@ -209,7 +213,8 @@ class NodeBackend:
         if self.connection.error is not None:
             self._session.end(self.connection.error)
         if self._session.ended is None:
-            node = self._session.info.get("node", "on this machine")  # the name comes with the welcome
+            # The id comes with the welcome.
+            node = self._node_title(self._session.info.get("node", "on this machine"))
             error = SessionError(self._describe_loss(node))
             self._session.link.lost_node = node
             self._session.end(error)

@@ -63,6 +63,7 @@ class SessionActivity:
     _ended: Counter[int] = field(default_factory=Counter)
     """The number of finished tasks in each second."""
     _failed: Counter[int] = field(default_factory=Counter)
+    _finished: int = 0
     _maps: list[OwnerMetrics] = field(default_factory=list)
     _samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=MAX_SAMPLES))
     _history: UsageHistory = field(default_factory=UsageHistory)
@@ -81,6 +82,7 @@ class SessionActivity:
         total["cpu"] = sum(node["cpu"] * node["cpus"] for node in nodes) / max(1, total["cpus"])
         with self._lock:
             now = total["time"] = self.clock()
+            total["finished"] = self._finished
             for name, counts in (("tasks_per_s", self._ended), ("failed_per_s", self._failed)):
                 for second in [second for second in counts if second < now - TASKS_S]:
                     del counts[second]
@@ -109,6 +111,7 @@ class SessionActivity:
         runs.last = self.clock()
         with self._lock:
             self._ended[int(runs.last)] += row.finished
+            self._finished += row.finished
             self._failed[int(runs.last)] += row.failed
         return runs
 

@@ -7,11 +7,12 @@ import os
 import termios
 import time
 import tty
-from collections.abc import Mapping
-from contextlib import ExitStack
+from collections.abc import Generator, Mapping
+from contextlib import ExitStack, closing
 from select import select
 from typing import TYPE_CHECKING, Any
 
+from rustray._base.errors import RustRayError
 from rustray._base.text.command_line import Parser
 from rustray._cluster.deploy import registry
 from rustray._ui.cli.common import add_address, connected
@@ -42,13 +43,12 @@ def run(options: argparse.Namespace) -> int:
     from rich.live import Live
 
     console = Console()
-    with connected(options.address) as (query, node):
-        feed = Feed(time.time, registry.cluster_of(node.folder))
-        first = render(feed.fetch(query, SHOWN))
+    with closing(_screens(options.address, reconnects=os.isatty(1))) as screens:
+        first = next(screens)
         # Rich would believe FORCE_COLOR, which a Jupyter kernel sets for all its programs.
         if not os.isatty(1):
             time.sleep(1.1 * UPDATE_S)  # the CPU use of workers needs two measurements
-            console.print(render(feed.fetch(query, SHOWN)))
+            console.print(next(screens))
             return 0
         with Live(first, console=console, screen=True, auto_refresh=False) as live, ExitStack() as stack:
             keyboard = [0] if os.isatty(0) else []
@@ -58,8 +58,28 @@ def run(options: argparse.Namespace) -> int:
             live.refresh()
             # A closed terminal gives no bytes, which also ends the loop.
             while not (select(keyboard, [], [], UPDATE_S)[0] and os.read(0, 1) in b"qQ"):
-                live.update(render(feed.fetch(query, SHOWN)), refresh=True)
+                live.update(next(screens), refresh=True)
     return 0
+
+
+def _screens(address: str, *, reconnects: bool) -> Generator[RenderableType, None, None]:
+    """Yield the present state at each step. If the node that answers dies, another node can replace it."""
+    from rich.text import Text
+
+    has_connected = False
+    while True:
+        try:
+            with connected(address) as (query, node):
+                has_connected = True
+                cluster = registry.cluster_of(node.folder)
+                address = cluster or address  # "auto" could later mean another cluster
+                feed = Feed(time.time, cluster)
+                while True:
+                    yield render(feed.fetch(query, SHOWN))
+        except RustRayError as error:
+            if not (reconnects and has_connected):
+                raise
+            yield Text(f"{error}\nConnecting again. Press q to quit.")
 
 
 def render(tables: Mapping[str, Mapping[str, Any]]) -> RenderableType:

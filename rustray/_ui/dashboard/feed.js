@@ -97,19 +97,19 @@ class Panels {
     showRows(this.alerts, rows, ({ level, title, text, hasButton }) => {
       const message = make("span", {}, make("b", {}, `${title}.`), ` ${text}`);
       const alert = make("div", { class: "rustray-alert", role: "alert", "data-level": level }, message);
-      if (hasButton) alert.append(button("Restart now", (event) => this.repair(event.target, message.lastChild)));
+      if (hasButton) alert.append(button("Start dead processes", (event) => this.repair(event.target, message.lastChild)));
       return alert;
     });
   }
 
   async repair(pressed, message) {
     pressed.disabled = true;
-    message.textContent = " Restarting …";
+    message.textContent = " Starting …";
     try {
       await this.outage.repair();
       this.setOutage(null);
     } catch (error) {
-      message.textContent = ` The restart failed: ${error.message}`;
+      message.textContent = ` The start failed: ${error.message}`;
       pressed.disabled = false;
     }
   }

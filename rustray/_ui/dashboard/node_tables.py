@@ -9,7 +9,15 @@ from rustray._base.model.health import EventKind
 from rustray._base.model.rows import NodeRow, NodeSample
 from rustray._base.text import byte_size, bytes_of, counted
 from rustray._base.text.colours import BLUE, FAILED, GREEN, GREY, ORANGE, PURPLE
-from rustray._base.text.health import Alert, ClusterHealth, DescribedEvent, NodeHealth, NodeState, listed
+from rustray._base.text.health import (
+    SCOPES,
+    Alert,
+    ClusterHealth,
+    DescribedEvent,
+    NodeHealth,
+    NodeState,
+    listed,
+)
 from rustray._ui.dashboard.columns import (
     SPAN_S,
     UNKNOWN,
@@ -34,9 +42,11 @@ STATE_COLOURS = {
 }
 EVENT_COLOURS: dict[EventKind, str] = {
     "lost": FAILED,
+    "head down": FAILED,
     "memory": ORANGE,
     "leader": BLUE,
     "left": GREY,
+    "head back": GREEN,
     "joined": GREEN,
 }
 """From the most to the least important."""
@@ -48,13 +58,6 @@ POINT_S = 4
 MARKS = 50
 """A time axis has room for this many marks. Events that are closer share a mark."""
 SENTENCES_OF_MARK = 4
-
-SCOPES = {
-    "": {"cpu": "used by RustRay", "memory": "used by all programs"},
-    "Dask": {"cpu": "used by Dask", "memory": "used by Dask"},
-    "Ray": {"cpu": "reserved", "memory": "reserved"},
-}
-"""What the numbers for CPU and memory include, by `ClusterHealth.engine`."""
 
 
 def health_table(answers: Answers, now: float) -> PanelTable:
@@ -133,7 +136,8 @@ class Measure(NamedTuple):
 
 def _cpu_cell(sample: NodeSample) -> tuple[str, str]:
     used = sample["cpu"] / 100 * sample["cpus"]
-    return f"{used:.1f} of {counted(round(sample['cpus']), 'core')}", ""
+    machine = f"all programs {sample['machine_cpu']:.0f} %" if sample["machine_cpu"] else ""
+    return f"{used:.1f} of {counted(round(sample['cpus']), 'core')}", machine
 
 
 def _memory_cell(sample: NodeSample) -> tuple[str, str]:

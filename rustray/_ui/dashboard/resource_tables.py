@@ -9,7 +9,7 @@ from rustray._base.metrics.usage_history import SPANS, Bucket, Span, Usage, usag
 from rustray._base.model.rows import Sample
 from rustray._base.text import byte_size, bytes_of, counted, rate_text
 from rustray._base.text.colours import BLUE, FAILED, GREEN, GREY, OLIVE, ORANGE, PURPLE, SKY, TRACK
-from rustray._base.text.health import ClusterHealth
+from rustray._base.text.health import SCOPES, ClusterHealth
 from rustray._storage.durable.notebooks import present_paths
 from rustray._ui.dashboard.columns import (
     BYTES,
@@ -29,7 +29,7 @@ from rustray._ui.dashboard.columns import (
     three_digits,
     values,
 )
-from rustray._ui.dashboard.node_tables import SCOPES, event_marks, offered, sidebar_health
+from rustray._ui.dashboard.node_tables import event_marks, offered, sidebar_health
 from rustray._ui.dashboard.readers import Answers
 
 Numbers = dict[str, list[float]]

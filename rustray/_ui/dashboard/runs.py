@@ -53,6 +53,13 @@ def state_text(run: Run) -> str:
     return state_and_time(run.state, run.seconds)
 
 
+def short_line(run: Run) -> str:
+    """Return the one line of a run in the sidebar."""
+    if run.kind == "map" and run.state != "waiting":
+        return summary(run._replace(running=0))
+    return state_text(run)
+
+
 def next_step(stored: StoredRun, is_replaced: bool = False) -> str:
     """Return how to continue a saved run or to fetch its values, or "" if it has none.
 
@@ -101,6 +108,8 @@ class RunView:
         failures = self.details.failures
         origin = f" from {run.notebook}" if run.notebook else ""
         sentences = [f"{run.kind.capitalize()}{origin}, started {clock(run.started)}."]
+        if run.first_line:
+            sentences.append(f"First line: {run.first_line}")
         sentences += usage_lines(run.usage, run.seconds or 0.0)
         if run.error and all(run.error != failure.error for failure in failures):
             sentences.append(run.error)

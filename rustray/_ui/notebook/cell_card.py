@@ -143,7 +143,7 @@ class CellCard(MapCard):
             return f"{status.value} {after}"
         if len(error) > MAX_ERROR:
             error = error[: MAX_ERROR - 1] + "…"
-        return f"failed {after}: {error}"
+        return f"{state.run_state} {after}: {error}"
 
     def _notes(self) -> list[str]:
         notes = [*self._starting(), *self._usage()]

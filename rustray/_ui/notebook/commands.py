@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Callable, Sequence
 from html import escape
 from types import FunctionType
-from typing import Any
+from typing import Any, cast
 
 from rustray import clusters
 from rustray._base.advice import advise
 from rustray._base.errors import OptionError, PlacementGroupNotFoundError, RustRayError, UnsupportedError
 from rustray._base.model.ids import is_internal_code, is_internal_name, make_object_id, task_of
 from rustray._base.model.option_checks import type_text, unknown_name
+from rustray._base.model.rows import NODE_LEFT, NodeRow
 from rustray._base.text import counted
-from rustray._base.text.table import Table
-from rustray._base.wire.messages.queries import ListActorNames
+from rustray._base.text.cluster import node_resources
+from rustray._base.text.health import AnyNode, cluster_health
+from rustray._base.text.table import Column, Table
+from rustray._base.wire.messages.queries import GetHealthReport, ListActorNames
 from rustray._cluster.deploy.cluster import Cluster
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.api import core
@@ -59,9 +63,25 @@ def dashboard(panels: tuple[str, ...] = ()) -> object:
 
 
 def nodes(all: bool = False) -> Table:
+    report = current().requests.query(GetHealthReport())
+    health = cluster_health(report, time.time())
+    rows = [_node_row(node.row, node.name, node.state.value, node.reason) for node in health.nodes]
     if all:
-        return state.list_nodes()
-    return state.list_nodes(filters=(("state", "=", "ALIVE"),))
+        listed = {node.row["name"] for node in health.nodes}
+        for gone in report.gone:
+            if gone["name"] not in listed:
+                ending = "left" if gone["cause"] == NODE_LEFT else "lost"
+                rows.append(_node_row(gone, health.names[gone["name"]], ending, gone["cause"]))
+    return Table(rows, {name: Column(name) for row in rows for name in row}, "The cluster has no nodes.")
+
+
+def _node_row(row: AnyNode, name: str, node_state: str, note: str) -> dict[str, str]:
+    total = free = ""
+    if row["alive"]:
+        member = cast(NodeRow, row)
+        total = node_resources(member["resources"])
+        free = node_resources(member["available"])
+    return {"node": name, "state": node_state, "total": total, "free": free, "id": row["name"], "note": note}
 
 
 def tasks(all: bool = False) -> Table:

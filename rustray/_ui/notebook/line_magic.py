@@ -165,9 +165,7 @@ dashboard = RUSTRAY.add_command(
 )
 dashboard.add_argument("panels", nargs="*", metavar="PANEL", help="default: an overview")
 
-nodes = RUSTRAY.add_command(
-    "nodes", commands.nodes, "List the nodes.", python='state.list_nodes(filters=[("state", "=", "ALIVE")])'
-)
+nodes = RUSTRAY.add_command("nodes", commands.nodes, "List the nodes.", python="rustray.status()")
 nodes.add_argument("--all", action="store_true", help="include nodes that left recently")
 
 tasks = RUSTRAY.add_command(

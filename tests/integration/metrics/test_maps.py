@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import pty
+import select
+import signal
 import subprocess
 import sys
 import termios
@@ -16,7 +18,7 @@ import rustray
 from rustray._base.wire.messages import queries
 from rustray._ui.dashboard import prometheus
 from tests.integration.metrics.work import query
-from tests.support import WAIT_S, Gate, eventually
+from tests.support import Gate, eventually
 from tests.support.fixtures import cluster_fixture
 from tests.support.map_counts import check_counts_of_maps, counts, panel
 
@@ -85,20 +87,27 @@ def test_the_cpu_use_of_other_programs_belongs_to_the_machine(cluster: None) -> 
     rustray.cancel(ref, force=True)
 
 
-def test_q_leaves_top_and_restores_the_terminal(runtime_folder: Path) -> None:
+def test_top_survives_its_node_and_q_restores_the_terminal(runtime_folder: Path) -> None:
     pytest.importorskip("jupyter_core")
-    started = rustray.clusters.start("shown", num_cpus=1)
+    started = rustray.clusters.start("shown", num_cpus=1, nodes=1)
     keyboard, terminal = pty.openpty()
     before = termios.tcgetattr(terminal)
     command = [sys.executable, "-m", "rustray_jupyter.app", "top"]
     top = subprocess.Popen(command, stdin=terminal, stdout=terminal, env={**os.environ, "TERM": "xterm"})
+
+    def screen() -> bytes:
+        return os.read(keyboard, 1 << 16) if select.select([keyboard], [], [], 0)[0] else b""
+
     try:
         eventually(lambda: termios.tcgetattr(terminal) != before)
+        eventually(lambda: b"Progress" in screen())
+        (node,) = (process for process in started.processes if process.role == "node")
+        os.kill(node.pid, signal.SIGKILL)
+        eventually(lambda: b"Connecting again" in screen())
+        started.repair()
+        eventually(lambda: b"healthy" in screen())
         os.write(keyboard, b"q")
-        assert b"Progress" in eventually(
-            lambda: (text := os.read(keyboard, 1 << 16)).count(b"Progress") and text
-        )
-        assert top.wait(WAIT_S) == 0
+        eventually(lambda: not screen() and top.poll() == 0)
         assert termios.tcgetattr(terminal) == before
     finally:
         top.kill()

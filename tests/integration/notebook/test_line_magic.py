@@ -72,7 +72,7 @@ def test_names_and_options_are_completed(notebook: Notebook) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("busy")
 def test_commands_return_the_same_as_the_python_functions_in_their_help(notebook: Notebook) -> None:
-    looking = ("status", "nodes", "tasks", "actors", "objects", "jobs")
+    looking = ("status", "tasks", "actors", "objects", "jobs")
     pairs = {
         f"%rustray {name}": (RUSTRAY.commands[name].epilog or "").removeprefix("In Python: ")
         for name in looking

@@ -81,9 +81,10 @@ class NodeUp(HeadToNode):
 
 
 class NodeDown(HeadToNode):
-    """Another node has left or was removed."""
+    """Another node has left or was removed. `title` names it in errors."""
 
     number: NodeNumber
+    title: str
 
 
 class Joined(HeadToNode):
@@ -451,7 +452,9 @@ class UsageSample(Reported):
             raise ValueError(f"Expected {', '.join(sorted(missing))} - at `values`")
 
 
-SAMPLED = frozenset((*NodeSample.__annotations__, "ran_per_s", "ran_failed_per_s")) - {"gpus"}
+SAMPLED = frozenset((*NodeSample.__annotations__, "ran_per_s", "ran_failed_per_s", "newly_finished")) - {
+    "gpus"
+}
 
 
 class TaskReport(Reported):

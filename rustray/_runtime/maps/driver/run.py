@@ -317,7 +317,9 @@ class MapReader:
         """Mark the state as ended, complete the entry in the list of runs, and show the last progress."""
         state = self.state
         if state.report.status is Status.RUNNING:
-            state.report = dataclasses.replace(state.report, status=Status.STOPPED, batches=0)
+            session = current_or_none()
+            status = Status.LOST if session is not None and session.link.lost_node else Status.STOPPED
+            state.report = dataclasses.replace(state.report, status=status, batches=0)
         if state.result_bytes >= LARGE_RESULT_BYTES and (session := current_or_none()):
             _return_memory_after(state, session)
         if not state.errors:

@@ -226,3 +226,13 @@ def test_samples_for_a_small_plot_are_thinned_from_the_newest() -> None:
     for time in range(1, 12):
         metrics.add("a", sample(time), lambda: SCHEDULED)
     assert [row["time"] for row in metrics.of_nodes(0.0, step_s=4)["a"]] == [3, 7, 11]
+
+
+def test_the_count_of_finished_tasks_outlasts_nodes_and_leaders() -> None:
+    first, second = RecentSamples(), RecentSamples()
+    for time, (node, count) in enumerate([("a", 0), ("b", 0), ("b", 7), ("a", 3)], start=1):
+        first.add(node, sample(time, newly_finished=count), lambda: SCHEDULED)
+    second.apply(*first.changes(0.0))
+    second.become_leader()
+    second.add("a", sample(5, newly_finished=1), lambda: SCHEDULED)
+    assert [row["finished"] for row in second.since(0.0)] == [0, 10, 11]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rustray._base.metrics.change_queue import SENT_CHARS
-from rustray._base.metrics.runs import MAX_ENDED, MAX_QUICK, LoggedRun, RunLog
+from rustray._base.metrics.runs import LOST, MAX_ENDED, MAX_QUICK, LoggedRun, RunLog
 from rustray._base.model.runs import Run, RunDetails, RunReport
 from rustray._cluster.head.metrics import History
 
@@ -25,7 +25,7 @@ def test_quick_successes_do_not_push_out_other_runs():
 def test_lost_runs_count_for_the_limit():
     log = RunLog()
     log.add(entry(number, "running", owner=number) for number in range(500))
-    log.mark_lost(lambda logged: logged.owner > 0)
+    log.mark_lost(lambda logged: logged.owner > 0, cause=lambda _logged: LOST)
     assert [run.state for run in log.runs()] == ["running"] + ["lost"] * MAX_ENDED
 
 

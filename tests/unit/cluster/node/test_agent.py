@@ -231,8 +231,8 @@ def test_lost_node_ends_only_the_leases_of_its_workers(agent: NodeAgent) -> None
     handle_message(agent, two, client_node.ReturnLease(71))
     first.ops(), second.ops()
     agent.from_head(node_head.NodeUp(2, "node-ab12", "10.0.0.2:1"))
-    agent.from_head(node_head.NodeDown(2))
-    assert first.messages == [client_node.LeaseLost(70, "node", "was lost with its node node-ab12")]
+    agent.from_head(node_head.NodeDown(2, "lab (node-ab12)"))
+    assert first.messages == [client_node.LeaseLost(70, "node", "was lost with its node lab (node-ab12)")]
     assert second.ops() == []
 
 

@@ -37,9 +37,22 @@ def test_status_as_text() -> None:
     assert "62 %" in text
 
 
-def test_a_slow_map_has_a_rate() -> None:
-    samples = [sample(time=float(second), tasks_per_s=float(second % 4 == 1)) for second in range(121)]
-    assert "15/min in the last minute" in repr(status_of([NODE], samples))
+@pytest.mark.parametrize(
+    ("engine", "machine_cpu", "texts"),
+    [
+        ("", 99.0, ["2 % used by RustRay, all programs 99 %"]),
+        ("Ray", 0.0, ["2 % reserved\n", "GiB reserved"]),
+    ],
+)
+def test_the_status_names_what_it_has_measured(engine: str, machine_cpu: float, texts: list[str]) -> None:
+    health = cluster_health(HealthReport(engine=engine), NOW)
+    status = cluster_status(health, WORKERS, STORE, [sample(cpu=2.0, machine_cpu=machine_cpu)])
+    assert all(text in repr(status) for text in texts)
+
+
+def test_a_slow_map_has_a_count() -> None:
+    samples = [sample(time=float(second), finished=second // 4) for second in range(121)]
+    assert "15 finished in the last minute" in repr(status_of([NODE], samples))
 
 
 @pytest.mark.parametrize("nodes", [[NODE], [NODE, node("node-2")]])
@@ -51,7 +64,7 @@ def test_samples_replace_the_numbers_of_the_queried_node(nodes: list[Any]) -> No
 def test_status_without_a_sample_omits_unknown_numbers() -> None:
     text = repr(status_of([{**NODE, "silent_s": 9.0}], []))
     assert "  silent  " in text
-    assert "CPU load" not in text
+    assert "used by" not in text
     assert "Workers       2" in text and "busy" not in text
 
 

@@ -70,4 +70,5 @@ def test_the_status_of_the_cluster() -> None:
     )
     status = cluster_status(cluster_health(report(), 1000.0), *answers)
     assert (status.busy, status.workers, status.tasks_per_s) == (3.0, 4.0, 0.2)
+    assert status.recent_tasks == 1
     assert status.nodes[0].resources == {"CPU": (3.0, 4.0)}

@@ -125,6 +125,21 @@ def test_the_other_heads_have_the_last_events() -> None:
     assert list(follower.cluster_events) == list(restarted.cluster_events) == events[5:]
 
 
+def test_the_next_leader_records_the_death_and_the_return_of_a_head() -> None:
+    def heads(**states: str) -> Any:
+        return [{"address": address, "state": state} for address, state in states.items()]
+
+    first, second = History(), History()
+    first.on_heads(heads(a="leader", b="follower", c="unreachable"), 1.0)  # c is still starting
+    second.apply(first.changes())
+    for time, state in enumerate(["unreachable", "unreachable", "follower", "follower"], start=2):
+        second.on_heads(heads(a=state, b="leader", c="follower"), time)
+    assert list(second.cluster_events) == [
+        ClusterEvent(2, "head down", "a"),
+        ClusterEvent(4, "head back", "a"),
+    ]
+
+
 def test_close_events_share_a_mark_with_the_worst_first() -> None:
     events = [ClusterEvent(NOW - ago, "joined", "a") for ago in (70, 30, *[10] * 9)]
     events.append(ClusterEvent(NOW - 9.5, "lost", "b", "no message"))
