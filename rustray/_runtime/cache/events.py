@@ -132,36 +132,47 @@ def _on_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> No
         return
     if event == "open" and type(args[0]) is str and args[2] & os.O_ACCMODE == os.O_RDONLY:
         for observation in _running.copy():  # the system counts the bytes of the whole process
-            observation.opened[args[0]] += 1
+            observation.opened[args[0]] = observation.opened.get(args[0], 0) + 1
     if _is_machinery(event, caller):
         return
     try:
-        if event == "os.stat":  # the most frequent event needs no generator
-            uses = [(_USES[event], _absolute(args[0] or "."))]
+        # A loop over small files has many of the first two events, so they take the shortest way.
+        if event == "open":
+            use, name = _opened(_string(args[0]), flags=args[2])
+            _record(use, _absolute(name), caller)
+        elif event == "os.stat":
+            _record(Use.STAT, _absolute(args[0] or "."), caller)
         else:
-            uses = [(use, _absolute(name)) for use, name in _uses(event, args)]
-        if event == "os.scandir" and (expression := _glob_expression(caller)):
-            uses = [(Use.MATCHED, folder + MATCHING + expression) for _use, folder in uses]
-        for observation in observations():
-            if event in _PROGRAMS:
-                observation.files().has_program = True
-            elif event == "os.rename":
-                observation.files().rename(_absolute(args[0]), _absolute(args[1]))
-            elif event == "os.remove":
-                observation.files().remove(_absolute(args[0]))
-            for use, path in uses:
-                if not (is_virtual(path) or _is_installed(path)):
-                    observation.add(use, path, caller)
+            _record_event(event, args, caller)
     except (OSError, TypeError, ValueError):
         # It is the descriptor of an open file, or a wrong argument for which the call itself raises the right error.
         return
 
 
+def _record(use: Use, path: str, caller: FrameType | None) -> None:
+    if not (is_virtual(path) or _is_installed(path)):
+        for observation in observations():
+            observation.add(use, path, caller)
+
+
+def _record_event(event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
+    uses = [(use, _absolute(name)) for use, name in _uses(event, args)]
+    if event == "os.scandir" and (expression := _glob_expression(caller)):
+        uses = [(Use.MATCHED, folder + MATCHING + expression) for _use, folder in uses]
+    for observation in observations():
+        if event in _PROGRAMS:
+            observation.files().has_program = True
+        elif event == "os.rename":
+            observation.files().rename(_absolute(args[0]), _absolute(args[1]))
+        elif event == "os.remove":
+            observation.files().remove(_absolute(args[0]))
+    for use, path in uses:
+        _record(use, path, caller)
+
+
 def _uses(event: str, args: tuple[Any, ...]) -> Iterator[tuple[Use, Any]]:
     """Yield each path in the arguments of an event, with its use."""
-    if event == "open":
-        yield _opened(_string(args[0]), flags=args[2])
-    elif event in _USES:
+    if event in _USES:
         yield _USES[event], args[0] or "."
     elif event == "os.fspath":
         if name := _string(args[0]):
