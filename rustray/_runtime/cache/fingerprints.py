@@ -49,6 +49,7 @@ _WITHOUT_DEFAULTS = frozenset({"altair", "bokeh.io.state", "plotly.io", "rdkit.C
 _DISPLAY = "pandas.display.", "pandas.styler."
 """People change these settings to look at a failure. So they count only for the cache, as code does."""
 IGNORE_PART = "the option ignore"
+VERSION_PART = "the version of RustRay"
 
 
 @dataclass(frozen=True)
@@ -257,9 +258,7 @@ def _add_settings(hasher: PartHasher, settings: Mapping[str, Settings]) -> None:
 
 def _add_process_context(hasher: PartHasher, options: TaskOptions) -> None:
     hasher.add_plain("the version of Python", (sys.version, os.uname().machine), is_code=True)
-    hasher.add_plain(
-        "the version of RustRay", (sys.modules["rustray"].__version__, RECORD_FORMAT), is_code=True
-    )
+    hasher.add_plain(VERSION_PART, (sys.modules["rustray"].__version__, RECORD_FORMAT), is_code=True)
     hasher.add_plain("the option num_gpus", (options.num_gpus > 0, options.accelerator_type), is_code=True)
     hasher.add_plain("the working directory", os.getcwd())
     session = current_or_none()

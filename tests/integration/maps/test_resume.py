@@ -47,6 +47,18 @@ def test_a_changed_variable_is_named_and_its_run_stays() -> None:
     assert sweep("-A * B", setup="A = 2; B = 3", resume=True) == [2, 1, -6]
 
 
+@pytest.mark.parametrize("is_input", [False, True])
+def test_an_upgrade_is_named_if_it_may_have_changed_a_hash(
+    is_input: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows = [[1], [2], [3]]
+    arguments = ("x[0]", [rows, []]) if is_input else ("ROWS[x]", [0, 9], f"ROWS = {rows}")
+    sweep(*arguments)
+    monkeypatch.setattr(rustray, "__version__", "99.0")
+    monkeypatch.setattr("rustray._runtime.cache.values.LONG_COLUMN", 2)
+    assert "changed, or the upgrade of RustRay" in " ".join(sweep(*arguments, resume=True)._state.sentences())
+
+
 def test_an_element_that_has_timed_out_runs_again() -> None:
     # With `resume`, a run is saved even if no element has succeeded.
     (failure,) = sweep("time.sleep(x)", [3600], setup="import time", timeout=0.1, resume=True).failed

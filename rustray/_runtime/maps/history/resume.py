@@ -19,7 +19,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from rustray._runtime.cache.comparison import SHARING, differences, listed, title_of
 from rustray._runtime.cache.entries import SavedElement
-from rustray._runtime.cache.fingerprints import IGNORE_PART, Key
+from rustray._runtime.cache.fingerprints import IGNORE_PART, VERSION_PART, Key
 from rustray._runtime.cache.manifests import Manifests
 from rustray._runtime.cache.verdicts import SAME, Manifest, State, Verdict, worst
 from rustray._runtime.client.notebook_identity import adoption_hint
@@ -49,6 +49,7 @@ OTHER_GENERATORS = (
     "a random generator or a seed was added or removed, and each value belongs to its random numbers"
 )
 OTHER_POSITIONS = "the inputs have other positions, which select their random numbers"
+UPGRADE = "the upgrade of RustRay since that run has changed how data is compared"
 
 
 class StoreAccess(Protocol):
@@ -167,6 +168,7 @@ class EarlierRuns:
         self.has_unrelated_runs = False
         self.has_used_orphan = False
         self._code = b""  # the hash of the new map's code
+        self._of_other_versions: set[str] = set()  # the ids of the attempts from before an upgrade of RustRay
         self._unfinished: list[SourceRun] = []  # also with changed variables, the oldest first
         # By address. The last candidate is used first.
         self._earlier: dict[bytes, list[Candidate]] = defaultdict(list)
@@ -227,6 +229,10 @@ class EarlierRuns:
                 self.has_unrelated_runs = True
                 continue
             verdict = compare(signature.variables)
+            if VERSION_PART in _edited_parts(signature, own):
+                self._of_other_versions.add(stored.run.id)
+                if verdict.state is not State.SAME:
+                    verdict = verdict._replace(cause=f"{verdict.cause}, or {UPGRADE}")
             edit = listed([title_of(part) for part in _edited_parts(signature, own)])
             source = SourceRun(stored, verdict, edit, bool(is_cached))
             if not stored.has_succeeded:
@@ -417,6 +423,9 @@ class EarlierRuns:
                     return Verdict(State.CHANGED, OTHER_GENERATORS)
                 if streams:
                     return Verdict(State.CHANGED, OTHER_POSITIONS)
+        has_hashed_input = any(type(keys[index].name) is bytes for index in addresses)
+        if has_hashed_input and not self._of_other_versions.isdisjoint(self.accepted):
+            return Verdict(State.CHANGED, f"the inputs have changed, or {UPGRADE}")
         return SAME
 
     def _note_taken(self, candidate: Candidate) -> None:

@@ -1,0 +1,72 @@
+"""Recognizes nested lists, tuples and dicts of strings and numbers, which `ValueHasher` can hash in bulk.
+
+The search reads a whole level of the data at a time, so it makes no Python call for each record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain, filterfalse
+from typing import Any, NamedTuple
+
+from rustray._base.model.atoms import ATOMS
+
+MARSHALLED = ATOMS - {range}  # marshal cannot write a range
+CONTAINERS = frozenset({list, tuple, dict})
+_MAX_LEVELS = 30
+_MAX_LEVEL_ITEMS = 2_000_000
+"""Limits the memory of the search. A tuple that all records share counts again for each record."""
+
+
+class PlainData(NamedTuple):
+    """The lists and dicts in some data by their ids, level by level, and the strings that may be paths."""
+
+    mutable: dict[int, object]
+    strings: set[str]
+
+
+def find_plain_data(items: Sequence[Any]) -> PlainData | None:
+    """Return None if the items contain any other type, including a subclass, or if they are too deep or too large.
+
+    Also return None if a list or dict appears twice. It may be large, or part of a cycle.
+    """
+    data = PlainData(mutable={}, strings=set())
+    for _level in range(_MAX_LEVELS):
+        kinds = set(map(type, items))
+        if not kinds <= MARSHALLED | CONTAINERS:
+            return None
+        data.strings.update(_of_type(str, items, kinds))
+        if kinds <= MARSHALLED:
+            return data
+        lists = _of_type(list, items, kinds)
+        tuples = _of_type(tuple, items, kinds)
+        dicts = _of_type(dict, items, kinds)
+        mutable = [*lists, *dicts]
+        expected = len(data.mutable) + len(mutable)
+        data.mutable.update(zip(map(id, mutable), mutable, strict=True))
+        has_repeats = len(data.mutable) < expected
+        if has_repeats or sum(map(len, chain(mutable, tuples))) > _MAX_LEVEL_ITEMS:
+            return None
+        keys = list(chain.from_iterable(dicts))
+        key_kinds = set(map(type, keys))
+        if not key_kinds <= MARSHALLED:
+            return None
+        data.strings.update(strings_in(keys, key_kinds, are_keys=True))
+        items = list(chain.from_iterable(chain(lists, tuples, map(dict.values, dicts))))
+    return None
+
+
+def strings_in(items: Sequence[Any], kinds: set[type], *, are_keys: bool) -> Sequence[str]:
+    """Return the strings among items with these types. A plain word as a key only names an attribute or a column."""
+    strings = _of_type(str, items, kinds)
+    if are_keys:
+        return list(filterfalse(str.isidentifier, strings))
+    return strings
+
+
+def _of_type(kind: type, items: Sequence[Any], kinds: set[type]) -> Sequence[Any]:
+    if kind not in kinds:
+        return ()
+    if kinds == {kind}:
+        return items
+    return [item for item in items if type(item) is kind]
