@@ -17,6 +17,7 @@ from collections.abc import Iterator
 
 from rustray._base.advice import advise
 from rustray._base.system.files import allocate
+from rustray._base.system.processes import own_memory
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _MFD_CLOEXEC = 1
@@ -109,21 +110,35 @@ def send_range(source: int, offset: int, size: int, target: int, target_offset: 
 
 # glibc returns the memory of large buffers to the system when they are freed. The next buffer then needs a page fault
 # for every 4 KiB. With gRPC's own buffers this costs about 300 us per MiB on each side of a copy between nodes, as much
-# as all other work.
+# as all other work. NumPy code with temporary arrays takes up to three times as long.
 
 _TRIM_THRESHOLD = -1
 _MMAP_THRESHOLD = -3
 """From glibc's malloc.h."""
-SEPARATE_BYTES = 16 << 20
+SEPARATE_BYTES = 32 << 20
 """Buffers of at least this size are still returned to the system."""
 KEPT_BYTES = 64 << 20
-"""Maximum amount of free memory that each heap of malloc keeps."""
+"""Maximum amount of free memory at the end of each heap of malloc.
+
+glibc raises its limits to these two values by itself, in a program that has freed a buffer of almost 32 MiB.
+"""
+SPARE_BYTES = 8 << 20
+"""`return_spare_memory` ignores a smaller change of the memory."""
+_HAS_MALLOC_SETTINGS = any(
+    f"MALLOC_{name.upper()}_" in os.environ or f"glibc.malloc.{name}=" in os.getenv("GLIBC_TUNABLES", "")
+    for name in ("mmap_max", "mmap_threshold", "top_pad", "trim_threshold")
+)
+"""glibc reads these variables when a program starts: see mallopt(3). A forked worker gets other variables later."""
+_size_after_return = 0
 
 
 def keep_big_buffers() -> None:
-    """Keep freed memory in this process for the next buffers. Only glibc needs and supports this setting."""
+    """Keep freed memory for the next buffers, unless the user has set the limits. Only glibc needs and supports this.
+
+    Call it only in RustRay's own processes, because it cannot be undone.
+    """
     mallopt = getattr(_libc, "mallopt", None)
-    if mallopt is not None:
+    if mallopt is not None and not _HAS_MALLOC_SETTINGS:
         mallopt(_MMAP_THRESHOLD, SEPARATE_BYTES)
         mallopt(_TRIM_THRESHOLD, KEPT_BYTES)
 
@@ -143,5 +158,16 @@ def without_garbage_collection() -> Iterator[None]:
 
 def return_free_memory() -> None:
     """Return freed memory to the system. glibc would keep all gaps below the last block that is in use."""
+    global _size_after_return
     if (trim := getattr(_libc, "malloc_trim", None)) is not None:
         trim(0)
+        _size_after_return = own_memory()
+
+
+def return_spare_memory() -> None:
+    """Return the freed memory of earlier work, so that it does not count for the peak of the next work.
+
+    A small amount stays. Otherwise, each step in a loop of short maps would need new pages.
+    """
+    if hasattr(_libc, "malloc_trim") and abs(own_memory() - _size_after_return) > SPARE_BYTES:
+        return_free_memory()

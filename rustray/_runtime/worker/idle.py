@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from rustray._base.system.memory import return_free_memory
 from rustray._base.system.processes import descendants
 from rustray._base.wire.messages.client_node import WorkerIdle
 from rustray._runtime.client.reactor import Reactor
@@ -52,6 +53,7 @@ class IdleSleep:
             reactor.end_sleep()
             return
         if not self._is_sleeping:
+            return_free_memory()
             self._report(is_sleeping=True)
         is_alone = threading.current_thread() is threading.main_thread() and threading.active_count() <= 2
         reactor.sleep(

@@ -25,7 +25,8 @@ from rustray._base.errors import RuntimeEnvSetupError
 from rustray._base.model.ids import RANK_CLASS, LeaseNumber, is_internal_code, node_client, node_of
 from rustray._base.model.inspection import ThreadStack
 from rustray._base.runtime_env import Filter, set_warning_filters
-from rustray._base.system.memory import return_free_memory
+from rustray._base.system.files import open_files
+from rustray._base.system.memory import keep_big_buffers, return_free_memory, return_spare_memory
 from rustray._base.system.modules import imported
 from rustray._base.system.processes import peak_memory, signal_receiver
 from rustray._base.wire.clock_file import STACK_SIGNAL, ClockFile, clock_path
@@ -82,7 +83,9 @@ LAST_SEND_S = 2.0
 COLLECT_BYTES = 16 << 20
 """The garbage collector runs at the end of a lease if the peak memory has grown by this much since its last run."""
 COLLECT_SHARE = 0.05
-"""A worker with a lease spends at most this share of its time on freeing old functions."""
+"""A busy worker spends at most this share of its time on freeing old functions, whatever it has imported."""
+PAUSE_S = 1.0
+"""Seconds after a lease in which a worker still counts as busy. Its ticks must continue longer: see `idle.QUIET_S`."""
 SHORT_QUEUE = 16
 """If fewer calls than this wait for an actor, each result is sent immediately. Otherwise, results are sent together."""
 
@@ -103,6 +106,8 @@ class Worker:
         """Whether this process takes no further task. It ends when no other process needs it."""
         self._collected_at = peak_memory()
         self._next_collection = 0.0
+        self._busy_until = 0.0
+        self._own_files: set[tuple[int, int]] = set()
         self._find: Find = self._find_function
         self._found: Any = None
         """The function of the last task."""
@@ -223,6 +228,7 @@ class Worker:
         node = node_of(self._session.client)
         name_process(f"RustRayNode{node}Worker", number=self._session.client - node_client(node))
         self._prepare_inspection()
+        self._own_files = open_files()
         kept_failures.worker = self._session.client
         os.register_at_fork(after_in_child=self._abandon)
         self._output.install()
@@ -315,6 +321,7 @@ class Worker:
 
     def _switch_to(self, channel: ResultSender) -> None:
         """Prepare for the tasks of another lease."""
+        return_spare_memory()
         self._hooks.placement_group = channel.group
         self._function = channel.function
         try:
@@ -506,13 +513,13 @@ class Worker:
         """
         has_grown = self._lease_has_ended and peak_memory() > self._collected_at + COLLECT_BYTES
         if self._lease_has_ended:
+            self._busy_until = time.monotonic() + PAUSE_S
             # With this lock, the main thread cannot start a task.
             with self._inbox.lock:
                 if self._interruption.current is None:
                     self._release()
         self._lease_has_ended = False
-        # In a loop of maps with changing variables, each map leaves old code. An idle worker frees it at once.
-        if self._channels and not has_grown and time.monotonic() < self._next_collection:
+        if not has_grown and self._postpones_collection():
             return
         has_removed = self._functions.remove_unused()
         if has_removed and self._interruption.current is None:  # a running task may be writing
@@ -523,6 +530,18 @@ class Worker:
             gc.collect()
             return_free_memory()
             self._next_collection = time.monotonic() + (time.thread_time() - began) / COLLECT_SHARE
+
+    def _postpones_collection(self) -> bool:
+        """Each cell or map in a row leaves old code, and a collection visits each library that the worker imported."""
+        now = time.monotonic()
+        if now >= self._next_collection:
+            return False
+        if self._channels:
+            return True
+        # The next task may need the memory of the GPU. Files cannot be flushed while it runs.
+        return (
+            now < self._busy_until and not self._session.info.get("gpus") and open_files() <= self._own_files
+        )
 
     def _running_tasks(self) -> list[Running]:
         current = self._interruption.current
@@ -640,6 +659,7 @@ def main(fd: int, sys_path: Sequence[str], filters: Sequence[Filter] | None) -> 
     `fd` is its socket to the node. `filters` are the warning filters of the program, None to keep the present ones.
     """
     sys.path[:] = sys_path
+    keep_big_buffers()
     prepare(filters)
     Worker(socket.socket(fileno=fd)).run()
 

@@ -7,6 +7,7 @@ from time import perf_counter
 
 from rustray._base.model.resources import CPU
 from rustray._base.model.runs import RunUsage
+from rustray._base.system.memory import return_spare_memory
 from rustray._base.system.processes import own_memory, process_counters, reset_own_peak
 from rustray.runtime_context import RuntimeContext
 
@@ -24,7 +25,10 @@ class UsageMeter:
     def __init__(self, *, is_new_run: bool) -> None:
         # A Dask worker runs tasks in threads, beside other work that would be measured too.
         self._has_own_process = threading.current_thread() is threading.main_thread()
-        has_reset = is_new_run and self._has_own_process and reset_own_peak()
+        has_reset = False
+        if is_new_run and self._has_own_process:
+            return_spare_memory()
+            has_reset = reset_own_peak()
         self._counters = process_counters()
         if has_reset:
             self._counters = self._counters._replace(own_peak=0)

@@ -1,0 +1,72 @@
+"""A busy worker keeps freed memory for its next arrays. An idle worker returns it."""
+
+from __future__ import annotations
+
+import os
+import platform
+import resource
+from typing import Any
+
+import pytest
+
+import rustray
+from rustray._base.system.processes import own_memory, resident_memory
+from tests.support import eventually
+from tests.support.fixtures import cluster_fixture
+
+pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc supports the setting")
+cluster = cluster_fixture(scope="module", num_cpus=1)
+
+MIB = 1 << 20
+PAGES = 48 * MIB // resource.getpagesize()
+
+
+def page_faults(_element: object = None) -> int:
+    """Create 48 MiB of temporary buffers a few times, and return the page faults of the last time."""
+    for _ in range(3):
+        before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+        buffers = [b"x" * MIB for _ in range(48)]
+        del buffers
+    return resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
+
+
+def test_temporary_buffers_need_no_new_pages() -> None:
+    assert rustray.get(rustray.remote(page_faults).remote()) < PAGES / 10
+    assert rustray.map(page_faults, [0])[0] < PAGES / 10
+
+
+@pytest.mark.parametrize(
+    ("variables", "is_kept"),
+    [
+        ({"MALLOC_MMAP_THRESHOLD_": "65536"}, False),
+        ({"GLIBC_TUNABLES": "glibc.malloc.arena_max=2:glibc.malloc.mmap_threshold=65536"}, False),
+        ({"GLIBC_TUNABLES": "glibc.malloc.arena_max=2"}, True),
+    ],
+)
+def test_the_limits_of_the_user_apply(variables: dict[str, str], is_kept: bool) -> None:
+    task = rustray.remote(runtime_env={"env_vars": variables})(page_faults)
+    assert (rustray.get(task.remote()) < PAGES / 10) == is_kept
+
+
+def test_an_idle_actor_returns_the_memory() -> None:
+    @rustray.remote
+    class Filter:
+        def apply(self) -> tuple[int, int]:
+            page_faults()
+            return os.getpid(), own_memory()
+
+    actor: Any = Filter.remote()
+    pid, busy = rustray.get(actor.apply.remote())
+    eventually(lambda: resident_memory(pid) < busy - 30 * MIB)
+
+
+def test_the_memory_does_not_count_for_the_next_map() -> None:
+    def work(is_large: bool) -> int:
+        if is_large:
+            page_faults()
+        return own_memory()
+
+    for _ in range(3):
+        (large,) = rustray.map(work, [True])
+        (small,) = rustray.map(work, [False])
+        assert small < large - 30 * MIB
