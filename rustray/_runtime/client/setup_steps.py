@@ -103,6 +103,10 @@ def remove(name: str) -> None:
     _steps.pop(name, None)
 
 
+def has_steps() -> bool:
+    return bool(_steps)
+
+
 def current_steps() -> list[Step]:
     return [describe() for describe in _steps.copy().values()]
 
