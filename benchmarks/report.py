@@ -91,8 +91,7 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   about two. [results.json](results.json) has the date and the versions of each row.
 - The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
   [delays each process of Ray](../findings/ray-starts-slowly-beside-jupyter-server.sh).
-- The environment does not have PyArrow, so pandas keeps each string as a Python object. With PyArrow, the 300 tasks
-  that read a DataFrame took 0.3 s instead of 8.5 s, in a separate run of three pairs.
+- The environment does not have PyArrow, so pandas keeps each string as a Python object.
 - "joblib" is its default backend, loky. For the look-ups, it has `batch_size=100`, which is faster than its default.
   `Pool` is `multiprocessing.Pool` with forks, in a script.
 - [shapes.py](shapes.py) has the maps. `Pool` has started before the clock runs, and has inherited the global data. Rows
@@ -100,11 +99,15 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - [loops.py](loops.py) has the optimisers and samplers. For the map of records, joblib is tuned by hand to one batch for
   each worker. The cell is compared with one call of loky's executor.
 - [cached_map.py](cached_map.py) and [cached_table.py](cached_table.py) compare `cache=True` with `joblib.Memory`.
+- [cached_records.py](cached_records.py) does the same for a list of dicts, and also measures `resume=True`.
+- [user_code.py](user_code.py) maps the functions of [everyday.py](everyday.py). The program has handled a table before
+  `Pool` forks it. Otherwise, `Pool` would need new pages for each temporary array.
+- [model_cells.py](model_cells.py) embeds sentences with MiniLM, after a pause for the warm workers.
 - [record_map.py](record_map.py) maps a quick function over the reads of a FASTQ file.
 - [waiting_map.py](waiting_map.py) maps an async function. "100 worker processes" is RustRay with a blocking function.
 - [engines.py](engines.py) compares maps with the engine's own calls on the same cluster. Traffic counts once for each
   link. The SSH link has a round trip of 100 ms, and its rows need root.
-- The matrices and the images use the programs in `examples/`. Their ratio is the speed-up of two workers.
+- The matrices, images and primes use the programs in `examples/`. Their ratio is the speed-up of two workers.
 - Before the first fits and the grid search, the program has imported its libraries, and all workers have run an empty
   task. RustRay then gets a few seconds for its [warm workers](../docs/scheduling.md#warm-workers), as while a user
   writes the next cell. Without this pause, its workers import the libraries, too. With other systems, you can do

@@ -26,6 +26,7 @@ SIDES = {
 PROGRAMS = {
     "cached": "cached_map",
     "text": "cached_table",
+    "hashes": "cached_records",
     "iterator": "record_map",
     "waiting": "waiting_map",
     "cell": "remote_cell",
@@ -37,7 +38,11 @@ PROGRAMS = {
     "over_ssh": "engines ssh",
 }
 """For these groups, one program runs all sides and rounds. It prints a line `KEY SIDE VALUE` for each sample."""
-SCRIPTS = dict.fromkeys(["loops", "records", "records_cell", "imap"], "loops.py")
+SCRIPTS = {
+    **dict.fromkeys(["loops", "records", "records_cell", "imap"], "loops.py"),
+    "code": "user_code.py",
+    "model": "model_cells.py",
+}
 """For these groups, another script takes the place of `workloads.py`."""
 
 
@@ -81,11 +86,16 @@ COMPARED = "The worker also searches the variable for changes, and the idle clus
 EACH_MAP = "Each map sends the current variables and settings."
 INHERITS = "RustRay sends the variable. `Pool` inherits it, and sees no later change."
 COMPARES = "Each call looks for changes. Ray keeps the first value."
+COPIES_MODEL = "Each cell gets a new copy of the model and its tokenizer, and compares it afterwards."
 ALL = "pool dask ray frisky"
 
 
 def _map(key: str, title: str, *, once: bool = False, in_readme: bool = False, reason: str = "") -> Row:
     return Row(key, title, "s", group=key, rivals="pool", once=once, in_readme=in_readme, reason=reason)
+
+
+def _code(name: str, title: str, *, reason: str = EACH_MAP) -> Row:
+    return Row(f"code_{name}", f"24 elements with {title}", "s", "code", "pool loky", reason=reason)
 
 
 def _loop(key: str, title: str, *, in_readme: bool = False, reason: str = EACH_MAP) -> Row:
@@ -139,6 +149,21 @@ SECTIONS = {
         Row("image_1080p", "a filter on a 1080p image", "s", "images", "one_core", once=True),
         Row("image_2k", "a filter on a 2K image", "s", "images", "one_core", once=True),
         Row("image_4k", "a filter on a 4K image", "s", "images", "one_core", once=True),
+        Row("primes", "the primes among 320 million numbers", "s", "primes", "one_core", once=True),
+    ],
+    "The same code in a worker": [
+        _code("arrays", "five NumPy simulations"),
+        _code("tables", "a `groupby` and a `merge` of pandas"),
+        _code("forest", "a forest of scikit-learn"),
+        _code("solver", "SciPy's `solve_ivp`"),
+        _code("picture", "a filter of Pillow"),
+        _code("objects", "20,000 small dicts and JSON"),
+        _code("words", "a regular expression"),
+        _code("deep_copies", "`copy.deepcopy`",
+              reason="A map observes files with an audit hook, which Python also calls for each `id()`."),
+        _code("files", "1,000 small files", reason="A map records the version of each file, for the cache and resume."),
+        _code("log_lines", "3,000 lines of `logging`",
+              reason="Each line reads frames and splits a path, which calls the hooks that observe files."),
     ],
     "Optimisers and samplers": [
         _loop("emcee_map", "a step of emcee: two maps of 16 short calls", in_readme=True),
@@ -178,6 +203,9 @@ SECTIONS = {
             reason="The program hashes each record for resume, and saves its value."),
         Row("cached_first", "a cached map of 5,000 small results: first run", "s", "cached", "loky"),
         Row("cached_second", "a cached map of 5,000 small results: second run", "s", "cached", "loky"),
+        Row("records_resume", "a map that reads 200,000 dicts, with `resume=True`", "s", "hashes", "loky",
+            reason="RustRay also hashes the dicts. joblib cannot resume."),
+        Row("records_hit", "a cached map that reads 200,000 dicts: hit", "s", "hashes", "memory"),
         Row("text_arrow_first", "CPU of a cached map on 200,000 rows with Arrow strings: first run", "s", "text",
             "memory", reason=FILE_NAMES),
         Row("text_arrow_hit", "CPU of a cached map on 200,000 rows with Arrow strings: hit", "s", "text",
@@ -202,6 +230,9 @@ SECTIONS = {
             reason="The same copy, and the page faults of each new mapping."),
         Row("table_day_memory", "the most memory between these cells", "MiB", "table", "kernel",
             reason="The workers keep some freed memory."),
+        Row("model_cells", "six short cells and two maps with a model of transformers", "s", "model", "kernel",
+            reason=COPIES_MODEL),
+        Row("model_cpu", "the CPU time of five cells with this model", "s", "model", "kernel", reason=COPIES_MODEL),
         Row("cell_strings", "the CPU time of a cell that reads 300,000 Python strings", "s", "variables", "pickle",
             reason=COMPARED),
         Row("cell_dicts", "the CPU time of a cell that reads 100,000 dicts", "s", "variables", "pickle",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import math
 import random
 import statistics
 import sys
@@ -199,6 +200,22 @@ def image(width: int, height: int, side: str) -> float:
     photo = example.photograph(scaled(width))[: scaled(height)].copy()
     apply = example.remove_grain if side == "one_core" else partial(example.filter_image, tasks=64)
     return _typical(side, partial(apply, photo), warm_up=partial(apply, photo[:256, :256]))
+
+
+def primes(side: str) -> float:
+    example = _example("prime_finder")
+    length = 2 * scaled(10_000_000)
+    starts = range(10**9 + 1, 10**9 + 16 * length, length)
+    base = example.primes_below(math.isqrt(starts.stop) + 1)
+
+    def count() -> Any:
+        if side == "one_core":
+            return example.count_primes(starts.start, starts.stop, base)
+        return sum(
+            example.rustray.get([example.count_remote.remote(low, low + length, base) for low in starts])
+        )
+
+    return _typical(side, count, warm_up=count)
 
 
 matrices_1000 = partial(matrices, 1000)
