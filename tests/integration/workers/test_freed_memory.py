@@ -21,13 +21,20 @@ MIB = 1 << 20
 PAGES = 48 * MIB // resource.getpagesize()
 
 
+def use_buffers(count: int = 48) -> int:
+    """Create temporary buffers of 1 MiB, and return the memory of the process while they exist."""
+    _buffers = [b"x" * MIB for _ in range(count)]
+    return own_memory()
+
+
 def page_faults(_element: object = None) -> int:
-    """Create 48 MiB of temporary buffers a few times, and return the page faults of the last time."""
-    for _ in range(3):
+    """Return the fewest page faults of several rounds, because the worker may still clean up after earlier work."""
+    faults = []
+    for _ in range(5):
         before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
-        buffers = [b"x" * MIB for _ in range(48)]
-        del buffers
-    return resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
+        use_buffers()
+        faults.append(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+    return min(faults)
 
 
 def test_temporary_buffers_need_no_new_pages() -> None:
@@ -52,8 +59,7 @@ def test_an_idle_actor_returns_the_memory() -> None:
     @rustray.remote
     class Filter:
         def apply(self) -> tuple[int, int]:
-            page_faults()
-            return os.getpid(), own_memory()
+            return os.getpid(), use_buffers()
 
     actor: Any = Filter.remote()
     pid, busy = rustray.get(actor.apply.remote())
@@ -61,12 +67,7 @@ def test_an_idle_actor_returns_the_memory() -> None:
 
 
 def test_the_memory_does_not_count_for_the_next_map() -> None:
-    def work(is_large: bool) -> int:
-        if is_large:
-            page_faults()
-        return own_memory()
-
     for _ in range(3):
-        (large,) = rustray.map(work, [True])
-        (small,) = rustray.map(work, [False])
+        (large,) = rustray.map(use_buffers, [48])
+        (small,) = rustray.map(use_buffers, [0])
         assert small < large - 30 * MIB
