@@ -16,6 +16,8 @@ _SECRET = re.compile(
     re.IGNORECASE,
 )
 """Finds a secret in "NAME=VALUE": in the name, or in a value such as a URL, a connection string or JSON."""
+_OF_KERNEL = ("MPLBACKEND", "module://matplotlib_inline.backend_inline")
+"""ipykernel sets this for itself. It breaks `import matplotlib` in a Python without Jupyter."""
 
 
 def for_other_machines(now: Mapping[str, str], at_start: Mapping[str, str]) -> dict[str, str]:
@@ -27,6 +29,7 @@ def for_other_machines(now: Mapping[str, str], at_start: Mapping[str, str]) -> d
         name: value
         for name, value in now.items()
         if value != at_start.get(name)
+        and (name, value) != _OF_KERNEL
         and not OF_MACHINE.fullmatch(name)
         and not _SECRET.search(f"{name}={value}")
     }

@@ -29,6 +29,11 @@ def test_only_variables_that_the_program_has_set_travel(monkeypatch: pytest.Monk
     assert for_other_machines({"A": "1", "B": "2", "C": "3"}, {"A": "1", "B": "0"}) == {"B": "2", "C": "3"}
 
 
+def test_only_a_backend_of_matplotlib_that_the_user_has_chosen_travels() -> None:
+    assert for_other_machines({"MPLBACKEND": "module://matplotlib_inline.backend_inline"}, {}) == {}
+    assert for_other_machines({"MPLBACKEND": "pdf"}, {}) == {"MPLBACKEND": "pdf"}
+
+
 def test_secrets_in_values_stay() -> None:
     secrets = {
         "DATABASE_URL": "postgres://ann:x@db/lab",
