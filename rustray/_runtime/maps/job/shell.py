@@ -28,7 +28,7 @@ from rustray._runtime.maps.job.async_tasks import AsyncTasks
 from rustray._runtime.maps.job.core import MapCore, Phase, Supply
 from rustray._runtime.maps.job.interface import SavingJob
 from rustray._runtime.maps.job.reports import ElementCounter, Outbox
-from rustray._runtime.maps.job.tasks import Activity, BatchTasks, PendingEvent
+from rustray._runtime.maps.job.tasks import Activity, BatchTasks, PendingEvent, stop_at_session_end
 from rustray._runtime.maps.plan import Plan
 from rustray._runtime.maps.records import Chunk, Item, MapRequest, Report, Rows, Status, decode
 from rustray._runtime.maps.tracker import RunTracker
@@ -210,8 +210,8 @@ class MapJob(SavingJob):
             self._handle_events(timeout=0.0)
             self._step(events.TasksStopped())
             return
-        if self._session.ended:
-            self._step(events.StopRequested(Status.STOPPED))
+        if stop := stop_at_session_end(self._session):
+            self._step(stop)
             return
         activity = self._tasks.activity()
         batches_before = len(plan.batches)

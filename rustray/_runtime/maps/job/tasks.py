@@ -386,6 +386,8 @@ class BatchTasks:
         if isinstance(outcome, bytes):
             if is_cancelled:
                 return events.StopRequested(Status.STOPPED)
+            if stop := stop_at_session_end(self._session):
+                return stop
             if self._request.layout.kind.has_several_tasks and _is_setup_error(outcome):
                 return events.BatchSetupFailed(batch, outcome)
             return self._lost(batch, outcome, sent.task)
@@ -427,6 +429,18 @@ class BatchTasks:
             position = batch.first + offset
             text = self.input_text(batch.chunk, position, position + 1)
             self._session.tasks.failures.append((task, error, text))
+
+
+def stop_at_session_end(session: Session) -> events.Event | None:
+    """Return the event that stops a map if its session has ended, and otherwise None.
+
+    The end of a session fails all tasks. But their elements have not failed, so a later edit is not a repair.
+    """
+    if session.ended is None:
+        return None
+    if session.closed:
+        return events.StopRequested(Status.STOPPED)
+    return events.Aborted(session.ended)
 
 
 def _read_outcome(ref: ObjectRef[Outcome]) -> Outcome | bytes:
