@@ -6,6 +6,7 @@ import errno
 import os
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -70,6 +71,18 @@ def test_a_run_that_does_not_fit_keeps_a_part_and_leaves_the_cache(monkeypatch: 
     assert megabytes() == [3, 0]
     assert sweep("-1", range(7), resume="force").count(-1) == 4
     assert rustray.map(os.urandom, [8], cache=True) == cached
+
+
+def test_a_map_measures_other_runs_only_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RUSTRAY_RUNS_GIB", str(3.5 * MB / 2**30))
+    body = f"bytes({MB} + 1 // x)"
+    sweep(body, [0, 1])
+    with mock.patch.object(RunStore, "usage", autospec=True, side_effect=RunStore.usage) as measure:
+        sweep(body, [0, 2])
+        sweep(body, [0, 3])
+        assert not measure.called
+        sweep(body, [0, 4])
+    assert megabytes() == [0, 1, 1, 1]
 
 
 @pytest.mark.parametrize("is_full", [False, True])

@@ -20,9 +20,7 @@ from rustray._storage.durable.runs import VALUES, ProcessIdentity, RunFolder, Ru
 
 STATE_EVERY_S = 2.0
 SMALL_BYTES = 256 << 10
-"""A run may always write this much. So most runs never measure the other runs."""
-GRANT_BYTES = 128 << 20
-"""A run measures the space again after this many bytes, because other programs write too."""
+"""A run may always write this much."""
 _LAYOUT_FIELDS = (
     "name",
     "total",
@@ -61,7 +59,6 @@ class RunWriter:
         self._lock = threading.Lock()
         self._state_due = 0.0
         self._has_saved_failure = False
-        self._space = SMALL_BYTES
         self._copied = 0
         self._is_synced = True
         self._syncing: threading.Thread | None = None
@@ -160,13 +157,11 @@ class RunWriter:
             size = sum(part.nbytes for part in parts)
             if is_copy:
                 self._copied += size
-            if size > self._space:
-                self._space = min(self.store.make_space(size, exempt=self._copied), size + GRANT_BYTES)
-            if size > self._space:
+            if self.size + size > SMALL_BYTES and not self.store.make_space(size, exempt=self._copied):
                 self._give_up(self._lack_of_space(size))
                 return False
             record_file.append(self.folder.file(VALUES), parts)
-            self._space -= size
+            self.store.count_growth(self.size, self.size + size)
             self.size += size
             self._is_synced = False
         return not self.problem

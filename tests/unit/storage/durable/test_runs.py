@@ -44,7 +44,8 @@ def cleanup(needed: int, limit: int = 100, disk: DiskSpace = LARGE_DISK, now: fl
 
 
 def test_only_finished_runs_are_evicted_and_only_if_that_helps() -> None:
-    assert cleanup(10) == ([], [], 10)
+    assert cleanup(5) == ([], [], 10)
+    assert cleanup(10) == ([], ["old"], 40)  # the next record should fit, too
     assert cleanup(11) == ([], ["old"], 40)
     assert cleanup(70) == ([], ["old", "new"], 70)
     assert cleanup(71) == ([], [], 10)
