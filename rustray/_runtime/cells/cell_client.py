@@ -23,7 +23,7 @@ from rustray._integrations.ipykernel import is_restarting, kernel_shell
 from rustray._pickling.serialization import Packed
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
-from rustray._runtime.cells.cell_records import CellState
+from rustray._runtime.cells.cell_records import OUTPUT_EVERY_S, CellState
 from rustray._runtime.cells.cell_server import CellEnd, CellServer
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.notebook_identity import notebook_id
@@ -176,7 +176,8 @@ def output_here(name: str, state: MapState | None) -> Show:
     """
     shell = kernel_shell()
     logs = f"%rustray logs {shlex.quote(name)}"
-    cell = None if shell is None else cells.CellOutput(shell, shell.get_parent(), logs)
+    pause_s = OUTPUT_EVERY_S if state is not None and state.layout.kind.shows_elements else 0.0
+    cell = None if shell is None else cells.CellOutput(shell, shell.get_parent(), logs, pause_s)
 
     # The table of outputs keeps `show` for thousands of cells, and the state has all inputs and results.
     find_state = state and weakref.ref(state)

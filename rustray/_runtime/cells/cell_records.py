@@ -29,6 +29,8 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
+OUTPUT_EVERY_S = 0.1
+"""The output of a map leaves at this rate, because it may come from hundreds of workers."""
 MAX_WAITS = 256
 """Maximum number of calls that wait for maps, for stops or for the disk at the same time."""
 _threads = ThreadPoolExecutor(MAX_WAITS, "rustray-cells")
@@ -128,7 +130,7 @@ class RunRecord:
         self.ended_at: float | None = None
         self._started = time.time()
         self._loop = asyncio.get_running_loop()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._output = RecentOutput()
         self.cached_output: list[Notice] = []
         """The whole output of a hit, until a kernel follows the cell."""
@@ -136,7 +138,9 @@ class RunRecord:
         """The channel and the number of each call that receives the output."""
         self._missed = 0
         """The number of the latest outputs that no kernel has received."""
-        self._flush_scheduled = False
+        self._unsent: list[Notice] = []
+        self._pause_s = OUTPUT_EVERY_S if layout.kind.shows_elements else 0.0
+        self._flush_at = 0.0
         if timeout is not None:
             self.delivery.deadline = self._loop.time() + timeout
             self._set_timer()
@@ -198,20 +202,24 @@ class RunRecord:
         with self._lock:
             self._output.add(notice)
             self._missed += 1
-            for channel, number in self._subscribers:
-                channel.notify(number, notice)
-                if is_connected(channel):
-                    self._missed = 0
-            if self._subscribers and not self._flush_scheduled:
-                self._flush_scheduled = True
-                self._loop.call_soon_threadsafe(self._flush)
+            if self._subscribers:
+                if not self._unsent:
+                    self._loop.call_soon_threadsafe(self._loop.call_at, self._flush_at, self._flush)
+                self._unsent.append(notice)
 
     def _flush(self) -> None:
         with self._lock:
-            self._flush_scheduled = False
-            channels = {id(channel): channel for channel, _number in self._subscribers}
-        for channel in channels.values():
-            channel.flush()
+            unsent = self._unsent
+            if not unsent:
+                return
+            self._unsent = []
+            self._flush_at = self._loop.time() + self._pause_s
+            for channel, number in self._subscribers:
+                for notice in unsent:
+                    channel.notify(number, notice)
+                channel.flush()
+                if is_connected(channel):
+                    self._missed = 0
 
     @contextlib.contextmanager
     def followed(self) -> Iterator[None]:
@@ -222,6 +230,7 @@ class RunRecord:
         call = running.get()
         assert call is not None
         with self._lock:
+            self._flush()
             entries = self._output.entries
             for notice in islice(entries, max(0, len(entries) - self._missed), None):
                 call.notify(notice)
@@ -236,6 +245,7 @@ class RunRecord:
             yield
         finally:
             with self._lock:
+                self._flush()
                 self._subscribers.remove((call.channel, call.number))
 
     def log(self) -> TaskLog:

@@ -33,7 +33,14 @@ from rustray._runtime.client.notebook_identity import this_notebook
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.threads import numbers_alive, present
 from rustray._runtime.console import output, tracebacks
-from rustray._runtime.console.transcript import STREAMS, OutputSource, Shown, Transcript, source_of
+from rustray._runtime.console.transcript import (
+    STREAMS,
+    OutputSource,
+    Shown,
+    Transcript,
+    join_streams,
+    source_of,
+)
 
 if TYPE_CHECKING:
     from ipykernel.zmqshell import ZMQInteractiveShell
@@ -109,27 +116,34 @@ class CellTable(Generic[Cell]):
 
 
 class CellOutput:
-    """The output of tasks in one cell. `parent` is the request that ran the cell. For `logs` see `Transcript`."""
+    """The output of tasks in one cell. `parent` is the request that ran the cell. For `logs` see `Transcript`.
+
+    After it has shown output, it collects further output for `pause_s` seconds. Each Jupyter message is costly.
+    """
 
     _lock = threading.RLock()
     _waiting: set[CellOutput] = set()
 
-    def __init__(self, shell: ZMQInteractiveShell, parent: Mapping[str, object], logs: str) -> None:
+    def __init__(
+        self, shell: ZMQInteractiveShell, parent: Mapping[str, object], logs: str, pause_s: float = 0.0
+    ) -> None:
         self._shell = shell
         self._parent = {"header": parent.get("header", {})}  # without the source of the cell
         self._transcript = Transcript(logs)
+        self._pause_s = pause_s
+        self._paused_until = 0.0
+        self._collected: Shown = []
 
     def take(self, kind: str, text: str, source: OutputSource | None = None) -> None:
         """Show text, with its source in front of each line. Any thread may call this."""
         with self._lock:
-            self._show(self._transcript.take(time.monotonic(), kind, text, source))
-            if self._transcript.waits:
-                self._waiting.add(self)
+            now = time.monotonic()
+            self._add(now, self._transcript.take(now, kind, text, source))
 
     def replay(self, kind: str, text: str) -> None:
         """Show the output of a `Recording` as it is."""
         with self._lock:
-            self._show([(kind, text)])
+            self._add(time.monotonic(), [(kind, text)])
 
     @classmethod
     def show_due(cls, now: float) -> None:
@@ -138,9 +152,19 @@ class CellOutput:
             return
         with cls._lock:
             for cell in list(cls._waiting):
-                cell._show(cell._transcript.due(now))
-                if not cell._transcript.waits:
-                    cls._waiting.discard(cell)
+                cell._add(now, cell._transcript.due(now))
+
+    def _add(self, now: float, shown: Shown) -> None:
+        self._collected += shown
+        if self._collected and now >= self._paused_until:
+            joined = join_streams(self._collected)
+            self._collected = []
+            self._paused_until = time.monotonic() + self._pause_s  # `now` may be infinite
+            self._show(joined)
+        if self._collected or self._transcript.waits:
+            self._waiting.add(self)
+        else:
+            self._waiting.discard(self)
 
     def _show(self, shown: Shown) -> None:
         for kind, text in shown:

@@ -190,11 +190,11 @@ class Transcript:
             self._show_display(kind, text, source, shown)
         else:
             self._hidden.append((kind, text, source))
-        return _joined(shown)
+        return join_streams(shown)
 
     def due(self, now: float) -> Shown:
         """Return the output that is due at `now`. With infinity, return all output that was held back."""
-        return _joined(self._reports(now))
+        return join_streams(self._reports(now))
 
     # -- repeated and hidden lines ---------------------------------------------------------------------
 
@@ -375,7 +375,7 @@ def counted(lines: int, chars: int, what: str = "line") -> str:
     return f"{lines:,} {what}{'' if lines == 1 else 's'} ({size})"
 
 
-def _joined(shown: Iterable[tuple[str, str]]) -> Shown:
+def join_streams(shown: Iterable[tuple[str, str]]) -> Shown:
     """Join neighbouring texts of the same stream."""
     joined: Shown = []
     for kind, text in shown:
