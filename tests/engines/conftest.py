@@ -20,6 +20,8 @@ from tests.support import eventually
 
 START_S = 600
 """Time limit for the start of a cluster, or for a connection to it. On a busy machine, Ray needs minutes."""
+OF_NOTEBOOKS = ("ipy", "jupyter", "matplotlib_inline", "rfc3987_syntax", "rustray")
+"""Prefixes of packages that a cluster does not need. Each process of Ray would need seconds for rfc3987_syntax."""
 RAY_SETTINGS = {
     # By default, Ray gives its workers a low priority. Their tasks would hardly run on a busy machine.
     "RAY_worker_niceness": "0",
@@ -56,17 +58,19 @@ def is_listening(port: int) -> bool:
 
 @pytest.fixture(scope="session")
 def python(tmp_path_factory: pytest.TempPathFactory) -> Python:
-    """A Python that can import all packages of this environment, except RustRay."""
+    """A Python that can import all packages of this environment, except RustRay and Jupyter."""
     for package in ("ray", "distributed"):
         pytest.importorskip(package)
     folder = tmp_path_factory.mktemp("python")
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder], check=True)
     # RustRay is installed with a .pth file. Python ignores these files in the folders of PYTHONPATH.
-    packages = [place for place in sys.path if place.endswith("site-packages")]
-    # JupyterLab brings this package, which a cluster does not need. Each process of Ray would import it, for seconds.
-    hidden = tmp_path_factory.mktemp("hidden")
-    (hidden / "rfc3987_syntax.py").write_text("raise ImportError")
-    return Python(folder / "bin/python", os.pathsep.join([str(hidden), *packages]))
+    packages = tmp_path_factory.mktemp("packages") / "site-packages"
+    packages.mkdir()
+    places = [Path(place) for place in reversed(sys.path) if place.endswith("site-packages")]
+    for name, path in {path.name: path for place in places for path in place.glob("*")}.items():
+        if not name.lower().startswith(OF_NOTEBOOKS):
+            (packages / name).symlink_to(path)
+    return Python(folder / "bin/python", str(packages))
 
 
 class Python(NamedTuple):
