@@ -298,6 +298,20 @@ def test_nodes_are_started_while_tasks_wait(cluster: Cluster) -> None:
     eventually(lambda: not jobs())
 
 
+def test_only_a_long_map_submits_all_its_jobs(cluster: Cluster) -> None:
+    # Only two of these jobs can run, so their workers cannot lead to the other jobs step by step.
+    cluster.scale(0, on="slurm", max_nodes=30, arguments=["--cpus-per-task=2"])
+    rustray.init("work")
+    rustray.map(time.sleep, [0.01] * 8000)
+    assert len(jobs()) <= 8
+    sweep = rustray.map(time.sleep, [3600] * 10_000, block=False)
+    eventually(lambda: len(jobs()) == 30)
+    assert rustray.get(rustray.remote(lambda: "quick").remote()) == "quick"
+    sweep.cancel()
+    cluster.scale(0, on="slurm")
+    eventually(lambda: not jobs())
+
+
 def test_a_cluster_on_loopback_shows_the_command_that_makes_it_reachable() -> None:
     cluster = rustray.clusters.start("alone", num_cpus=1)
     try:

@@ -58,7 +58,7 @@ def check_tasks(targets: Iterable[Target], waiting: Mapping[int, Task], known: I
     for target in targets:
         if isinstance(target, SchedulingClass):
             expect(target.queue, QUEUED, ended=True)
-            assert target.idle == sum(not lease.in_flight for lease in target.leases)
+            assert target.idle == {lease.id: lease for lease in target.leases if not lease.in_flight}
             for lease in target.leases:
                 expect(lease.in_flight.values(), SENT, runner=lease)
         elif isinstance(target, ActorChannel):

@@ -175,6 +175,12 @@ def raise_file_limit() -> None:
             wanted = wanted * 3 // 4
 
 
+def file_limit() -> int:
+    """Return how many files this process may have open."""
+    soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return MAX_OPEN_FILES if soft == resource.RLIM_INFINITY else soft
+
+
 def can_open_files() -> bool:
     """Return whether this process can open 16 more files now."""
     probes: list[int] = []

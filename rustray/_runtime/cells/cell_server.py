@@ -25,6 +25,7 @@ from typing import NamedTuple
 from rustray._base.errors import RustRayError, TaskCancelledError
 from rustray._base.errors.file_names import cell_names
 from rustray._base.model import ids
+from rustray._base.system.limits import raise_file_limit
 from rustray._base.wire.messages.queries import GetIdleState
 from rustray._base.wire.messages.tasks import Printed
 from rustray._pickling.serialization import Packed
@@ -106,6 +107,7 @@ class CellServer:
         self._last_query = time.monotonic()
         self._idle_check = self._loop.create_task(self._end_when_idle())
         if session.is_worker:
+            raise_file_limit()  # as in a driver, because each lease needs open files
             output_of(session).sink = None  # output that belongs to no cell
             output_of(session).has_logs = True  # for the dashboard
         warnings = WaitWarnings(session, self._warn, lambda: any(self._running()), lambda: None)

@@ -66,10 +66,13 @@ class Backend(Protocol):
         """Return the target of the scheduling class with this key. It exists as long as something refers to it."""
 
     def slots(self, function: Target) -> int:
-        """Return how many tasks of a function could start at once. 0 if the function first has to request workers."""
+        """Return how many tasks of a function can run at once, without a request for further workers."""
 
-    def set_backlog(self, function: Target, calls: int, call_s: float) -> None:
-        """A map has not submitted this many calls yet. Each is expected to take `call_s` seconds."""
+    def set_backlog(self, function: Target, calls: int, call_s: float, workers: int) -> None:
+        """A map has not submitted this many calls yet. Each is expected to take `call_s` seconds.
+
+        Our own cluster grows to the `workers` that the map wants. An engine chooses its size from the calls.
+        """
 
     def use_last_worker(self, function: Target) -> None:
         """Let a function with one task, such as a cell, use the worker of the last such function, if that is free."""

@@ -19,7 +19,8 @@ from rustray._base import logs
 from rustray._base.advice import advise
 from rustray._base.errors import InfeasibleError, error_packing
 from rustray._base.model.ids import NO_NODE, ClientNumber, LeaseNumber, NodeNumber, node_of
-from rustray._base.text import byte_size
+from rustray._base.system.limits import file_limit
+from rustray._base.text import byte_size, counted
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import FieldError, Invalid
 from rustray._base.wire.messages.client_node import (
@@ -76,6 +77,15 @@ WITHDRAW_AFTER_S = 0.5
 """Seconds after which the node takes back the tasks behind a long task, if the worker has not returned them."""
 RETURN_AFTER_S = 0.5
 """Seconds after which an idle lease is returned to the node."""
+FILES_PER_LEASE = 2
+"""The socket to the worker, and the worker's page."""
+MIN_SPARE_FILES = 40
+
+
+def max_leases() -> int:
+    """Return how many leases this process can hold. A quarter of its open files remains for other uses."""
+    limit = file_limit()
+    return (limit - max(MIN_SPARE_FILES, limit // 4)) // FILES_PER_LEASE
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -111,7 +121,7 @@ class ClientLease:
         in_flight = self.in_flight
         target = self.target
         if not in_flight:
-            target.idle -= 1
+            del target.idle[self.id]
         batch = []
         for task in tasks:
             task.move(SENT, self)
@@ -163,7 +173,7 @@ class ClientLease:
             if self.state is STALLED:
                 self.state = OPEN
             if not in_flight:
-                self.target.idle += 1
+                self.target.idle[self.id] = self
                 self.idle_since = now
         return answered
 
@@ -173,7 +183,7 @@ class ClientLease:
         if tasks and not in_flight:
             if self.state is STALLED:
                 self.state = OPEN
-            self.target.idle += 1
+            self.target.idle[self.id] = self
             self.idle_since = clock.now()
         return tasks
 
@@ -223,6 +233,7 @@ class LeaseManager:
         self._on_output = on_output
         self._classes: WeakValueDictionary[bytes, SchedulingClass] = WeakValueDictionary()
         self._leases: dict[int, ClientLease] = {}
+        self._with_leases: dict[SchedulingClass, None] = {}  # an ordered set
         self.waiting: set[SchedulingClass] = set()  # classes that have tasks and no lease
         self.cache = ClassCache(link.send)
         self.last_serial_node = NO_NODE  # see `SchedulingClass.is_serial`
@@ -247,6 +258,11 @@ class LeaseManager:
 
     def classes(self) -> list[SchedulingClass]:
         return list(self._classes.values())
+
+    def allowed_leases(self, target: SchedulingClass) -> int:
+        """Return how many leases a class may hold beside the other classes. It is at least 1, so that each can run."""
+        of_others = len(self._leases) - len(target.leases)
+        return max(1, max_leases() - of_others)
 
     def without_worker(self) -> list[Task]:
         """Return the first task of each class whose tasks have no worker process yet. The caller has the lock."""
@@ -291,7 +307,8 @@ class LeaseManager:
         with self.lock:
             self._leases[number] = lease
             target.leases.append(lease)
-            target.idle += 1
+            target.idle[number] = lease
+            self._with_leases[target] = None
             target.has_remote_leases |= lease.node != node_of(self._link.client)
             self.waiting.discard(target)
             self._reactor.add(
@@ -299,7 +316,22 @@ class LeaseManager:
                 lambda messages: self._on_messages(lease, messages),
                 lambda: self._on_closed(lease),
             )
+            # Other classes may have received leases since the request.
+            if len(target.leases) > self.allowed_leases(target):
+                target.lower_demand()
+                self._return(lease)
             target.dispatch()
+
+    def _report_file_limit(self, target: SchedulingClass) -> None:
+        """Show once, like output of the next task, why a class requests no further worker. The caller has the lock."""
+        if target.has_file_notice or not target.queue:
+            return
+        target.has_file_notice = True
+        text = (
+            f"{target.name}() uses only {counted(len(target.leases), 'worker')}, because a process may open only "
+            f"{file_limit():,} files. To use more workers, raise 'ulimit -n' before you start the cluster and Python."
+        )
+        advise(text, write=lambda line: self._on_output(target.queue[0], Printed("stderr", line), ""))
 
     def on_revoke(self, number: int) -> None:
         """The node wants the worker back. The running task ends first, and tasks that have not started come back."""
@@ -312,9 +344,10 @@ class LeaseManager:
             if lease.in_flight:
                 lease.connection.send([ReturnTasks()])
             # The scheduler knows how many leases are idle, but not which ones. It must not wait for a long task.
-            idle = (candidate for candidate in (lease, *lease.target.leases) if not candidate.in_flight)
-            if (unused := next(idle, None)) is not None:
-                self._return(unused)
+            if not lease.in_flight:
+                self._return(lease)
+            elif lease.target.idle:
+                self._return(next(iter(lease.target.idle.values())))
 
     def on_suspended(self, number: int, suspended: bool) -> None:
         """The node has stopped the worker process to run more urgent tasks, or it has resumed the process."""
@@ -414,6 +447,8 @@ class LeaseManager:
                         lease.state = OPEN
                     case Invalid():
                         raise FieldError(message.problem)
+            if len(messages) == 1 and isinstance(messages[0], TaskNotice):
+                return  # output changes neither the lease nor the queue
             target = lease.target
             if target.is_serial and not (lease.in_flight or target.queue):
                 self.last_serial_node = lease.node
@@ -474,8 +509,9 @@ class LeaseManager:
         lease.state = CLOSED
         del self._leases[lease.id]
         target.leases.remove(lease)
-        if not lease.in_flight:
-            target.idle -= 1
+        target.idle.pop(lease.id, None)
+        if not target.leases:
+            del self._with_leases[target]
         target.unused_since = clock.now()
         self._reactor.remove(lease.connection)
         lease.page.close()
@@ -534,13 +570,13 @@ class LeaseManager:
     # A client offers an idle lease by lowering its demand below the number of its leases. The scheduler takes such
     # leases first when other classes or clients need workers. Meanwhile the client can still use the lease.
 
-    def idle_classes(self) -> set[SchedulingClass]:
+    def idle_classes(self) -> list[SchedulingClass]:
         """Return the classes with idle leases and no waiting tasks. The caller has the lock."""
-        return {
-            lease.target
-            for lease in self._leases.values()
-            if not lease.in_flight and not lease.target.queue and lease.state is not CLOSED
-        }
+        return [
+            target
+            for target in self._with_leases
+            if not target.queue and any(lease.state is not CLOSED for lease in target.idle.values())
+        ]
 
     def offer_idle(self) -> None:
         """Offer all idle leases now, because this process will not submit tasks for a while."""
@@ -553,7 +589,7 @@ class LeaseManager:
         """Offer the leases that have been idle for `OFFER_AFTER_S`."""
         with self.lock:
             for target in self.idle_classes():
-                due = OFFER_AFTER_S + min(lease.idle_since for lease in target.leases if not lease.in_flight)
+                due = OFFER_AFTER_S + next(iter(target.idle.values())).idle_since
                 if due > now:
                     self._reactor.alarm = min(self._reactor.alarm, due)
                 else:
@@ -565,15 +601,18 @@ class LeaseManager:
             self.cache.tick(now)
             if not self._leases:
                 return
-            report_run_times({lease.target for lease in self._leases.values()}, self.send, now)
+            report_run_times(self._with_leases, self.send, now)
             for lease in list(self._leases.values()):
                 if lease.in_flight:
                     lease.check_progress(now)
-                    lease.target.stop_collecting()  # the worker may not answer soon
                 elif not lease.target.queue and now - lease.idle_since >= OFFER_AFTER_S:
                     lease.target.lower_demand()
                     if now - lease.idle_since > RETURN_AFTER_S:
                         self._return(lease)
+            for target in list(self._with_leases):
+                target.stop_collecting()  # its workers may not answer soon
+                if len(target.leases) >= self.allowed_leases(target):
+                    self._report_file_limit(target)
 
     def report_run_times(self) -> None:
         with self.lock:

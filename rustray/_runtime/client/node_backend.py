@@ -234,10 +234,12 @@ class NodeBackend:
         return self.leases.scheduling_class(key, code, spec)
 
     def slots(self, function: Target) -> int:
-        return 0
+        assert isinstance(function, SchedulingClass)
+        return len(function.leases)
 
-    def set_backlog(self, function: Target, calls: int, call_s: float) -> None:
-        """Do nothing. The head adds nodes as long as tasks wait."""
+    def set_backlog(self, function: Target, calls: int, call_s: float, workers: int) -> None:
+        assert isinstance(function, SchedulingClass)
+        function.want_workers(workers)
 
     def use_last_worker(self, function: Target) -> None:
         assert isinstance(function, SchedulingClass)

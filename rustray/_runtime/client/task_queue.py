@@ -7,15 +7,16 @@ wait here until a worker is idle.
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter, deque
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from rustray._base import logs
 from rustray._base.model.descriptions import Description
-from rustray._base.model.ids import NO_NODE, NodeNumber, owner_node_of
+from rustray._base.model.ids import NO_NODE, LeaseNumber, NodeNumber, owner_node_of
 from rustray._base.wire.messages.client_node import NeedLeases, PrefetchOn
 from rustray._base.wire.messages.specs import ClassSpec
 from rustray._base.wire.messages.tasks import Stored
@@ -68,6 +69,8 @@ class SchedulingClass:
         self._may_collect = 0
         """Number of new tasks that may wait for the next answer of a worker, without a request for more workers."""
         self.demand = 0  # the number of requested leases, including leases in use
+        self._max_demand = MAX_DEMAND  # or less, if this process may not open enough files
+        self._wanted = 0  # see `want_workers`
         self.run_times = RunTimes()
         self.metrics = TaskMetrics()
         self.is_serial = False
@@ -77,10 +80,11 @@ class SchedulingClass:
         """
         # Only `client.leases` changes the following attributes.
         self.leases: list[ClientLease] = []
-        self.idle = 0  # leases without a task
+        self.idle: dict[LeaseNumber, ClientLease] = {}  # leases without a task, the longest idle first
         self.has_remote_leases = False  # whether another node has granted a lease
         self.false_starts = 0  # workers in a row that have died before they started a task
         self.has_memory_notice = False  # whether the user has seen that memory limits its tasks
+        self.has_file_notice = False  # the same for the limit of open files
         self.unused_since = clock.now()
 
     # -- the queue -------------------------------------------------------------------------------------
@@ -92,7 +96,7 @@ class SchedulingClass:
         length = len(queue)
         if length < self._may_collect and not self.idle:
             return
-        if self.idle or length % BATCH == 0 or length + len(self.leases) > self.demand < MAX_DEMAND:
+        if self.idle or length % BATCH == 0 or length + len(self.leases) > self.demand < self._max_demand:
             manager = self._manager
             with manager.shield, self._lock:
                 if manager.error is not None:
@@ -149,15 +153,32 @@ class SchedulingClass:
 
     # -- the demand for workers ------------------------------------------------------------------------
 
+    def want_workers(self, count: int) -> None:
+        """Request at least `count` leases while tasks wait, because more tasks will follow."""
+        if count != self._wanted:
+            with self._lock:
+                self._wanted = count
+                self.lower_demand()
+                self.raise_demand()
+
     def _needed(self) -> int:
-        return max(0, len(self.queue) - self._cancelled) + len(self.leases) - self.idle
+        queued = self.queued
+        needed = queued + len(self.leases) - len(self.idle)
+        if not queued:
+            return needed
+        self._max_demand = min(MAX_DEMAND, self._manager.allowed_leases(self))
+        return min(max(needed, self._wanted), self._max_demand)
 
     def raise_demand(self) -> None:
         """Ask the node for more leases if there are more tasks than leases. The caller has the lock."""
         needed = self._needed()
         manager = self._manager
-        if needed > self.demand and self.demand < MAX_DEMAND:
-            self.demand = min(1 << (needed - 1).bit_length(), MAX_DEMAND)
+        if needed > self.demand:
+            self.demand = needed
+            if (
+                self._wanted < needed < self._max_demand
+            ):  # round up, so that not each new task needs a message
+                self.demand = min(1 << (needed - 1).bit_length(), self._max_demand)
             manager.cache.add(self)
             logs.debug("requesting leases for %s(): %d", self.name, self.demand)
             message = NeedLeases(self.key, self.demand)
@@ -214,26 +235,35 @@ class SchedulingClass:
         queue = self.queue
         self._may_collect = 0
         share = -(-len(queue) // max(1, len(self.leases)))
-        while True:
-            best: ClientLease | None = None
-            for lease in self.leases:
-                if lease.state is OPEN and (best is None or len(lease.in_flight) < len(best.in_flight)):
-                    best = lease
-            if best is None:
-                return
-            space = (1 if self.code.is_batch else self.run_times.depth) - len(best.in_flight)
-            if space <= 0 or not queue:
-                if len(best.in_flight) >= BUSY_TASKS:
+        depth = 1 if self.code.is_batch else self.run_times.depth
+        while queue and (lease := self._last_idle()):
+            self._send_to(lease, min(depth, max(1, share)))
+        if depth == 1 or (self.idle and not queue):
+            return
+        # Short tasks may also wait at busy workers. The worker with the fewest tasks comes first.
+        busy = [(len(lease.in_flight), lease.id, lease) for lease in self.leases if lease.state is OPEN]
+        heapq.heapify(busy)
+        while busy:
+            load, _id, lease = busy[0]
+            if load >= depth or not queue:
+                if load >= BUSY_TASKS:
                     self._may_collect = BATCH  # an answer comes within milliseconds
                 return
-            if self.has_remote_leases and has_big(queue[0]):
-                bring_forward(queue, best.node)
-                self._send_to(best, 1)
-            else:
-                self._send_to(best, min(space, max(1, share)))
+            self._send_to(lease, min(depth - load, max(1, share)))
+            heapq.heapreplace(busy, (len(lease.in_flight), lease.id, lease))
+
+    def _last_idle(self) -> ClientLease | None:
+        """Return the open lease that has become idle last. So surplus leases stay idle, and are returned."""
+        for lease in reversed(self.idle.values()):
+            if lease.state is OPEN:
+                return lease
+        return None
 
     def _send_to(self, lease: ClientLease, count: int) -> None:
         queue = self.queue
+        if self.has_remote_leases and has_big(queue[0]):
+            bring_forward(queue, lease.node)
+            count = 1
         tasks: list[Task] = []
         prefetch: list[bytes] = []
         # An idle worker requests the arguments of its first task at once. Prefetch the arguments of later tasks. For a
@@ -272,8 +302,8 @@ class SchedulingClass:
         return [task for task in (*tuple(self.queue), *sent) if not task.ended]
 
     def describe(self, task: Task) -> Description:
-        lease = next((lease for lease in self.leases if task.number in lease.in_flight), None)
-        if lease is None:
+        lease = cast("ClientLease | None", task.sent_to)
+        if lease is None or task.number not in lease.in_flight:
             waiting = (other for other in tuple(self.queue) if not other.cancelled)
             position = next((index for index, other in enumerate(waiting, 1) if other is task), 0)
             details: Description = {

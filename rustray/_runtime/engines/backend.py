@@ -192,7 +192,7 @@ class EngineBackend:
         assert isinstance(function, EngineFunction)
         return self.capacity.slots(function.resources)
 
-    def set_backlog(self, function: Target, calls: int, call_s: float) -> None:
+    def set_backlog(self, function: Target, calls: int, call_s: float, workers: int) -> None:
         assert isinstance(function, EngineFunction)
         function.backlog_s = calls * min(call_s, WORK_OF_SLOT_S)  # one call cannot use several slots
 

@@ -187,11 +187,13 @@ class LargeElements(Generic[C]):
 
     def release(self, workers: int) -> None:
         """Let further held elements run, if too few are on their way. The core calls this in each tick."""
+        moving = self._plan.moving if self.held else 0
         while self.held:
             further = min(len(self.held) // LARGE_PER_WORKER, self._plan.window(workers) // 2 - 1)
-            if self._plan.moving > max(0, further):
+            if moving > max(0, further):
                 return
             self._plan.release(self.held.popleft())
+            moving += 1
 
 
 class WorkerShortage(Generic[C]):

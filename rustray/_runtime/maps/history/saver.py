@@ -112,6 +112,11 @@ class RunSaver:
         return notes
 
     @property
+    def is_urgent(self) -> bool:
+        """Whether each `tick` saves all finished values."""
+        return self._identity is not None and self._identity.is_urgent
+
+    @property
     def _has_resumed(self) -> bool:
         return self._copies is not CopyState.NONE
 
@@ -173,11 +178,10 @@ class RunSaver:
                 self._elements.waiting.append((piece, report))
 
     def tick(self) -> None:
-        """Save what is due. The job calls this before each report."""
+        """Save what is due. The job calls this at least before each report."""
         self._writer.save_first_failure()
         self._fill_cache()
-        is_urgent = self._identity is not None and self._identity.is_urgent
-        if not is_urgent and time.monotonic() < self._due:
+        if not self.is_urgent and time.monotonic() < self._due:
             return
         self._due = time.monotonic() + SAVE_S
         with self._lock, self._writer.guarded():
@@ -242,7 +246,7 @@ class RunSaver:
         if older:
             self._previous = older[0].read()
         self._fill_cache()
-        if writer.exists or (self._identity is not None and self._identity.is_urgent):
+        if writer.exists or self.is_urgent:
             with self._lock, writer.guarded():
                 self._save_affordable()
         self.update_state()

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import math
 from array import array
+from collections.abc import Sequence
 from enum import Enum, auto
 from typing import TYPE_CHECKING, assert_never
 
@@ -56,6 +57,10 @@ ONLY_THREADS = (
 MOVED = "Elements that have run out of memory run again on a larger node."
 COMPANY_DIVISOR = 8
 """Each crash divides the *company* of a lost async call by this: the number of calls that may be open while it runs."""
+WORK_PER_WORKER_S = 60.0
+"""A map wants one worker for this many seconds of its remaining work."""
+OBSERVE_S = 15.0
+"""A map trusts its run times only after this time, because its first calls also import modules and load data."""
 
 
 class Phase(Enum):
@@ -122,6 +127,7 @@ class MapCore:
         self._halving = Halving(plan)
         self._large = LargeElements(plan)
         self._shortage = WorkerShortage(plan)
+        self._first_worker_at = math.inf
         self.retries = 0
         self.next_tick = math.inf
         self.plan = plan
@@ -164,6 +170,23 @@ class MapCore:
         actions = self._actions
         self._actions = []
         return actions
+
+    def wanted_workers(self, running_s: Sequence[float], now: float) -> int:
+        """Return how many workers the remaining work justifies. The running calls have taken `running_s` so far.
+
+        A launcher can then submit all its jobs at once. Each submitted batch requests a worker in any case.
+        """
+        plan = self.plan
+        observed_s = now - self._first_worker_at
+        if plan.may_give_up:  # no element has a value yet, so the code may have a typing mistake
+            observed_s = max(running_s, default=0.0)
+        if observed_s < OBSERVE_S:
+            return 0
+        call_s = plan.mean_call_s(running_s)
+        workers = plan.open_calls * min(1.0, call_s / WORK_PER_WORKER_S)
+        if rate := self._rules.max_rate:
+            workers = min(workers, rate * call_s)
+        return math.ceil(min(workers, plan.concurrency or math.inf))
 
     # -- phases ----------------------------------------------------------------------------------------
 
@@ -208,6 +231,8 @@ class MapCore:
                 self._stop(Status.GAVE_UP)
             return
         plan.on_workers(workers, now)
+        if workers:
+            self._first_worker_at = min(self._first_worker_at, now)
         while self._backoff.due_at <= now:
             plan.release(self._backoff.pop())
         self._large.release(workers)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 import threading
 import time
 from collections import Counter
@@ -12,6 +13,37 @@ from rustray._base.metrics.functions import OwnerMetrics
 from rustray._base.model.rows import MapRow
 from rustray._runtime.api.progress import Count, PaceClock, seconds_left
 from rustray._runtime.maps.records import Chunk, Layout, Piece, Report, Status
+
+REPORT_EVERY_S = 0.2
+"""The time between two reports. Each report looks at all batches, and costs the driver a call."""
+COLLECT_S = 0.04
+"""A short delay that saves reports. A map that ends within this time sends all its results in its last report."""
+MANY_BATCHES = 16
+"""With more batches than this, handling each answer alone would cost too much."""
+
+
+class ReportTimer:
+    """Decides when a running map reports. It reads no clock.
+
+    Reports leave at a fixed rate, but the first results after a pause leave at once. So does the last report.
+    """
+
+    def __init__(self, now: float) -> None:
+        self._reported = -math.inf
+        self._results_due = now + COLLECT_S
+
+    def due(self, *, has_results: bool, is_urgent: bool, batches: int) -> float:
+        """Return the time of the next report. With `is_urgent`, results do not wait for the fixed rate."""
+        if not has_results:
+            return self._reported + REPORT_EVERY_S
+        if not is_urgent:
+            return self._results_due
+        return self._reported + (COLLECT_S if batches > MANY_BATCHES else 0.0)
+
+    def on_report(self, now: float, *, has_results: bool) -> None:
+        self._reported = now
+        if has_results:
+            self._results_due = now + REPORT_EVERY_S
 
 
 class Outbox:

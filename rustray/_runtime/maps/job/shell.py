@@ -20,28 +20,34 @@ from rustray._runtime.client.objects import ObjectRef, task_of
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps import paces
-from rustray._runtime.maps.failures import label
+from rustray._runtime.maps.failures import MAX_NAMED, label
 from rustray._runtime.maps.history.cell_results import CellRecorder
 from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.job import events
 from rustray._runtime.maps.job.async_tasks import AsyncTasks
 from rustray._runtime.maps.job.core import MapCore, Phase, Supply
 from rustray._runtime.maps.job.interface import SavingJob
-from rustray._runtime.maps.job.reports import ElementCounter, Outbox
+from rustray._runtime.maps.job.reports import MANY_BATCHES, ElementCounter, Outbox, ReportTimer
 from rustray._runtime.maps.job.tasks import Activity, BatchTasks, PendingEvent, stop_at_session_end
 from rustray._runtime.maps.plan import Plan
-from rustray._runtime.maps.records import Chunk, Item, MapRequest, Report, Rows, Status, decode
+from rustray._runtime.maps.records import (
+    Chunk,
+    Item,
+    MapRequest,
+    Piece,
+    Report,
+    Rows,
+    RunningElement,
+    Status,
+    decode,
+)
 from rustray._runtime.maps.tracker import RunTracker
 from rustray._runtime.maps.worker.batch import STALL_S
 
-TICK_S = 0.1
-"""The longest wait for an event. After it, the job publishes its progress anyway."""
 GROWING_S = 0.01
 """The time between two ticks while further workers take batches."""
-COLLECT_S = 0.04
-"""The time for which the job collects answers before its next report."""
-MANY_BATCHES = 16
-"""With more batches than this, a report after each answer would cost too much, so the job collects several answers."""
+GRANT_S = 0.2
+"""Further workers are expected for this long after the number of batches has grown. They cause no event."""
 
 
 def _pace_key(request: MapRequest) -> bytes | str:
@@ -75,6 +81,21 @@ def _new_core(request: MapRequest, slots: int) -> MapCore:
         slots=slots,
     )
     return MapCore(plan, rules, max_retries=options.max_retries, seed=request.id)
+
+
+def _notable(running: Sequence[RunningElement]) -> list[RunningElement]:
+    """Return the elements that the card may name: the slowest first attempts, and the slowest later attempts."""
+    slowest = sorted(running, key=lambda element: -element.seconds)
+    first = [element for element in slowest if element.attempt == 1]
+    later = [element for element in slowest if element.attempt > 1]
+    return first[:MAX_NAMED] + later[:MAX_NAMED]
+
+
+def _for_kernel(piece: Piece) -> Piece:
+    """Leave out the records that only the job needs. They take longer to pickle than small values."""
+    if isinstance(piece.outcome, ObjectRef):
+        return piece
+    return piece._replace(outcome=dataclasses.replace(piece.outcome, reads=None, usage=None))
 
 
 class MapJob(SavingJob):
@@ -111,6 +132,10 @@ class MapJob(SavingJob):
         task_class = AsyncTasks if request.rules.is_async else BatchTasks
         self._tasks = task_class(session, request, self._tracker.recording(output), self._events.put, keeps)
         self._outbox = Outbox(keeps)
+        self._timer = ReportTimer(time.monotonic())
+        self._workers = 0  # the workers that had a batch at the last report
+        self._most_batches = 0
+        self._growing_until = 0.0
         self._counter = ElementCounter(request.layout)
         self._has_kept_files = False
         self._at_stop = Report(stopped=Stopped())
@@ -203,7 +228,7 @@ class MapJob(SavingJob):
             on_end()
 
     def _turn(self) -> None:
-        """Start batches, publish the state, and handle the next events."""
+        """Start batches, publish the state if that is due, and handle the next events."""
         core = self._core
         plan = core.plan
         if core.phase is Phase.STOPPING:
@@ -213,36 +238,47 @@ class MapJob(SavingJob):
         if stop := stop_at_session_end(self._session):
             self._step(stop)
             return
-        activity = self._tasks.activity()
         batches_before = len(plan.batches)
-        self._step(events.Tick(activity.workers))
+        self._step(events.Tick(max(self._workers, self._tasks.occupied_slots())))
         if core.phase is not Phase.RUNNING:
             return
-        if self._can_use_more_workers:
-            # The run time is unknown while elements take long.
-            self._tasks.set_backlog(plan.waiting, plan.element_s or STALL_S)
-        self._publish(self._progress(activity), activity)
-        # Once all batches are submitted, collecting their answers lets a small map end with only one more report.
-        has_submitted_all = core.supply is Supply.COMPLETE and not plan.waiting
-        if batches_before > MANY_BATCHES or has_submitted_all:
-            self._collect(activity.workers)
-            if core.phase is not Phase.RUNNING:
-                return
-        is_growing = plan.waiting and len(plan.batches) > batches_before
-        self._handle_events(GROWING_S if is_growing or self._outbox.has_unpublished else TICK_S)
+        if self._until_report() <= 0:
+            self._report()
+        elif not self.saver.is_urgent:  # urgent values are saved together, with their report
+            self.saver.tick()
+        if batches_before > MANY_BATCHES and plan.waiting and plan.concurrency is None:
+            time.sleep(GROWING_S)  # answers accumulate, while the queued batches keep the workers busy
+        timeout = self._until_report()
+        if len(plan.batches) > self._most_batches:
+            self._most_batches = len(plan.batches)
+            self._growing_until = time.monotonic() + GRANT_S
+        if plan.waiting and time.monotonic() < self._growing_until:
+            timeout = min(timeout, GROWING_S)
+        self._handle_events(timeout)
 
-    def _collect(self, workers: int) -> None:
-        """Let answers accumulate for a moment, because each report has to look at all batches."""
-        core = self._core
-        if core.plan.concurrency is None and core.plan.waiting:
-            time.sleep(GROWING_S)  # the queued batches keep the workers busy meanwhile
-            return
-        # With `max_concurrency`, there may be no queued batches, so each ended batch must be replaced at once.
-        # Likewise, the last batch must end the map at once.
-        until = time.monotonic() + COLLECT_S
-        while core.phase is Phase.RUNNING and (seconds := until - time.monotonic()) > 0:
-            self._handle_events(seconds)
-            self._step(events.Tick(workers))
+    def _until_report(self) -> float:
+        due = self._timer.due(
+            has_results=self._outbox.has_unpublished,
+            # The driver reads an iterator only as fast as it receives results.
+            is_urgent=self._core.supply is Supply.OPEN or self.saver.is_urgent,
+            batches=len(self._core.plan.batches),
+        )
+        return due - time.monotonic()
+
+    def _report(self) -> None:
+        """Look at all batches, request workers for the remaining work, and publish the progress."""
+        plan = self._core.plan
+        activity = self._tasks.activity()
+        self._workers = activity.workers
+        if not plan.overlap:  # an async map starts its own hosts
+            running_s = [element.seconds for element in activity.elements]
+            self._tasks.set_backlog(
+                calls=plan.waiting if self._can_use_more_workers else 0,
+                call_s=plan.element_s or STALL_S,  # the run time is unknown while elements take long
+                workers=self._core.wanted_workers(running_s, time.monotonic()),
+            )
+        self._timer.on_report(time.monotonic(), has_results=self._outbox.has_unpublished)
+        self._publish(self._progress(activity), activity)
 
     def _handle_events(self, timeout: float) -> None:
         """Wait for an event, or until the core needs a tick. Then handle all events that have arrived."""
@@ -273,7 +309,7 @@ class MapJob(SavingJob):
             case events.DeliverElements():
                 self._counter.add_piece(action.piece)
                 piece = self._tasks.stored(action)
-                self._outbox.add(piece)
+                self._outbox.add(_for_kernel(piece) if self._keeps else piece)
                 self.saver.add(piece, action.outcome)
                 self.result_bytes += action.outcome.size
                 if (reads := action.outcome.reads) and reads.kept and reads.kept.total:
@@ -326,7 +362,7 @@ class MapJob(SavingJob):
         if plan.concurrency is not None:
             window *= 2  # inputs must be ready for the next batches
         return Report(
-            running=activity.elements,
+            running=_notable(activity.elements),
             tasks=self._tasks.oldest(),
             batches=activity.batches.total(),
             window=window,

@@ -275,7 +275,7 @@ class BatchTasks:
         del self._request
 
     def _release_workers(self) -> None:
-        self.set_backlog(0, 0.0)
+        self.set_backlog(calls=0, call_s=0.0, workers=0)
         del self._target
 
     # -- running tasks ---------------------------------------------------------------------------------
@@ -313,9 +313,13 @@ class BatchTasks:
         activity.workers = max(activity.batches.total(), len(runners), in_slots)
         return activity
 
-    def set_backlog(self, calls: int, call_s: float) -> None:
-        """Notify the backend of the calls that are not submitted yet, each of which is expected to take `call_s`."""
-        self._session.backend.set_backlog(self._target, calls, call_s)
+    def occupied_slots(self) -> int:
+        """Estimate how many workers have a batch. Unlike `activity`, this does not look at each batch."""
+        return min(len(self._sent), self._slots())
+
+    def set_backlog(self, calls: int, call_s: float, workers: int) -> None:
+        """Notify the backend of the work that is not submitted yet: see `Backend.set_backlog`."""
+        self._session.backend.set_backlog(self._target, calls, call_s, workers)
 
     def _slots(self) -> int:
         return self._session.backend.slots(self._target)

@@ -163,7 +163,7 @@ def test_a_repeated_result_is_ignored(bench: Bench) -> None:
     (number,) = numbers(entries)
     worker.answer(number)
     worker.answer(number)
-    assert entries[0].state == VALUE and bench.session.ended is None and bench.target.idle == 1
+    assert entries[0].state == VALUE and bench.session.ended is None and len(bench.target.idle) == 1
 
 
 def test_a_revoked_lease_is_returned_when_it_is_empty(bench: Bench) -> None:
@@ -265,7 +265,7 @@ class TestIdleLeases:
         assert bench.demands() == [1, 0]
         bench.leases.tick(now + RETURN_AFTER_S + 0.01)
         assert ReturnLease(worker.lease) in bench.to_node.receive()
-        assert bench.target.leases == [] and bench.target.idle == 0
+        assert bench.target.leases == [] and len(bench.target.idle) == 0
 
     def test_are_offered_at_once_when_another_class_asks(self, bench: Bench) -> None:
         entries = bench.submit()
@@ -287,7 +287,7 @@ class TestIdleLeases:
             ref = submit(bench.target, TaskTemplate(), (ref,), {})
         for _step in range(6):
             worker.answer(*worker.received())
-        assert ref._entry.state == VALUE and bench.target.idle == 1
+        assert ref._entry.state == VALUE and len(bench.target.idle) == 1
 
 
 def test_a_cancelled_task_does_not_fail_again(bench: Bench) -> None:

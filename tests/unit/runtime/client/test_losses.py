@@ -135,9 +135,9 @@ class TestDeath:
             while waiting := list(worker.received()):
                 worker.answer(*waiting, seconds=1e-5)
             assert {entry.state for entry in entries} == {VALUE}
-            assert bench.target.idle == len(bench.target.leases) == 1
+            assert len(bench.target.idle) == len(bench.target.leases) == 1
             worker.die()
-            assert bench.target.idle == len(bench.target.leases) == 0
+            assert len(bench.target.idle) == len(bench.target.leases) == 0
 
 
 def test_a_requeued_task_keeps_its_retries(bench: Bench) -> None:

@@ -1,0 +1,48 @@
+"""The limits of a notebook's cell server: its open files, and the messages for the output of a map."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.support.notebook import OPEN, Notebook
+
+LOW_LIMIT = """
+from resource import RLIMIT_NOFILE, getrlimit, setrlimit
+setrlimit(RLIMIT_NOFILE, (256, getrlimit(RLIMIT_NOFILE)[1]))
+"""
+IN_SERVER = """
+from rustray._runtime.cells.cell_client import cell_client
+from rustray._runtime.client.session import current
+in_server = cell_client(current()).in_store
+"""
+
+
+@pytest.fixture(scope="module")
+def notebook() -> Iterator[Notebook]:
+    with closing(Notebook()) as notebook:
+        assert not notebook.run(LOW_LIMIT + OPEN + IN_SERVER).error
+        yield notebook
+
+
+def test_the_limit_of_open_files_is_raised_and_then_respected(notebook: Notebook, tmp_path: Path) -> None:
+    assert int(notebook.run("in_server(lambda _: getrlimit(RLIMIT_NOFILE)[0])").value) > 256
+    notebook.run("in_server(lambda _: setrlimit(RLIMIT_NOFILE, (44, 44)))")
+    gate = notebook.make_gate(tmp_path / "gate")
+    cell = notebook.start("%%remote --map 'n in range(8)'\ngate.wait()\nn")
+    notebook.read_text("uses only 2 workers, because a process may open only 44 files")
+    gate.open()
+    assert notebook.finish(cell).value == str(list(range(8)))
+
+
+def test_the_lines_of_many_elements_share_messages(notebook: Notebook) -> None:
+    notebook.run("import rustray._runtime.cells.cell_client as client\nclient.OUTPUT_EVERY_S = 3600")
+    try:
+        shown = notebook.run("%%remote --map 'n in range(200)'\nprint(n)\nn")
+    finally:
+        notebook.run("client.OUTPUT_EVERY_S = 0.1")
+    assert len(shown.text["stdout"].splitlines()) == 200
+    assert shown.order[: shown.order.index("execute_result")].count("stream") == 2
