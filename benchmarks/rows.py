@@ -32,6 +32,9 @@ PROGRAMS = {
     "cell": "remote_cell",
     "table": "table_day",
     "variables": "large_variables",
+    "width_2": "many_workers 2",
+    "width_64": "many_workers 64",
+    "width_256": "many_workers 256 --sides rustray",
     "on_dask": "engines dask",
     "on_threads": "engines threads",
     "on_ray": "engines ray",
@@ -115,6 +118,15 @@ def _drop_ins(key: str, title: str) -> list[Row]:
 
 def _reading(key: str, action: str, *, in_readme: bool = False) -> Row:
     return Row(key, f"300 tasks that {action}", "s", "tasks", "ray", in_readme=in_readme, reason=COMPARES)
+
+
+def _many_workers(count: int, rivals: str = "") -> list[Row]:
+    group = f"width_{count}"
+    return [
+        Row(f"sleep_{count}", f"{count} workers, elements of 1 s", "ms", group, rivals),
+        Row(f"short_{count}", f"{count} workers, elements of 10 ms", "ms", group, rivals),
+        Row(f"print_{count}", f"{count} workers, elements of 1 s that print ten lines", "ms", group),
+    ]
 
 
 def _large_values(engine: str) -> list[Row]:
@@ -274,6 +286,11 @@ SECTIONS = {
         Row("get_large", "`get` of 100 MB, without reading it", "µs", "store", "ray", once=True),
         Row("write_through", "write 1.6 GB through a store of 0.5 GB", "GB/s", "store", "ray", once=True),
         Row("read_through", "read 1.6 GB through a store of 0.5 GB", "GB/s", "store", "ray", once=True),
+    ],
+    "Many workers: the central CPU time for one element": [
+        *_many_workers(2, "dask"),
+        *_many_workers(64, "dask"),
+        *_many_workers(256),
     ],
     "Maps on Dask, on Ray and over SSH": [
         *_large_values("dask"),
