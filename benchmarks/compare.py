@@ -32,7 +32,7 @@ import report
 from report import HERE, Results
 from rows import PROGRAMS, ROWS, SCRIPTS, Row
 
-TIMEOUT_S = 180.0
+TIMEOUT_S = 600.0
 RESULTS = HERE / "results.json"
 
 

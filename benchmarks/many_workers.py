@@ -3,19 +3,19 @@
     python -m benchmarks.many_workers 64 --pairs 3
 
 The elements sleep, so that a small machine can have many workers. RustRay has a login node without CPUs, and nodes with
-up to 32 workers. A worker needs about 15 MB with RustRay, and 60 MB with Dask.
+up to 32 workers. Each worker needs about 15 MB. Dask's workers are threads, in one process for each of these nodes.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import math
 
 import psutil
 from jupyter_client.blocking.client import BlockingKernelClient
 from jupyter_client.manager import start_new_kernel
 
-from benchmarks.remote_cell import run
 from rustray.testing import Cluster
 
 NODE_CPUS = 32
@@ -38,8 +38,13 @@ WORK = {"sleep": ("nap", 1.0, 4), "short": ("nap", 0.01, 100), "print": ("printi
 """The function, the seconds of an element, and the elements for each worker."""
 
 
+def run(kernel: BlockingKernelClient, cell: str) -> None:
+    reply = kernel.execute_interactive(cell, output_hook=lambda _message: None)["content"]
+    assert reply["status"] == "ok", reply
+
+
 def cpu_seconds(processes: list[psutil.Process]) -> float:
-    return sum(times.user + times.system for times in map(psutil.Process.cpu_times, processes))
+    return math.fsum(times.user + times.system for times in map(psutil.Process.cpu_times, processes))
 
 
 def start_rustray(
@@ -57,7 +62,8 @@ def start_rustray(
 
 def start_dask(stack: contextlib.ExitStack, kernel: BlockingKernelClient, workers: int) -> None:
     """Start a cluster whose scheduler runs in the kernel."""
-    options = f"n_workers={workers}, threads_per_worker=1, dashboard_address=None, memory_limit=0"
+    nodes = math.ceil(workers / NODE_CPUS)
+    options = f"n_workers={nodes}, threads_per_worker={workers // nodes}, dashboard_address='127.0.0.1:0'"
     run(kernel, f"from distributed import Client\nclient = Client({options})")
     stack.callback(run, kernel, "client.shutdown()")
 
@@ -84,7 +90,7 @@ def measure(side: str, workers: int, rounds: int) -> None:
             before = cpu_seconds(central)
             run(kernel, CELLS[side])
             print(f"{key}_{workers}", side, 1000 * (cpu_seconds(central) - before) / count, flush=True)
-            if key == "sleep":
+            if key == "sleep" and side == "rustray":
                 run(kernel, f"assert len(set(pids)) == {workers}, len(set(pids))")
 
 

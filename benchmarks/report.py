@@ -109,8 +109,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   link. The SSH link has a round trip of 100 ms, and its rows need root.
 - The matrices, images and primes use the programs in `examples/`. Their ratio is the speed-up of two workers.
 - [many_workers.py](many_workers.py) maps sleeping elements from a kernel. It adds the CPU times of the kernel, the cell
-  server, the notebook's node and the head. For Dask, it adds the kernel and the scheduler. 256 Dask workers need too
-  much memory.
+  server, the notebook's node and the head. For Dask, it adds the kernel and the scheduler. Dask's workers are threads,
+  up to 32 in a process. One system runs after the other.
 - Before the first fits and the grid search, the program has imported its libraries, and all workers have run an empty
   task. RustRay then gets a few seconds for its [warm workers](../docs/scheduling.md#warm-workers), as while a user
   writes the next cell. Without this pause, its workers import the libraries, too. With other systems, you can do

@@ -34,7 +34,7 @@ PROGRAMS = {
     "variables": "large_variables",
     "width_2": "many_workers 2",
     "width_64": "many_workers 64",
-    "width_256": "many_workers 256 --sides rustray",
+    "width_256": "many_workers 256",
     "on_dask": "engines dask",
     "on_threads": "engines threads",
     "on_ray": "engines ray",
@@ -120,11 +120,12 @@ def _reading(key: str, action: str, *, in_readme: bool = False) -> Row:
     return Row(key, f"300 tasks that {action}", "s", "tasks", "ray", in_readme=in_readme, reason=COMPARES)
 
 
-def _many_workers(count: int, rivals: str = "") -> list[Row]:
+def _many_workers(count: int) -> list[Row]:
     group = f"width_{count}"
+    reason = "RustRay also draws a card and saves the values, and the notebook's node forwards all messages."
     return [
-        Row(f"sleep_{count}", f"{count} workers, elements of 1 s", "ms", group, rivals),
-        Row(f"short_{count}", f"{count} workers, elements of 10 ms", "ms", group, rivals),
+        Row(f"sleep_{count}", f"{count} workers, elements of 1 s", "ms", group, "dask", reason=reason),
+        Row(f"short_{count}", f"{count} workers, elements of 10 ms", "ms", group, "dask"),
         Row(f"print_{count}", f"{count} workers, elements of 1 s that print ten lines", "ms", group),
     ]
 
@@ -288,8 +289,8 @@ SECTIONS = {
         Row("read_through", "read 1.6 GB through a store of 0.5 GB", "GB/s", "store", "ray", once=True),
     ],
     "Many workers: the central CPU time for one element": [
-        *_many_workers(2, "dask"),
-        *_many_workers(64, "dask"),
+        *_many_workers(2),
+        *_many_workers(64),
         *_many_workers(256),
     ],
     "Maps on Dask, on Ray and over SSH": [
