@@ -24,7 +24,7 @@ from rustray._base.wire.messages.queries import CreateGroup, FindGroup, ListGrou
 from rustray._base.wire.messages.specs import GroupSpec
 from rustray._runtime.api import core
 from rustray._runtime.api.functions import RemoteFunction
-from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.objects import ObjectRef, dismiss_error
 from rustray._runtime.client.session import auto_init, current
 
 VALID_PLACEMENT_GROUP_STRATEGIES = ("PACK", "SPREAD", "STRICT_PACK", "STRICT_SPREAD")
@@ -45,7 +45,7 @@ class PlacementGroup:
         ref: ObjectRef = _READY.options(scheduling_strategy=PlacementGroupSchedulingStrategy(self)).remote(
             self
         )
-        return ref
+        return dismiss_error(ref)
 
     def wait(self, timeout_seconds: float = 30) -> bool:
         """Wait until all bundles are reserved. Return False after `timeout_seconds`, or if the group was removed."""

@@ -46,7 +46,14 @@ from rustray._cluster.grpc_api.session import (
     public_methods,
 )
 from rustray._runtime.api.actors import ActorHandle
-from rustray._runtime.client.objects import ObjectRef, error_of, is_ready, stop_waiting, when_ready
+from rustray._runtime.client.objects import (
+    ObjectRef,
+    dismiss_error,
+    error_of,
+    is_ready,
+    stop_waiting,
+    when_ready,
+)
 from rustray._runtime.worker import plain_call
 from rustray._runtime.worker.plain_call import DeferredCall
 
@@ -245,7 +252,7 @@ class GrpcServer:
     async def _wait_for_one(self, ref: ObjectRef) -> ErrorSummary | None:
         """Wait for an object. Return its error, or None if it has a value."""
         await self._wait([ref], 1)
-        error = error_of(ref)
+        error = error_of(dismiss_error(ref))
         return read_summary(error) if error else None
 
     async def _value(self, driver: DriverSession, oid: bytes, form: pb.Format) -> Parts | pb.TaskError:

@@ -215,6 +215,11 @@ class ActorRegistry(HeadPart):
         cause = text if kind == "killed" else f"its worker {text}"
         self.fail(actor, cause, restart=kind != "job", incarnation=incarnation)
 
+    def on_actor_ended(self, message: client_node.ActorEnded, _node: str) -> None:
+        """The actor has ended itself."""
+        self._callers.record_error(client_node.ActorDead(message.actor, message.reason, is_intended=True))
+        self.fail(message.actor, message.reason, restart=False, stop=False)
+
     def on_kill_actor(self, message: client_node.KillActor, _node: str) -> None:
         self.kill(message.actor, "it was killed by rustray.kill()", message.no_restart)
 
@@ -231,6 +236,8 @@ class ActorRegistry(HeadPart):
             if "error" not in result:
                 if result["state"] == records.RESTARTING:  # a node runs it, or may be starting it
                     self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
+                else:
+                    self._callers.record_error(client_node.ActorDead(actor, cause, is_intended=True))
                 self.after_failure(actor, kill=True)
 
         self._starts.submit_end(actor, commands.kill_actor(actor, cause, no_restart), killed)

@@ -531,7 +531,7 @@ def kill(actor: ActorProxy, *, no_restart: bool = True) -> None:
     if not isinstance(actor, ActorHandle):
         raise ValueError(f"kill() takes an actor handle, not {type_text(actor)}. Use cancel() for tasks.")
     actor._session.check_open()
-    actor._channel.kill(bool(no_restart))
+    actor._session.actors.kill(actor._channel, bool(no_restart))
 
 
 def get_actor(name: str, namespace: str | None = None) -> ActorHandle:

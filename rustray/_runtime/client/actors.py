@@ -504,6 +504,16 @@ class Actors:
             self.sharing.publish_new(entry, arguments)
         return entry
 
+    def kill(self, channel: ActorTarget, no_restart: bool) -> None:
+        with self.lock:
+            self._dismiss_calls(channel)
+        channel.kill(no_restart)
+
+    def _dismiss_calls(self, channel: ActorTarget) -> None:
+        """The actor ends on purpose, so its unfinished calls need no report. The caller has the lock."""
+        for task in channel.unfinished():
+            task.is_dismissed = True
+
     # -- messages from the node ------------------------------------------------------------------------
 
     def on_freed(self, oid: bytes) -> bool:
@@ -544,6 +554,8 @@ class Actors:
             channel = self._channels.get(actor)
             if channel is None:
                 return
+            if message.is_intended:
+                self._dismiss_calls(channel)
             if cause is not None and not message.in_constructor:
                 channel.on_dead(cause)
             elif cause is not None:

@@ -137,7 +137,10 @@ class ArgumentPacker:
     def _entry_of(self, ref: ObjectRef) -> Entry:
         if ref._table is not self._objects:
             raise ref._table.stale_error("remote()")
-        return ref._entry
+        entry = ref._entry
+        if entry.owned:
+            entry.passed = True  # the new task takes over its error
+        return entry
 
     def put(self, value: object) -> ObjectRef:
         """Do the same as `ValueWriter.put` for a large value that will be an argument. It shares its repeated parts."""

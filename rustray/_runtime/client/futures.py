@@ -29,6 +29,7 @@ class Futures:
     def future_of(self, ref: ObjectRef) -> concurrent.futures.Future[Any]:
         self._link.check_open()  # check first, because the lock may stay locked forever in a forked child
         self.on_created()
+        self._table.unread_errors.dismiss([ref._entry])
         future: concurrent.futures.Future[Any] = concurrent.futures.Future()
         with self._table.lock:
             if self._callbacks is None:
@@ -58,6 +59,7 @@ class Futures:
     def asyncio_future_of(self, ref: ObjectRef, loop: asyncio.AbstractEventLoop) -> asyncio.Future[Any]:
         self._link.check_open()
         self.on_created()
+        self._table.unread_errors.dismiss([ref._entry])
         future: asyncio.Future[Any] = loop.create_future()
         self._table.take_no_space(ref._entry)
 

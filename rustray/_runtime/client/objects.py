@@ -24,6 +24,7 @@ from rustray._pickling import serialization
 from rustray._runtime.client.futures import Futures
 from rustray._runtime.client.node_link import NodeLink
 from rustray._runtime.client.records import BLOCK, ERROR, PENDING, VALUE, Entry, Task
+from rustray._runtime.client.unread_errors import UnreadErrors
 
 if TYPE_CHECKING:
     import asyncio
@@ -66,6 +67,7 @@ class ObjectTable:
         self.on_forgotten: dict[bytes, Callable[[], None]] = {}
         self.on_removed: Callable[[bytes], None] | None = None  # called with each id that leaves `entries`
         self.on_failure: list[Callable[[Entry], object]] = []  # called with each object that fails
+        self.unread_errors = UnreadErrors(self.lock)
         self.delegated_tasks: list[DelegatedTasks] = []
         self.read = read
         self.read_parts: Callable[[Entry], tuple[bytes | memoryview, list[memoryview]]]  # `Reader.parts_of`
@@ -197,6 +199,8 @@ class ObjectTable:
         for entry in unreferenced:  # the loop appends entries that only this entry referred to
             if entry.state == PENDING and entry.owned:
                 continue  # the entry is removed when its task has ended
+            if entry.state == ERROR:
+                self.unread_errors.on_dropped(entry)
             if entry.reading:
                 entry.reading = False
                 self._unread.append(entry.id)
@@ -611,6 +615,12 @@ def definitions_of(ref: ObjectRef) -> Collection[object]:
 def error_of(ref: ObjectRef) -> bytes | None:
     """Return the packed error if the object has failed."""
     return ref._entry.payload if ref._entry.state == ERROR else None
+
+
+def dismiss_error(ref: ObjectRef) -> ObjectRef:
+    """Never report the error of this object as unread, because RustRay itself handles it. Return the ref."""
+    ref._table.unread_errors.dismiss([ref._entry])
+    return ref
 
 
 def value_of(ref: ObjectRef) -> Any:

@@ -81,7 +81,7 @@ class Entry:
     held: int = 0  # holds that the node counts for this process; each one is released once
     known: bool = False
     """Whether the node knows the object, because its reference or its value has left this process."""
-    passed: bool = False  # whether this process may have passed on the borrowed reference
+    passed: bool = False  # whether this process may have passed on the reference
     asked: bool = False  # whether this process has requested the value from the node and has no answer yet
     no_space: bytes | None = None
     """The packed error of the last request if the node had no space for the value."""
@@ -225,6 +225,7 @@ class Task:
     parent: tuple[int, int] | None = None
     """Lease and number of the task in this worker that submitted this one."""
     cancelled: bool = False  # whether the program has cancelled the task; a sent task may still finish
+    is_dismissed: bool = False  # whether its error needs no report: see `client.unread_errors`
     stream: ItemReceiver | None = None  # only if `returns` is `Streamed`
     input: str | None = None  # shown as the input of a cell or a batch, instead of the arguments
     is_element: bool = False  # if it runs out of memory, its map decides where it runs again

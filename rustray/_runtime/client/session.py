@@ -93,6 +93,7 @@ class Session:
         waits = self.waits = UserWaits(link, reactor, requests, hooks.lend, backend.wait, hooks.running)
 
         objects = self.objects = ObjectTable(link, lambda entry: self.reader.value_of(entry))
+        self.on_tick.append(lambda: objects.unread_errors.tick(clock.now()))
         sharing = self.sharing = Sharing(link.send, objects)
         self.store = backend.open_store(self)
         self.writer = ValueWriter(link, objects, sharing, self.store, reactor.shield)
@@ -230,6 +231,7 @@ class Session:
 
     def close(self) -> None:
         """Leave the cluster. Pending objects fail with SessionError."""
+        self._call_all([self.objects.unread_errors.flush])
         if self.ended is None:
             self._call_all(self.on_leave)
             self.closed = True

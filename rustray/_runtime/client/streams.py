@@ -95,9 +95,14 @@ class Stream(Waiters):
         """The task has failed. The next reference is the last one, and `get` of it raises the error."""
         if self.ended:
             return
-        self._append(Entry(self._link.new_object_id(), owned=True), ERROR, error, ())
+        last = Entry(self._link.new_object_id(), owned=True)
+        failed = [last]
         if not read_summary(error).function_name:
             self._failure = error
+            if self._whole is not None:
+                failed.append(self._whole)
+        self.objects.unread_errors.add(self.task, error, failed)
+        self._append(last, ERROR, error, ())
         self.end()
 
     def drop(self) -> None:

@@ -297,6 +297,7 @@ class Tasks:
         elif isinstance(outcome, Unstarted):
             self._wait_for_lost(task, outcome.argument)
         elif isinstance(outcome, TaskFailure):
+            task.is_dismissed |= outcome.is_intended
             if not self._retry_on(task, outcome.error):
                 self.fail(task, outcome.error)
         else:
@@ -312,6 +313,9 @@ class Tasks:
             return
         else:
             self._mark_failed(task, error)
+            pairs = zip(task.entries, results, strict=True)
+            failed = [entry for entry, result in pairs if isinstance(result, TaskFailure)]
+            self._objects.unread_errors.add(task, error, failed)
         for entry, result in zip(task.entries, results, strict=True):
             self._objects.settle(entry, *self._received(entry, result, worker))
         if task.stream is not None:
@@ -356,6 +360,10 @@ class Tasks:
                 return
             self._mark_failed(task, error)
             self.arguments.waiting.pop(task.number, None)
+            if self._link.ended is not None:
+                task.is_dismissed = True
+            if task.stream is None:
+                self._objects.unread_errors.add(task, error, task.entries)
             repeat = self._repeater(task, error)
             for entry in task.entries:
                 if entry.state == PENDING:

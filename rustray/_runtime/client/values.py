@@ -48,13 +48,6 @@ MANY_WAITED = 16
 KEEP_LIST_S = 0.5
 
 
-def _error_of(entry: Entry, packed: bytes) -> Exception:
-    error = error_packing.unpack_error(packed)
-    if isinstance(error, TaskError):
-        plain_error(error)._repeat = entry.repeat
-    return error
-
-
 @dataclass(eq=False, repr=False)
 class Reader:
     """`get` and `wait` of one session."""
@@ -76,14 +69,22 @@ class Reader:
             self.wait_for(entries, timeout)
             for entry in entries:
                 if entry.state == ERROR:  # the other objects may still be pending
-                    raise _error_of(entry, entry.payload)
+                    raise self._error_of(entry, entry.payload)
             return [self.value_of(entry) for entry in entries]
         except BaseException as error:
             with self._table.lock:
                 self._table.end_reading(entries)
+            self._table.unread_errors.dismiss(entries)
             if note := failures_text(entries):
                 error.add_note(note)
             raise
+
+    def _error_of(self, entry: Entry, packed: bytes) -> Exception:
+        self._table.unread_errors.on_raised(entry)
+        error = error_packing.unpack_error(packed)
+        if isinstance(error, TaskError):
+            plain_error(error)._repeat = entry.repeat
+        return error
 
     def wait_for(
         self, entries: Sequence[Entry], timeout: float | None, keep_slot_s: float = LEND_AFTER_S
@@ -152,7 +153,7 @@ class Reader:
                     return serialization.deserialize(payload)
                 return self.read(payload)
             if state == ERROR:
-                raise _error_of(entry, payload)
+                raise self._error_of(entry, payload)
             parts = self.block_parts(entry)
             if parts is not None:
                 return self.read(*parts)

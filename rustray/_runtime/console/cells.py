@@ -29,6 +29,7 @@ from rustray._base.model.ids import is_internal_code
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.client.cancellation import Stop, finish_stop, unfinished_tasks
+from rustray._runtime.client.error_reports import NO_CELL
 from rustray._runtime.client.notebook_identity import this_notebook
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.threads import numbers_alive, present
@@ -37,7 +38,7 @@ from rustray._runtime.console.transcript import STREAMS, OutputSource, Shown, Tr
 
 if TYPE_CHECKING:
     from ipykernel.zmqshell import ZMQInteractiveShell
-    from IPython.core.interactiveshell import ExecutionResult
+    from IPython.core.interactiveshell import ExecutionInfo, ExecutionResult
 
     from rustray._runtime.client.session import Session
 
@@ -109,12 +110,18 @@ class CellTable(Generic[Cell]):
 
 
 class CellOutput:
-    """The output of tasks in one cell. `parent` is the request that ran the cell. For `logs` see `Transcript`."""
+    """The output of tasks in one cell. `parent` is the request that ran the cell. For `logs` see `Transcript`.
+
+    `number` is the number of the cell, as in "In[3]".
+    """
 
     _lock = threading.RLock()
     _waiting: set[CellOutput] = set()
 
-    def __init__(self, shell: ZMQInteractiveShell, parent: Mapping[str, object], logs: str) -> None:
+    def __init__(
+        self, shell: ZMQInteractiveShell, parent: Mapping[str, object], logs: str, number: int = NO_CELL
+    ) -> None:
+        self.number = number
         self._shell = shell
         self._parent = {"header": parent.get("header", {})}  # without the source of the cell
         self._transcript = Transcript(logs)
@@ -127,7 +134,7 @@ class CellOutput:
                 self._waiting.add(self)
 
     def replay(self, kind: str, text: str) -> None:
-        """Show the output of a `Recording` as it is."""
+        """Show text as it is, such as the output of a `Recording`."""
         with self._lock:
             self._show([(kind, text)])
 
@@ -172,17 +179,28 @@ def attach(session: Session) -> None:
     table = CellTable[CellOutput]()
     running: dict[int, CellOutput] = {}  # by thread, because each subshell runs its own cells
 
-    def begin(*_info: object) -> None:
+    def begin(info: ExecutionInfo | None = None) -> None:
         session.code.expire()
         first = session.link.next_number()
         table.note_threads(first, numbers_alive() - {present.number})
-        table.begin(first, CellOutput(shell, shell.get_parent(), "rustray.logs(ref)"))
+        assert shell.history_manager is not None
+        number = len(shell.history_manager.input_hist_parsed) - 1
+        if info is not None and info.store_history:  # IPython stores the cell after this event
+            number += 1
+        table.begin(first, CellOutput(shell, shell.get_parent(), "rustray.logs(ref)", number))
         running[present.number] = table.latest()
 
     def show(notice: Notice, name: str, task: Task | None) -> None:
         cell = table.latest() if task is None else table.cell_of(task.number, task.thread)
         if cell is not None and isinstance(notice, Printed):
             cell.take(notice.kind, notice.text, source_of(notice, name))
+
+    def number_of_cell(task: Task) -> int:
+        cell = table.cell_of(task.number, task.thread)
+        return NO_CELL if cell is None else cell.number
+
+    def show_in_latest_cell(line: str) -> None:
+        table.latest().replay("stderr", f"{line}\n")
 
     def end(result: ExecutionResult | None) -> None:
         CellOutput.show_due(float("inf"))
@@ -197,6 +215,8 @@ def attach(session: Session) -> None:
             ]
             if tasks:
                 print(f"rustray: {_stop(session, tasks)}", file=sys.stderr)
+        session.objects.settle_drops()
+        session.objects.unread_errors.flush(before_cell=cell.number)
 
     def leave() -> None:
         shell.events.unregister("pre_run_cell", begin)
@@ -205,6 +225,8 @@ def attach(session: Session) -> None:
 
     begin()
     output.output_of(session).sink = show
+    session.objects.unread_errors.cell_of = number_of_cell
+    session.objects.unread_errors.show = show_in_latest_cell
     shell.events.register("pre_run_cell", begin)
     shell.events.register("post_run_cell", end)
     session.on_tick.append(lambda: CellOutput.show_due(time.monotonic()))

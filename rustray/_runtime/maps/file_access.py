@@ -13,7 +13,7 @@ from rustray._pickling.serialization import serialize_code
 from rustray._runtime.api import core
 from rustray._runtime.cache.run_files import Look
 from rustray._runtime.cache.stamps import Paths
-from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.objects import ObjectRef, dismiss_error
 from rustray._runtime.client.process_context import Changes
 from rustray._runtime.client.scheduling_classes import ClassEnvironment, scheduling_class
 from rustray._runtime.client.session import Session
@@ -80,7 +80,7 @@ class RemoteAccess:
 
     def start(self, look: Look) -> object:
         target = self._class_of(serialize_code(_look, "the check of files"))
-        return self._session.tasks.submit(target, self._template, (look, self._is_copy), {})
+        return dismiss_error(self._session.tasks.submit(target, self._template, (look, self._is_copy), {}))
 
     def is_ready(self, started: ObjectRef) -> bool:
         ready, _waiting = core.wait([started], timeout=0)

@@ -21,7 +21,7 @@ from rustray._integrations.settings import call_settings
 from rustray._runtime.api.actors import ActorHandle
 from rustray._runtime.api.core import cancel, get, kill, remote, wait
 from rustray._runtime.api.functions import RemoteFunction
-from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.objects import ObjectRef, dismiss_error
 from rustray._runtime.client.records import Sink
 from rustray._runtime.client.session import auto_init, is_connected
 from rustray._runtime.maps.records import Elements, Outcome
@@ -79,7 +79,7 @@ class Workers:
         with self._lock:
             if stops != self.stops:
                 raise errors.TaskCancelledError("The call did not start, because its pool was stopped.")
-            self._running.add(ref := start())
+            self._running.add(ref := dismiss_error(start()))
         try:
             result: ChunkResult | Outcome = get(ref)
         except (errors.TaskCancelledError, errors.SessionError) as error:
@@ -295,7 +295,7 @@ class ActorWorkers(Workers):
             if actor in self._exits or self._session.ended is not None:
                 return
             if actor in self._placed and wait([self._placed[actor]], timeout=0)[0]:
-                self._exits[actor] = actor.exit.remote()
+                self._exits[actor] = dismiss_error(actor.exit.remote())
                 self._ending.add(actor._actor_id.hex())
             else:  # its resources may never be free
                 self._kill(actor)

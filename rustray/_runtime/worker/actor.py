@@ -92,9 +92,8 @@ class ConcurrentCalls(ABC):
         answers_now = end.code == 0 and len(self.running) > 1 and not task.name.endswith(TERMINATE)
         if answers_now and isinstance(task.channel, ResultSender):
             error = ActorDiedError(f"Actor {self.host.name} is dead: {end.text}", actor_id=self.host.id)
-            task.channel.answer(
-                TaskAnswer(task.number, TaskFailure(error_packing.pack_system_error(error))), 0.0
-            )
+            failure = TaskFailure(error_packing.pack_system_error(error), is_intended=True)
+            task.channel.answer(TaskAnswer(task.number, failure), 0.0)
         task.channel.flush()
         self.host.end_by(end)
 

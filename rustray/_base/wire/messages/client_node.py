@@ -504,12 +504,14 @@ class ActorDead(NodeToClient):
     """The actor has ended and does not restart.
 
     If there is a packed `error`, calls raise it. With `in_constructor`, it is only the cause of their error.
+    The end `is_intended` after `kill` and `exit_actor`.
     """
 
     actor: Id
     reason: str = ""
     error: bytes | None = None
     in_constructor: bool = False
+    is_intended: bool = False
 
 
 class ActorLog(ClientToNode, NodeToClient):

@@ -40,9 +40,10 @@ class InStore(_Part):
 
 
 class TaskFailure(_Part):
-    """A packed error."""
+    """A packed error. It `is_intended` if the call has ended its actor with `exit_actor`."""
 
     error: bytes
+    is_intended: bool = False
 
 
 Value = bytes | Pickled | Stored

@@ -1,0 +1,87 @@
+"""Decides when unread errors are reported, and writes the messages. Nothing here does I/O, or reads a clock.
+
+Rule 1. Errors with the same function, type and line are one group. Its first message is complete, and later ones count.
+Rule 2. The first message waits `FIRST_S`. Further errors can join it, and a `get` may be about to raise the same error.
+Rule 3. After the program has received an error, its repeats are not reported, unless a later cell makes the call.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from rustray._base.text import counted
+
+FIRST_S = 1.0
+AGAIN_S = 60.0
+"""Seconds for which the errors of a group are collected before the first message, and before each later one."""
+NO_CELL = 0
+"""The cell of all calls outside a notebook."""
+
+
+class ErrorOrigin(NamedTuple):
+    """The key of a group. `line` is "" if no code of the user has raised the error, as after a crash."""
+
+    function: str
+    type: str
+    line: str
+
+
+class UnreadError(NamedTuple):
+    """`call` names the failed call, and `cell` is the number of the cell that made it. `text` is one line."""
+
+    origin: ErrorOrigin
+    call: str
+    cell: int
+    text: str
+
+
+@dataclass
+class _Group:
+    first: UnreadError
+    due: float
+    count: int = 0
+
+
+@dataclass
+class ErrorReports:
+    """The messages of one session."""
+
+    _waiting: dict[tuple[ErrorOrigin, int], _Group] = field(default_factory=dict)  # by origin and cell
+    _reported: set[tuple[ErrorOrigin, int]] = field(default_factory=set)
+    _raised_in: dict[ErrorOrigin, int] = field(default_factory=dict)  # the latest cell
+
+    def on_unread(self, error: UnreadError, now: float) -> None:
+        key = error.origin, error.cell
+        if key not in self._waiting:
+            delay_s = AGAIN_S if key in self._reported else FIRST_S
+            self._waiting[key] = _Group(error, due=now + delay_s)
+        self._waiting[key].count += 1
+
+    def on_raised(self, error: UnreadError) -> None:
+        self._raised_in[error.origin] = max(error.cell, self._raised_in.get(error.origin, NO_CELL))
+
+    def take_due(self, now: float) -> list[str]:
+        """Return the messages that are due. With infinity, return all."""
+        messages = []
+        for key in [key for key, group in self._waiting.items() if group.due <= now]:
+            group = self._waiting.pop(key)
+            origin, cell = key
+            was_raised = origin in self._raised_in and cell <= self._raised_in[origin]
+            if not was_raised:
+                messages.append(_message(group.first, group.count, is_first=key not in self._reported))
+                self._reported.add(key)
+        return messages
+
+
+def _message(error: UnreadError, count: int, *, is_first: bool) -> str:
+    calls = f"{counted(count, 'call' if is_first else 'more call')} of {error.call}()"
+    if error.cell != NO_CELL:
+        calls += f" from Cell In[{error.cell}]"
+    place = f" at {error.origin.line}" if error.origin.line else ""
+    if not is_first:
+        return f"rustray: Unread error: {calls} failed{place} with {error.origin.type}."
+    return (
+        f"rustray: Unread error: {calls} failed{place} with {error.text}\n"
+        "To handle the error or to see its traceback, pass the result of .remote() to rustray.get."
+    )
