@@ -440,7 +440,7 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
     force = bool(force)
     recursive = bool(recursive)
     if isinstance(ref, str):
-        task = _task_with_id(session, ref)
+        task = task_with_id(session, ref)
     elif isinstance(ref, ObjectRefGenerator):
         task = ref.task
     else:
@@ -458,7 +458,7 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
         session.tasks.cancel(task, force, recursive)
 
 
-def _task_with_id(session: Session, task_id: str) -> Task | None:
+def task_with_id(session: Session, task_id: str) -> Task | None:
     """Return the task with this id, or None if it has ended. Raise ValueError for a task of another process."""
     try:
         oid = bytes.fromhex(task_id).ljust(ids.OBJECT_ID_BYTES, b"\0")
@@ -474,7 +474,8 @@ def _task_with_id(session: Session, task_id: str) -> Task | None:
 def cancel_all() -> Stopped:
     """Cancel all tasks and actor calls that this process has submitted.
 
-    Tasks that are still running after one second are killed. Actors are not killed; use `kill` for that.
+    Tasks that are still running after one second are killed. Running calls of actors are interrupted, as by
+    the stop button. Actors are not killed; use `kill` for that.
 
     Returns
     -------

@@ -224,7 +224,7 @@ class ActorChannel:
 
     def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
         if self._connection is not None:
-            self._connection.send([CancelTask(task.number, recursive)])
+            self._connection.send([CancelTask(task.number, recursive, force)])
 
     def name_of(self, task: Task) -> str:
         return call_name(self.name, task.method)

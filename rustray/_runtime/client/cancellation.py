@@ -37,7 +37,10 @@ class Stopped:
     def counts(self) -> list[str]:
         """Return texts such as ["3 not started", "2 interrupted"]. The tasks that are `left` come last."""
         parts = {"not started": self.dropped, "interrupted": self.interrupted, "killed": self.killed}
-        reason = ", ".join(self.functions) or "only rustray.kill ends a running call of an actor"
+        reason = (
+            ", ".join(self.functions)
+            or "the actor has not reacted; rustray.kill ends it, and its state is lost"
+        )
         parts[f"still running ({reason})"] = self.left
         return [f"{number:,} {outcome}" for outcome, number in parts.items() if number]
 
@@ -75,6 +78,8 @@ class Stop:
             waiting = tasks.take_from_queues(new)
             self._interrupted.update([task.number for task in waiting])
             try:
+                with lock:  # the waiting calls of an actor are already in its process
+                    new.sort(key=lambda task: task.target.is_actor and task.is_running)
                 for task in new:
                     if task.number in self._interrupted:
                         continue
@@ -83,7 +88,7 @@ class Stop:
                         if task.is_running:
                             self._running.add(task.number)
                         try:
-                            tasks.cancel(task, force=False, recursive=True)
+                            tasks.cancel(task, force=task.target.is_actor, recursive=True)
                         except UnsupportedError:  # see `Stopped.functions`
                             self.can_interrupt = False
             finally:

@@ -552,7 +552,8 @@ class Tasks:
     def cancel(self, task: Task, force: bool, recursive: bool) -> None:
         """Cancel a task. A waiting task fails at once, and a running one is interrupted.
 
-        With `force`, its worker is killed. With `recursive`, the tasks that it has submitted are cancelled too.
+        With `force`, its worker is killed. An actor is never killed, and only `force` interrupts its running call.
+        With `recursive`, the tasks that it has submitted are cancelled too.
         """
         with self._objects.lock:
             if task.ended or (task.cancelled and not force):

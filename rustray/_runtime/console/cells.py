@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from rustray._base.errors import SessionError
 from rustray._base.model.ids import is_internal_code
 from rustray._base.wire.messages.tasks import Notice, Printed
-from rustray._integrations.ipykernel import kernel_shell
+from rustray._integrations.ipykernel import is_ending, is_restart, kernel_shell
 from rustray._runtime.client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray._runtime.client.error_reports import NO_CELL
 from rustray._runtime.client.notebook_identity import this_notebook
@@ -213,6 +213,9 @@ def attach(session: Session) -> None:
                 for task in unfinished_tasks(session)
                 if table.cell_of(task.number, task.thread) is cell and not is_internal_code(task.target.name)
             ]
+            # The end of a kernel also begins with an interrupt, and an actor may outlive its kernel.
+            if any(task.target.is_actor for task in tasks) and (is_restart() or is_ending()):
+                tasks = [task for task in tasks if not task.target.is_actor]
             if tasks:
                 print(f"rustray: {_stop(session, tasks)}", file=sys.stderr)
         session.objects.settle_drops()

@@ -551,6 +551,9 @@ class EngineActor(EngineTarget):
     def run_s(self, task: Task) -> float | None:
         return 0.0 if self._is_concurrent or next(iter(self.sent), None) == task.number else None
 
+    def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
+        super().interrupt(task, force=False, recursive=recursive)  # no engine can interrupt an actor
+
     def kill(self, no_restart: bool) -> None:
         if self._exists():
             self._calls.engine.kill(self._native, no_restart)

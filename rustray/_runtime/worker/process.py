@@ -22,7 +22,7 @@ from typing import Any, NoReturn
 
 from rustray._base import logs, patches
 from rustray._base.errors import RuntimeEnvSetupError
-from rustray._base.model.ids import RANK_CLASS, LeaseNumber, is_internal_code, node_client, node_of
+from rustray._base.model.ids import LeaseNumber, is_internal_code, node_client, node_of
 from rustray._base.model.inspection import ThreadStack
 from rustray._base.runtime_env import Filter, set_warning_filters
 from rustray._base.system.files import open_files
@@ -431,7 +431,7 @@ class Worker:
                 case UseFunction():
                     self._add_function(channel, message)
                 case CancelTask():
-                    self._cancel(channel, message.number, message.recursive)
+                    self._cancel(channel, message.number, message.recursive, message.force)
                 case ItemsTaken():
                     channel.taken[message.number] = message.count
                 case ReturnTasks():
@@ -473,7 +473,7 @@ class Worker:
             gc.collect()
         self._lease_has_ended = self._actor is None
 
-    def _cancel(self, channel: ResultSender, number: int, recursive: bool) -> None:
+    def _cancel(self, channel: ResultSender, number: int, recursive: bool, force: bool) -> None:
         if recursive:
             self._session.tasks.cancel_children(channel.lease, number)
         if self._actor is not None and self._actor.cancel(channel, number):
@@ -482,9 +482,9 @@ class Worker:
         if waiting is not None:
             channel.answer(TaskAnswer(number, cancellation(waiting.method or channel.name)), 0.0)
             channel.flush()
-        elif self._actor is not None and self._actor.name != RANK_CLASS:
-            # As in Ray, running code of an actor is not interrupted, because that could leave its state inconsistent.
-            # A workspace is like a kernel, whose stop button has the same risk.
+        elif self._actor is not None and (self._actor.is_concurrent or not force):
+            # As in Ray, `rustray.cancel` does not interrupt an actor, because that could leave its state inconsistent.
+            # The stop button takes this risk, as it does in a kernel. But no interrupt can reach a thread.
             self._hooks.cancelled_calls.add((channel.client, number))
         else:
             self._interruption.cancel(channel, number)

@@ -330,7 +330,7 @@ class RanksJob(SavingJob):
     def _stop_ranks(self, is_patient: bool) -> Stopped:
         running = self._running()
         for task in running.values():
-            self._session.tasks.cancel(task, force=False, recursive=True)
+            self._session.tasks.cancel(task, force=True, recursive=True)
         if is_patient:
             self._wait_for_second_stop()
         else:

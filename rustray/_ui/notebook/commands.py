@@ -33,9 +33,11 @@ from rustray._runtime.api.named_values import alias, list_names
 from rustray._runtime.api.status import TIMELINE_FILE
 from rustray._runtime.api.status import timeline as write_timeline
 from rustray._runtime.cells.cell_client import known_clients
-from rustray._runtime.client.cancellation import unfinished_tasks
+from rustray._runtime.client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray._runtime.client.notebook_identity import adoption_hint, notebook_id, this_notebook
 from rustray._runtime.client.objects import ObjectRef
+from rustray._runtime.client.objects import task_of as pending_task
+from rustray._runtime.client.records import Task
 from rustray._runtime.client.session import Session, current, current_or_none
 from rustray._runtime.client.streams import ObjectRefGenerator
 from rustray._runtime.console.cells import program_name
@@ -278,8 +280,8 @@ def explain(evaluate: Evaluate, what: str = "") -> Explanation:
 def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
     """Cancel tasks, cells and maps, and print the result.
 
-    `what` is the name of a cell or map of this notebook, or an expression that gives a ref, a list of refs, or the id
-    of a task. Otherwise it is the name or id of a run of another notebook or program.
+    `what` is the name of a cell or map of this notebook, or an expression that gives a ref, a list of refs, an actor,
+    or the id of a task. Otherwise it is the name or id of a run of another notebook or program.
     """
     cells = [(client, cell) for client in known_clients(current()) for cell in client.cells()]
     running = [(client, cell) for client, cell in cells if cell.status is Status.RUNNING]
@@ -304,18 +306,45 @@ def cancel(evaluate: Evaluate, what: str = "", all: bool = False) -> None:
         listing.stop(run)
         print(f"rustray: Stopping the {run.kind} {run.name} of {run.notebook}.")
         return
+    try:
+        _cancel_tasks(refs)
+    except ValueError as error:
+        raise OptionError(f"%rustray cancel: {error}") from None
+
+
+Cancellable = ObjectRef | ObjectRefGenerator | ActorHandle | str
+
+
+def _cancel_tasks(refs: Sequence[Cancellable]) -> None:
+    """Unlike `rustray.cancel`, this also interrupts the running calls of actors."""
+    session = current()
+    calls: list[Task] = []
+    others = []
     for ref in refs:
-        try:
-            core.cancel(ref)
-        except ValueError as error:
-            raise OptionError(f"%rustray cancel: {error}") from None
-    print(f"rustray: Cancelled {counted(len(refs), 'task')}.")
+        if isinstance(ref, ActorHandle):
+            with session.objects.lock:
+                calls += ref._channel.unfinished()
+        elif (task := _unfinished_task(session, ref)) and task.target.is_actor:
+            calls.append(task)
+        else:
+            others.append(ref)
+    core.cancel(others)
+    if calls:
+        print(f"rustray: {finish_stop(Stop(session, calls), time.monotonic())}.")
+    if others or not calls:
+        print(f"rustray: Cancelled {counted(len(others), 'task')}.")
 
 
-def _refs(value: object, what: str) -> list[ObjectRef | ObjectRefGenerator | str]:
+def _unfinished_task(session: Session, ref: ObjectRef | ObjectRefGenerator | str) -> Task | None:
+    if isinstance(ref, str):
+        return core.task_with_id(session, ref)
+    return ref.task if isinstance(ref, ObjectRefGenerator) else pending_task(ref)
+
+
+def _refs(value: object, what: str) -> list[Cancellable]:
     refs: list[Any] = list(value) if isinstance(value, list | tuple | set) else [value]
     for ref in refs:
-        if not isinstance(ref, ObjectRef | ObjectRefGenerator | str):
+        if not isinstance(ref, Cancellable):
             raise OptionError(f"%rustray cancel: {what} is {type_text(ref)}, not a ref.")
     return refs
 

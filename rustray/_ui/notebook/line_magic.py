@@ -242,7 +242,7 @@ chosen.add_argument(
     "what",
     nargs="?",
     metavar="NAME|ID|REF",
-    help="the name of a cell or map, the id of a run or task, a ref, or a list of refs",
+    help="the name of a cell or map, the id of a run or task, a ref, a list of refs, or an actor",
 )
 chosen.add_argument("--all", action="store_true", help="cancel all tasks and cells of this notebook")
 

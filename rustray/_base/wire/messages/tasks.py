@@ -253,10 +253,14 @@ class RunTasks(FromSubmitter):
 
 
 class CancelTask(FromSubmitter):
-    """Cancel a task. With `recursive`, also cancel the tasks that it has submitted."""
+    """Cancel a task. With `recursive`, also cancel the tasks that it has submitted.
+
+    A running call of an actor is interrupted only with `force`.
+    """
 
     number: Count
     recursive: bool
+    force: bool = False
 
 
 class ItemsTaken(FromSubmitter):

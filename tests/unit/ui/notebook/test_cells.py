@@ -196,7 +196,10 @@ def test_equal_errors_are_grouped() -> None:
         (Stopped(interrupted=1), "1 task stopped (1 interrupted)"),
         (Stopped(3, 2, 1), "6 tasks stopped: 3 not started, 2 interrupted, 1 killed"),
         (Stopped(2000), "2,000 tasks stopped (2,000 not started)"),
-        (Stopped(left=1), "1 still running (only rustray.kill ends a running call of an actor)"),
+        (
+            Stopped(left=1),
+            "1 still running (the actor has not reacted; rustray.kill ends it, and its state is lost)",
+        ),
     ],
 )
 def test_text_of_stopped_tasks(stopped: Stopped, expected: str) -> None:

@@ -1,0 +1,83 @@
+"""Actors in a real kernel: the stop button, edited cells, restarts, and errors that nobody reads."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support.notebook import Notebook
+
+TRAINER = """%%actor trainer {}
+class Trainer:
+    steps = 0
+    def train(self, gate):
+        self.steps += 1
+        gate.wait()
+    def read(self):
+        return self.steps
+"""
+READ = "rustray.get(trainer.read.remote())"
+
+
+def test_stop_interrupts_the_calls_of_the_cell_and_keeps_the_state(
+    notebook: Notebook, tmp_path: Path
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format(""))
+    cell = notebook.start(
+        "refs = [trainer.train.remote(gate) for _ in range(50)]\nprint('sent')\nrustray.get(refs)"
+    )
+    notebook.read_text("sent")
+    gate.wait_for_waiters()
+    notebook.interrupt()
+    assert (
+        notebook.finish(cell).text["stderr"] == "rustray: 50 tasks stopped: 49 not started, 1 interrupted\n"
+    )
+    assert notebook.run(READ).value == "1"
+
+
+@pytest.mark.parametrize("what", ["ref", "trainer", "--all"])
+def test_only_the_command_interrupts_an_earlier_call(notebook: Notebook, tmp_path: Path, what: str) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format(""))
+    notebook.run("ref = trainer.train.remote(gate)")
+    gate.wait_for_waiters()
+    cell = notebook.start(
+        "rustray.cancel(ref)\nlater = trainer.read.remote()\nprint('sent')\nrustray.get(later)"
+    )
+    notebook.read_text("sent")
+    notebook.interrupt()
+    assert "1 task stopped (1 not started)" in notebook.finish(cell).text["stderr"]
+    assert "1 task stopped (1 interrupted)" in notebook.run(f"%rustray cancel {what}").text["stdout"]
+    assert notebook.run(READ).value == "1"
+
+
+def test_a_call_in_a_thread_continues(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format("--concurrency 2"))
+    notebook.run("ref = trainer.train.remote(gate)\npatient_kernel.cancellation.KILL_S = 0")
+    gate.wait_for_waiters()
+    shown = notebook.run("%rustray cancel ref\npatient_kernel.raise_limits()")
+    gate.open()
+    assert "1 still running" in shown.text["stdout"] and "rustray.kill" in shown.text["stdout"]
+    assert notebook.run(READ).value == "1"
+
+
+def test_an_unread_error_appears_after_the_next_cell(notebook: Notebook) -> None:
+    notebook.run(TRAINER.format(""))
+    failing = "ref = trainer.train.remote(None)\nrustray.wait([ref])\nlen(In) - 1"
+    assert not notebook.run(failing).text["stderr"]
+    assert not notebook.run("rustray.get(ref)").text["stderr"]
+    number = notebook.run(failing).value
+    expected = (
+        rf"Trainer.train\(\) from Cell In\[{number}\] failed at Cell.*:6 in train\(\) with AttributeError"
+    )
+    assert re.search(expected, notebook.run("1").text["stderr"])
+    assert not notebook.run("del ref").text["stderr"]
+    dropping = f"trainer.train.remote(None)\n{READ}"
+    assert "Unread error" in notebook.run(dropping).text["stderr"]
+    notebook.run("import logging\nlogger = logging.getLogger('rustray.unread_errors')")
+    assert not notebook.run(f"logger.setLevel('CRITICAL')\n{dropping}").text["stderr"]
+    notebook.run("logger.setLevel('NOTSET')")
