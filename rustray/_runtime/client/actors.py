@@ -103,6 +103,7 @@ class ActorChannel:
         self._connection: Connection | None = None
         self._page: LeasePage | None = None
         self.worker = NO_CLIENT
+        self.reported_worker = NO_CLIENT  # the latest process whose end `Actors.show_restart` has shown
         self.dead: bytes | None = None
         self.metrics: dict[str, TaskMetrics] = {}
 
@@ -446,6 +447,7 @@ class Actors:
         self.tasks = tasks
         self.reactor = reactor
         self.on_output = on_output
+        self.show_restart: Callable[[str], None] = lambda _line: None  # only a notebook shows the line
         self._hooks = hooks
         self._channels: dict[bytes, ActorTarget] = {}
         self._owned: set[bytes] = set()
@@ -539,6 +541,10 @@ class Actors:
     def on_restarting(self, actor: bytes, text: str) -> None:
         channel = self._channels.get(actor)
         if isinstance(channel, ActorChannel):
+            if channel.is_counted and channel.reported_worker != channel.worker:  # the head may repeat itself
+                channel.reported_worker = channel.worker
+                cause = text.partition("\n")[0]
+                self.show_restart(f"rustray: Actor {channel.name} restarts with a new state, because {cause}")
             channel.on_restarting(text)
 
     def on_overdue(self, message: CallOverdue) -> None:

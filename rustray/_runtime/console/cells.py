@@ -230,6 +230,7 @@ def attach(session: Session) -> None:
     output.output_of(session).sink = show
     session.objects.unread_errors.cell_of = number_of_cell
     session.objects.unread_errors.show = show_in_latest_cell
+    session.actors.show_restart = show_in_latest_cell
     shell.events.register("pre_run_cell", begin)
     shell.events.register("post_run_cell", end)
     session.on_tick.append(lambda: CellOutput.show_due(time.monotonic()))

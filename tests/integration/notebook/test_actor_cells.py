@@ -81,3 +81,16 @@ def test_an_unread_error_appears_after_the_next_cell(notebook: Notebook) -> None
     notebook.run("import logging\nlogger = logging.getLogger('rustray.unread_errors')")
     assert not notebook.run(f"logger.setLevel('CRITICAL')\n{dropping}").text["stderr"]
     notebook.run("logger.setLevel('NOTSET')")
+
+
+def test_an_assignment_to_a_handle_is_an_error(notebook: Notebook) -> None:
+    notebook.run(TRAINER.format(""))
+    shown = notebook.run("trainer.steps = 5")
+    assert shown.kind == "AttributeError" and "write a method" in shown.error
+
+
+def test_a_restart_prints_one_line(notebook: Notebook) -> None:
+    notebook.run(TRAINER.format("--restarts 1 --retries 1"))
+    notebook.run("import os\npid = rustray.get(trainer.__ray_call__.remote(lambda _self: os.getpid()))")
+    (line,) = notebook.run(f"os.kill(pid, 9)\n{READ}").text["stderr"].splitlines()
+    assert "Actor Trainer restarts with a new state" in line and "SIGKILL" in line
