@@ -11,6 +11,7 @@ from rustray._base import logs
 from rustray._base.errors import ActorDiedError, ActorUnavailableError, error_packing
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_internal_code
+from rustray._base.model.options import ActorOptions
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import FieldError, Invalid
 from rustray._base.wire.messages.client_node import (
@@ -451,6 +452,8 @@ class Actors:
         self._hooks = hooks
         self._channels: dict[bytes, ActorTarget] = {}
         self._owned: set[bytes] = set()
+        self.cell_options: dict[bytes, ActorOptions] = {}
+        """The options of the actors that `%%actor` has created, until this process kills or forgets them."""
         self._weak: dict[bytes, Entry] = {}
         """Entries for handles that do not keep their actor alive. The node does not know them."""
 
@@ -481,6 +484,7 @@ class Actors:
         left = self.objects.entries.get(actor) or weak
         if left is None:
             self._channels.pop(actor).disconnect()
+            self.cell_options.pop(actor, None)
         else:
             self._channels[actor].keep_alive.use_entry(left)
             self.objects.on_forgotten[actor] = lambda: self._on_forgotten(actor)
@@ -509,6 +513,8 @@ class Actors:
     def kill(self, channel: ActorTarget, no_restart: bool) -> None:
         with self.lock:
             self._dismiss_calls(channel)
+            if no_restart:
+                self.cell_options.pop(channel.key, None)
         channel.kill(no_restart)
 
     def _dismiss_calls(self, channel: ActorTarget) -> None:

@@ -29,7 +29,7 @@ from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.workspaces.workspace import Prepared, prepare
 from rustray._ui.notebook import cell_inputs
 from rustray._ui.notebook.cell_options import ACTOR, REMOTE, check_combination, check_wanted
-from rustray._ui.notebook.cell_source import CellCode, definitions, read_cell
+from rustray._ui.notebook.cell_source import CellCode, defines_with_constants, definitions, read_cell
 from rustray._ui.notebook.connect import notebook_session
 from rustray._ui.notebook.line_magic import documented, short_errors
 from rustray._ui.notebook.map_cell import (
@@ -38,6 +38,7 @@ from rustray._ui.notebook.map_cell import (
     run_map,
 )
 from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, named_cells
+from rustray._ui.notebook.old_actors import find_blocking_actor, stop_old_actor
 from rustray._ui.notebook.plain_cell import run_cell
 from rustray._ui.notebook.process_state import note_mlflow_run, note_pyro_parameters
 from rustray._ui.notebook.setup_cell import run_setup_cell
@@ -52,31 +53,43 @@ def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> Non
     name = options.pop("variable")
     arguments = options.pop("arguments", "")
     code, number, _file = read_shell_cell(shell, body)
-    if not code.only_defines or len(code.classes) != 1:
-        content = f"{len(code.classes)} classes" if code.only_defines else "other statements"
+    is_valid = defines_with_constants(code.source)
+    if not is_valid or len(code.classes) != 1:
+        content = f"{len(code.classes)} classes" if is_valid else "other statements"
         raise OptionError(
-            f"%%actor needs a cell with one class, its imports and its functions. This cell has {content}."
+            "%%actor needs a cell with one class, its imports, its functions, and constants above the class. "
+            f"This cell has {content}."
         )
     if "get_if_exists" in options and "name" not in options:
         raise OptionError("%%actor --get-if-exists needs the name of the actor. Add --name NAME.")
     session = notebook_session()
+    registered = options.get("name")
+    old = None
+    if "get_if_exists" not in options:
+        old = find_blocking_actor(session, shell.user_ns.get(name), name, registered)
     cell_inputs.fetch_for_kernel(shell, f"{code.source}\n{code.classes[0]}({arguments})")
     define(shell, code, number, {})
     positional, by_name = shell.ev(f"(lambda *positional, **by_name: (positional, by_name))({arguments})")
-    actor_class = shell.user_ns[code.classes[0]]
+    actor_class = shell.user_ns[code.classes[0]].options(**options, _variable=name)
+    make_room = None
+    if old is not None:
+        make_room = functools.partial(stop_old_actor, old, name, registered, [*positional, *by_name.values()])
     try:
-        handle = actor_class.options(**options, _variable=name).remote(*positional, **by_name)
-        core.get(handle.__ray_ready__.remote())
+        handle = actor_class._create(positional, by_name, before_start=make_room)
+        if handle._weak:  # it may be busy for hours, so do not wait for it
+            print(f"rustray: Using the running actor {registered!r}. It keeps its state and its old code.")
+        else:
+            core.get(handle.__ray_ready__.remote())
+            session.actors.cell_options[handle._channel.key] = actor_class._options
     except KeyboardInterrupt as interrupt:
         # IPython keeps the frames of the traceback, and a handle in one of them would keep the actor alive.
         handle = None
         traceback.clear_frames(interrupt.__traceback__)
         raise
     except ActorAlreadyExistsError:
-        registered = options["name"]
         raise ActorAlreadyExistsError(
-            f"An actor named {registered!r} is already running. To use it, add --get-if-exists. To replace it, run "
-            f"rustray.kill(rustray.get_actor({registered!r})), then run this cell again."
+            f"An actor named {registered!r} is already running. To use it with its old code, add --get-if-exists. "
+            f"To replace it, run rustray.kill(rustray.get_actor({registered!r})), then run this cell again."
         ) from None
     except ActorDiedError as error:
         if isinstance(error.__cause__, TaskError):  # the constructor failed: show the user's own error

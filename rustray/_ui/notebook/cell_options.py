@@ -96,8 +96,9 @@ ACTOR = Parser(
     argument_default=argparse.SUPPRESS,
     description="""Create an actor from the class in this cell, and assign its handle to a variable.
 
-The cell contains one class, and the imports and functions that the class needs. If the variable already holds an
-actor, that actor is replaced when the new actor is ready.""",
+The cell contains one class, and the imports, constants and functions that the class needs. If the variable already
+holds an actor, that actor is replaced when the new actor is ready. It is stopped first if it has the same name or
+reserves a resource.""",
 )
 ACTOR.add_argument("variable", type=variable, metavar="VARIABLE", help="the variable for the actor's handle")
 ACTOR.add_argument(

@@ -354,6 +354,14 @@ def _only_defines(tree: ast.Module) -> bool:
     return bool(body) and all(isinstance(statement, _DEFINITIONS) for statement in body)
 
 
+def defines_with_constants(source: str) -> bool:
+    """Return whether a cell has only definitions, imports, and assignments above its first class."""
+    tree = ast.parse(source)
+    above = list(takewhile(lambda statement: not isinstance(statement, ast.ClassDef), tree.body))
+    tree.body[: len(above)] = [other for other in above if not isinstance(other, ast.Assign | ast.AnnAssign)]
+    return _only_defines(tree)
+
+
 def definitions(source: str, file: str) -> CodeType:
     """Compile a cell of definitions.
 

@@ -94,3 +94,53 @@ def test_a_restart_prints_one_line(notebook: Notebook) -> None:
     notebook.run("import os\npid = rustray.get(trainer.__ray_call__.remote(lambda _self: os.getpid()))")
     (line,) = notebook.run(f"os.kill(pid, 9)\n{READ}").text["stderr"].splitlines()
     assert "Actor Trainer restarts with a new state" in line and "SIGKILL" in line
+
+
+MODEL = """%%actor model {}
+VERSION = {}
+class Model:
+    def __init__(self, earlier=()):
+        self.versions = [*earlier, VERSION]
+    def read(self):
+        return self.versions
+"""
+
+
+@pytest.mark.parametrize("option", ["--name served", "--num-cpus 4"])
+def test_an_edited_cell_replaces_its_actor_unless_it_has_a_mistake(notebook: Notebook, option: str) -> None:
+    assert not notebook.run(MODEL.format(option, 1)).text["stdout"]
+    notebook.run("taken = Model.options(name='taken').remote()")
+    mistakes = [
+        "--args missing",
+        "--args 1,2",
+        "--args '(n for n in [])'",
+        "--args 'model.__ray_call__.remote(len)'",
+    ]
+    for mistake in [*mistakes, "--name taken"]:
+        shown = notebook.run(MODEL.format(f"{option} {mistake}", 2))
+        assert (shown.error or shown.text["stderr"]) and not shown.text["stdout"], mistake
+    shown = notebook.run(MODEL.format(f"{option} --args 'model.read.remote()'", 3))
+    assert "Stopped the old actor in `model`" in shown.text["stdout"] and not shown.text["stderr"]
+    assert notebook.run("rustray.get(model.read.remote())").value == "[1, 3]"
+    notebook.run("rustray.kill(model)\nrustray.kill(taken)")
+
+
+def test_a_busy_or_detached_actor_needs_kill(notebook: Notebook, tmp_path: Path) -> None:
+    notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format("--name kept"))
+    notebook.run("trainer.train.remote(gate);")
+    detached = TRAINER.format("--name kept --detached")
+    assert "1 unfinished call" in notebook.run(detached).text["stderr"]
+    assert "old code" in notebook.run(TRAINER.format("--name kept --get-if-exists")).text["stdout"]
+    notebook.run("rustray.kill(trainer)")
+    assert not notebook.run(detached).text["stderr"]
+    assert re.search(r"is detached.*rustray.kill\(trainer\)", notebook.run(detached).text["stderr"])
+    notebook.run("rustray.kill(trainer)")
+
+
+def test_the_actor_of_another_variable_stays(notebook: Notebook) -> None:
+    notebook.run(TRAINER.format("--num-cpus 1"))
+    notebook.run("model = trainer")
+    notebook.run(MODEL.format("", 1))
+    assert notebook.run(READ).value == "0"
+    notebook.run("rustray.kill(trainer)")

@@ -474,6 +474,7 @@ def test_the_class_of_a_cell_becomes_an_actor(notebook: Notebook) -> None:
     [
         ("%%actor\nclass A: pass", "VARIABLE"),
         ("%%actor a\nx = 1", "statements"),
+        ("%%actor a\nclass A: pass\na = A()", "statements"),
         ("%%actor a --get-if-exists\nclass A: pass", "--name"),
         ("%%actor a\nclass A: pass\nclass B: pass", "2 classes"),
         ("%%remote -b\ndef f(): pass", "-b"),
@@ -501,10 +502,10 @@ def test_the_old_actor_stays_until_the_new_one_is_ready(notebook: Notebook) -> N
     add = "rustray.get(tracker.add.remote())"
     notebook.run(source.format(""))
     assert notebook.run(add).value == "1"
-    shown = notebook.run(source.format(""))
+    shown = notebook.run(source.format("").replace("tracker", "other"))
     assert shown.kind == "ActorAlreadyExistsError" and "--get-if-exists" in shown.error
     assert notebook.run(add).value == "2"
-    assert notebook.run(source.format(" --get-if-exists")).error == ""
+    assert "its old code" in notebook.run(source.format(" --get-if-exists")).text["stdout"]
     assert notebook.run(add).value == "3"
     assert (
         "ZeroDivisionError"
@@ -519,7 +520,7 @@ def test_the_old_actor_stays_until_the_new_one_is_ready(notebook: Notebook) -> N
 
 def test_a_stopped_cell_leaves_no_waiting_actor(notebook: Notebook) -> None:
     source = (
-        "%%actor whole --name {} --num-cpus 4 --args \"print('begins')\"\n"
+        "%%actor {0} --name {0} --num-cpus 4 --args \"print('begins')\"\n"
         "class Whole:\n    def __init__(self, _): pass"
     )
     assert notebook.run(source.format("first")).error == ""
@@ -529,7 +530,7 @@ def test_a_stopped_cell_leaves_no_waiting_actor(notebook: Notebook) -> None:
     assert notebook.finish(cell).kind == "KeyboardInterrupt"
     eventually(lambda: "second" not in (notebook.run("%rustray actors").value or "second"))
     assert "first" in (notebook.run("%rustray actors").value or "")
-    notebook.run("rustray.kill(whole)")
+    notebook.run("rustray.kill(first)")
 
 
 @pytest.mark.slow

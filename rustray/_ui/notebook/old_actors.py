@@ -1,0 +1,56 @@
+"""Stops the actor of an earlier `%%actor` cell, if its name or its resources may block the new actor."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+
+from rustray._base.errors import ActorAlreadyExistsError, ActorNotFoundError, OptionError
+from rustray._base.text import counted
+from rustray._runtime.api import core
+from rustray._runtime.api.actors import ActorHandle
+from rustray._runtime.client.objects import ObjectRef, dismiss_error, error_of
+from rustray._runtime.client.session import Session
+
+EXIT_S = 5.0
+"""Seconds for which the old actor may finish the calls of other processes and close its files. Then it is killed."""
+
+
+def find_blocking_actor(
+    session: Session, old: object, variable: str, new_name: str | None
+) -> ActorHandle | None:
+    """Return `old`, the value of `variable`, if it must stop first. Raise OptionError if only the user may stop it."""
+    if not isinstance(old, ActorHandle) or old._session is not session or old._channel.dead is not None:
+        return None
+    options = session.actors.cell_options.get(old._channel.key)
+    if options is None or options._variable != variable:
+        return None
+    has_same_name = new_name is not None and options.name == new_name
+    if not (has_same_name or options.resource_request()):
+        return None
+    with session.objects.lock:
+        calls = len(old._channel.unfinished())
+    if calls or options.lifetime == "detached":
+        reason = f"has {counted(calls, 'unfinished call')}" if calls else "is detached"
+        raise OptionError(
+            f"%%actor does not stop the old actor in `{variable}`, because it {reason}. To replace it and lose its "
+            f"state, run rustray.kill({variable}), then run this cell again."
+        )
+    return old
+
+
+def stop_old_actor(
+    old: ActorHandle, variable: str, new_name: str | None, arguments: Iterable[object]
+) -> None:
+    """Stop the actor, unless the new actor would fail because of its name or its `arguments`."""
+    with contextlib.suppress(ActorNotFoundError):
+        if new_name is not None and core.get_actor(new_name) != old:
+            raise ActorAlreadyExistsError(new_name)
+    for argument in arguments:
+        if isinstance(argument, ObjectRef):  # the old actor itself may be computing it
+            core.wait([argument])
+            if error_of(argument):
+                core.get(argument)
+    core.wait([dismiss_error(old.__ray_terminate__.remote())], timeout=EXIT_S)
+    core.kill(old)
+    print(f"rustray: Stopped the old actor in `{variable}` to make room for the new one. Its state is lost.")
