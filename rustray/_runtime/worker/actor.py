@@ -20,6 +20,8 @@ from rustray._base.wire.messages.client_node import ActorConstructed, ActorEnded
 from rustray._base.wire.messages.specs import ActorSpec
 from rustray._base.wire.messages.tasks import Call, TaskAnswer, TaskFailure
 from rustray._pickling import serialization
+from rustray._pickling.serialization import copies
+from rustray._runtime.api.actors import restore_class_name
 from rustray._runtime.client.actor_target import CALL, READY, TERMINATE, call_name, group_of
 from rustray._runtime.client.records import Entry, OutputChannel, Running
 from rustray._runtime.client.snapshots import ReceivedCode
@@ -206,6 +208,8 @@ class ActorHost:
         cls = serialization.deserialize(self.spec["code"])
         if isinstance(cls, ReceivedCode):
             cls = cls.for_actor()
+            if copies.is_actor():  # a Dask worker shares its classes and modules with other tasks
+                restore_class_name(cls)
         positional, kwargs = self.executor.arguments(pickle.loads(self.spec["arguments"]), lent)
         if not self.spec["asynchronous"]:
             try:
