@@ -1,15 +1,17 @@
-"""IPython's `%autoreload`, for workspaces and the cache. This file imports IPython only when a module was reloaded."""
+"""IPython's `%autoreload`, for remote code, workspaces and the cache. This file imports IPython only after a reload."""
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import gc
 import sys
 import weakref
 from collections.abc import Iterable, Iterator
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from rustray._base import patches
 from rustray._base.system.modules import imported
 
 _CACHED: type = type(functools.cache(len))
@@ -33,6 +35,42 @@ def last_seen_source(module: str) -> str:
         reloader = shell.magics_manager.registry["AutoreloadMagics"]._reloader
         return str(reloader.deduper_reloader.source_by_modname[module])
     return ""
+
+
+class _Wrappers(NamedTuple):
+    """The condition of a rule of `%autoreload`: the old and the new value are instances of `kind`."""
+
+    kind: type
+
+    def __call__(self, old: object, new: object) -> bool:
+        return isinstance(old, self.kind) and isinstance(new, self.kind)
+
+
+def update_on_reload(kind: type) -> None:
+    """Let `%autoreload` update the instances of a class that wraps code, as it updates functions and classes.
+
+    It is enough to call this for each new instance, because a reload creates these before it updates the old ones.
+    """
+    autoreload = imported("IPython.extensions.autoreload")
+    rule = _Wrappers(kind), _update_wrapper
+    if autoreload is not None and rule not in autoreload.UPDATE_RULES:
+        patches.replace(autoreload, "UPDATE_RULES", [*autoreload.UPDATE_RULES, rule])
+
+
+def _update_wrapper(old: Any, new: Any) -> None:
+    """Give a remote function or an actor class the new code and options. Results of `options()` keep their options."""
+    code = old.__wrapped__
+    if code is new.__wrapped__:  # IPython lists an old value several times
+        return
+    # IPython finds the instances of a reloaded class in the same way.
+    wrappers = [
+        value
+        for value in gc.get_objects()
+        if type(value) is type(old) and vars(value).get("__wrapped__") is code
+    ]
+    for wrapper in wrappers:
+        options = new._options if wrapper is old else wrapper._options
+        wrapper.__init__(new.__wrapped__, options)
 
 
 class _Place(NamedTuple):

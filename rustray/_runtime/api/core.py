@@ -21,6 +21,7 @@ from rustray._base.model.rows import GoneNodeRow, NodeRow
 from rustray._base.wire.messages.client_node import CancelObject
 from rustray._base.wire.messages.queries import CopyToNodes, FindActor, GetResources, ListGoneNodes, ListNodes
 from rustray._base.wire.security import split_address
+from rustray._integrations.autoreload import update_on_reload
 from rustray._pickling import serialization
 from rustray._runtime.api import named_values
 from rustray._runtime.api.actors import ActorClass, ActorHandle, ActorProxy
@@ -137,6 +138,7 @@ def _make_remote(target: object, options: dict[str, object]) -> RemoteFunction |
     if inspect.isclass(target):
         if issubclass(target, ActorClass):
             raise OptionError("This class is already an actor class. Use @rustray.remote only once.")
+        update_on_reload(ActorClass)
         return ActorClass(target, ActorOptions.build(options))
     if isinstance(target, RemoteFunction | ActorClass):
         raise OptionError(f"{target!r} is already remote. Use .options(...) to change its options.")
@@ -147,6 +149,7 @@ def _make_remote(target: object, options: dict[str, object]) -> RemoteFunction |
         )
     if not callable(target):
         raise OptionError(f"@rustray.remote is for functions and classes, not for {type_text(target)}.")
+    update_on_reload(RemoteFunction)
     return RemoteFunction(target, TaskOptions.build(options))
 
 

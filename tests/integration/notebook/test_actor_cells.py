@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -144,3 +146,35 @@ def test_the_actor_of_another_variable_stays(notebook: Notebook) -> None:
     notebook.run(MODEL.format("", 1))
     assert notebook.run(READ).value == "0"
     notebook.run("rustray.kill(trainer)")
+
+
+SOLVER = """import rustray
+@rustray.remote
+def task({parameter}):
+    return {version}
+@rustray.remote
+class Model:
+    def version(self):
+        super(Model, self).__init__()
+        return {version}
+"""
+
+
+def test_autoreload_updates_imported_remote_functions_and_classes(notebook: Notebook, tmp_path: Path) -> None:
+    file = tmp_path / "solver.py"
+    file.write_text(SOLVER.format(parameter="", version=1))
+    notebook.run(f"%load_ext autoreload\n%autoreload 2\nimport sys\nsys.path.append({str(tmp_path)!r})")
+    notebook.run(
+        "from solver import task, Model\nsmall, Small = task.options(num_cpus=0), Model.options(num_cpus=0)"
+    )
+    shown = notebook.run("running = Model.remote()\nrustray.get([small.remote(), running.version.remote()])")
+    assert shown.value == "[1, 1]"
+    for version in 2, 3:
+        file.write_text(SOLVER.format(parameter="added", version=version))
+        os.utime(file, (time.time() + 10 * version,) * 2)
+        shown = notebook.run(
+            "refs = [actor.version.remote() for actor in (running, Model.remote(), Small.remote())]\n"
+            "rustray.get([*refs, task.remote(0), small.remote(0)]) + list(rustray.map(task, [0]))"
+        )
+        assert shown.value == str([1] + 5 * [version]) and not shown.text["stderr"], shown
+    notebook.run("%autoreload 0")
