@@ -107,6 +107,7 @@ class WorkerProcess:
     leftover: int = 0  # the part of `size` that other classes have left behind
     grew_at: float = 0.0
     grew_to: int = 0
+    size_before_full: int = 0  # at the last measurement with free memory
 
     def measure(self) -> int:
         """Return the bytes that the process has added to those of its zygote, or 0 if it is ending."""

@@ -2,7 +2,7 @@
 
 Idle workers and warm zygotes end first, then the youngest task that can run again, then other tasks, and actors last.
 Otherwise the system would choose a process, perhaps the notebook. The system may still be faster: such a kill counts
-like our own.
+like our own. If other processes have filled the memory, small workers stay, unless they grow.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ GROWING_S = 0.3
 """A worker is growing for this time after its lease has begun, or after it has grown by 2 %."""
 WORTH_KILLING = 256 << 20
 """A worker is killed only if it uses at least this many bytes, or 2 % of the memory of a small machine."""
+GROWTH_BYTES = 16 << 20
+"""A worker that has added this much since the memory became full is part of the cause. Steady work varies less."""
 FREED_S = 0.5
 """The system may need this time to show that a worker's memory is free. Meanwhile, no task or actor is made to fail."""
 AGAIN_S = 60.0
@@ -55,7 +57,10 @@ KERNEL_KILL_S = 3.0
 
 
 class KillCandidate(NamedTuple):
-    """A worker with a task or an actor. `demand` is the class and the client of the task, and None for an actor."""
+    """A worker with a task or an actor. `demand` is the class and the client of the task, and None for an actor.
+
+    `growth` is the part of `size` that it has added since the memory became full.
+    """
 
     worker: ClientNumber
     size: int
@@ -63,9 +68,17 @@ class KillCandidate(NamedTuple):
     started: float = 0.0
     retriable: bool = False
     blocked: bool = False
+    growth: int = 0
 
 
-def choose_victim(candidates: Sequence[KillCandidate], limit: int) -> KillCandidate | None:
+class Others(NamedTuple):
+    """The memory outside the workers, such as the notebook's. `excess` is its bytes above the allowed memory."""
+
+    excess: float
+    is_growing: bool
+
+
+def choose_victim(candidates: Sequence[KillCandidate], limit: int, others: Others) -> KillCandidate | None:
     """Return the worker to kill, or None if that would not help. Tasks that wait for other tasks are killed later."""
 
     def rank(candidate: KillCandidate) -> tuple[bool, bool, bool, float]:
@@ -76,11 +89,12 @@ def choose_victim(candidates: Sequence[KillCandidate], limit: int) -> KillCandid
             candidate.started if candidate.retriable else candidate.size,
         )
 
-    return max(
-        (candidate for candidate in candidates if candidate.size >= min(WORTH_KILLING, limit // 50)),
-        key=rank,
-        default=None,
-    )
+    notable = [candidate for candidate in candidates if candidate.size >= min(WORTH_KILLING, limit // 50)]
+    # A notebook that is still growing would take the memory of a small worker within milliseconds.
+    stays_full = others.excess >= 0 or others.is_growing
+    if stays_full:
+        notable = [each for each in notable if each.size >= WORTH_KILLING or each.growth >= GROWTH_BYTES]
+    return max(notable, key=rank, default=None)
 
 
 def rivals_of(victim: KillCandidate, candidates: Sequence[KillCandidate]) -> list[KillCandidate]:
@@ -112,6 +126,9 @@ class MemoryGuard:
         self._threshold = config.MEMORY_THRESHOLD.get()
         self._measured_at = self._reported_at = self._kernel_killed_at = self._freed_at = -inf
         self._pause = 0.0
+        # The memory outside the workers: its size now, and the size and time of its latest growth.
+        self._others = self._others_grew_to = 0
+        self._others_grew_at = -inf
         # The time and the factor of each class's latest kill.
         self._kills: dict[bytes, tuple[float, float]] = {}
         self._kernel_kills: int | None = None
@@ -169,7 +186,20 @@ class MemoryGuard:
         if families:
             self._background.start(lambda: _measure_families(families))
         self.used, self.limit = memory(own=self._own_bytes)
+        self._track_growth(now)
         self._count_kernel_kills(now)
+
+    def _track_growth(self, now: float) -> None:
+        """Record who has grown since the last measurement with free memory."""
+        workers = self._pool.workers.values()
+        self._others = self.used - sum(worker.size for worker in workers) - self._pool.warm.size
+        if self.used < self._threshold * self.limit:
+            self._others_grew_to = self._others
+            for worker in workers:
+                worker.size_before_full = worker.size
+        elif self._others > self._others_grew_to + (1 << 20):
+            self._others_grew_to = self._others
+            self._others_grew_at = now
 
     def _own_bytes(self) -> int:
         pids = {os.getpid(), *(driver.spec.get("pid", 0) for driver in self._clients.drivers())}
@@ -203,7 +233,13 @@ class MemoryGuard:
                 demand = (key, client) if client else None
                 candidates.append(
                     KillCandidate(
-                        worker.client, worker.size, demand, worker.task_since, retriable, worker.blocked
+                        worker.client,
+                        worker.size,
+                        demand,
+                        worker.task_since,
+                        retriable,
+                        worker.blocked,
+                        growth=worker.size - worker.size_before_full,
                     )
                 )
         return candidates
@@ -215,7 +251,11 @@ class MemoryGuard:
         if leaving > max(self.used - self._threshold * self.limit, self.limit // 100):
             return  # enough memory will be free soon
         candidates = self._candidates()
-        victim = choose_victim(candidates, self.limit)
+        others = Others(
+            excess=self._others - self._threshold * self.limit,
+            is_growing=now - self._others_grew_at < GROWING_S,
+        )
+        victim = choose_victim(candidates, self.limit, others)
         if victim is not None and (
             now - self._freed_at > FREED_S or (victim.retriable and rivals_of(victim, candidates))
         ):
@@ -247,7 +287,13 @@ class MemoryGuard:
             f"It used at least {byte_size(worker.size)}, and the limit for all processes is {self._threshold:.0%} of "
             f"{byte_size(self.limit)}. "
         )
-        if victim.demand is None:
+        programs = self._others - self._store_bytes()
+        if programs > self.used / 2:
+            text += (
+                f"The notebook and other programs on its machine use {byte_size(programs)}. "
+                "Free memory there, or use a larger machine"
+            )
+        elif victim.demand is None:
             text += "No task used notable memory. Use less memory in actors, or a larger machine"
         elif not rivals:
             text += "No other task used notable memory. Use less memory, end actors, or use a larger machine"

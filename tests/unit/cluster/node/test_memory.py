@@ -12,10 +12,11 @@ import pytest
 from rustray._cluster.node import memory
 from rustray._cluster.node.clients import WorkerProcess, WorkerProperties
 from rustray._cluster.node.leases import WorkerLease
-from rustray._cluster.node.memory import KillCandidate, choose_victim, rivals_of
+from rustray._cluster.node.memory import KillCandidate, Others, choose_victim, rivals_of
 
 GIB = 1 << 30
 LIMIT = 16 * GIB
+FEW = Others(excess=-GIB, is_growing=False)
 F, G = (b"f", 1), (b"g", 1)
 
 
@@ -30,13 +31,13 @@ def test_order_of_victims() -> None:
         KillCandidate(7, GIB, None, started=40.0),
     ]
     for index, victim in enumerate(order):
-        assert choose_victim(sorted(order[index:], key=lambda each: each.size), LIMIT) == victim
+        assert choose_victim(sorted(order[index:], key=lambda each: each.size), LIMIT, FEW) == victim
 
 
 def test_small_workers_are_not_killed() -> None:
     small, actor = KillCandidate(1, 20 << 20, F, retriable=True), KillCandidate(2, 15 * GIB, None)
-    assert choose_victim([small, actor], LIMIT) == actor
-    assert choose_victim([small], LIMIT) is None
+    assert choose_victim([small, actor], LIMIT, FEW) == actor
+    assert choose_victim([small], LIMIT, FEW) is None
 
 
 def test_actors_small_tasks_and_waiting_parents_will_not_make_space() -> None:
@@ -72,7 +73,7 @@ def test_a_kill_by_the_kernel_counts_like_our_own(
         Mock(),
         Mock(drivers=list),
         Mock(by_key={b"f": SimpleNamespace(spec={"name": "fit", "retriable": True})}),
-        Mock(workers={}, spare_workers=lambda _now: []),
+        Mock(workers={}, warm=Mock(size=0), spare_workers=lambda _now: []),
         Mock(here={worker.client: WorkerLease(worker, 9, b"f") for worker in (killed, other)}),
         int,
         (reports := []).append,
@@ -89,3 +90,35 @@ def test_a_kill_by_the_kernel_counts_like_our_own(
     assert reports[-1].sizes[1].size == (1.5 * first if kills else first), (
         "each further kill gives more space"
     )
+
+
+@pytest.mark.parametrize("others", [Others(excess=1, is_growing=False), Others(excess=-1, is_growing=True)])
+def test_only_large_or_growing_workers_end_if_others_fill_the_memory(others: Others) -> None:
+    small = KillCandidate(1, 200 << 20, F, retriable=True, growth=1 << 20)
+    assert choose_victim([small], 2 * GIB, FEW) == small
+    assert choose_victim([small], 2 * GIB, others) is None
+    for victim in KillCandidate(2, 256 << 20, None), KillCandidate(2, 100 << 20, None, growth=50 << 20):
+        assert choose_victim([small, victim], 2 * GIB, others) == victim
+
+
+def test_a_small_task_outlasts_a_full_notebook_until_it_grows(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = WorkerProcess(1, WorkerProperties(1, b"", 1, ()), "", pid=1)
+    pool = Mock(
+        workers={1: worker}, warm=Mock(size=0), spare_workers=lambda _now: [], is_leaving=lambda *_: False
+    )
+    leases = Mock(here={1: WorkerLease(worker, 9, b"f")})
+    guard = memory.MemoryGuard(Mock(), Mock(), Mock(by_key={}), pool, leases, int, Mock())
+
+    def measure(now: float, notebook_mib: int, worker_mib: int) -> None:
+        monkeypatch.setattr(WorkerProcess, "measure", lambda _worker: worker_mib << 20)
+        monkeypatch.setattr(memory, "memory", lambda own: ((notebook_mib + worker_mib) << 20, 1000 << 20))
+        guard._measure(now)
+
+    measure(0.0, notebook_mib=100, worker_mib=40)
+    for now, notebook_mib in (1.0, 920), (2.0, 955), (12.0, 955):
+        measure(now, notebook_mib, worker_mib=41)
+        guard._kill_one(now)
+    pool.kill.assert_not_called()
+    measure(13.0, notebook_mib=955, worker_mib=60)
+    guard._kill_one(13.0)
+    assert "The notebook and other programs on its machine use 955" in pool.kill.call_args.args[2]
