@@ -14,12 +14,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from rustray._base import config
-from rustray._base.errors import ActorError, RustRayError, TaskError, UnsupportedError
+from rustray._base.errors import ActorError, RustRayError, TaskError
 from rustray._base.model import ids
 from rustray._base.model.ids import CELL_SERVER_PREFIX, is_internal_name
 from rustray._base.wire.messages.queries import ListActorNames, ListNodes
 from rustray._base.wire.messages.tasks import Notice, Printed
-from rustray._integrations.ipykernel import is_restarting, kernel_shell
+from rustray._integrations.ipykernel import is_ending, is_restarting, kernel_shell
 from rustray._pickling.serialization import Packed
 from rustray._runtime.api import core
 from rustray._runtime.api.actors import ActorHandle
@@ -59,7 +59,7 @@ class CellClient:
     def __init__(self, session: Session, server: ActorHandle) -> None:
         self.session = session
         self.server = server
-        self.has_background_cells = False
+        self.has_background_runs = False
         self._outputs = _outputs_of(session)
         session.objects.delegated_tasks.append(self)
         self.cards: weakref.WeakSet[MapCard] = weakref.WeakSet()
@@ -100,7 +100,7 @@ class CellClient:
 
     def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> CellResults:
         """Start a background cell, and return the refs of its results."""
-        self.has_background_cells = True
+        self.has_background_runs = True
         results: CellResults = result_of(self.server.submit.remote(request, chunk, timeout))
         return results
 
@@ -285,14 +285,29 @@ def report_runs(session: Session) -> None:
 
 
 def _leave(client: CellClient) -> None:
-    """Handle the end of the session: stop the cells of this kernel, unless the kernel restarts."""
-    restarts = is_restarting()
+    """Handle the end of the session: stop the cells of this kernel, unless they continue for the next kernel.
+
+    They continue if the kernel restarts, or if the notebook closes and its cluster stays. The cell server then ends by
+    itself. Jupyter interrupts a kernel before it closes the notebook, which stops a blocking cell.
+    """
+    session = client.session
+    continues = is_restarting()
+    if not continues and client.has_background_runs and client.is_open(session):
+        _save_unfetched(client)
+        cluster_stays = bool(session.info.get("on_gateway")) or not session.has_own_server
+        continues = is_ending() and session.backend.is_native and cluster_stays
+        with contextlib.suppress(
+            RustRayError
+        ):  # `_save_unfetched` has reported that the server does not answer
+            running = [cell.name for cell in client.cells() if cell.status is Status.RUNNING]
+            if not running:
+                continues = False
+            elif not continues:
+                print(f"rustray: These cells and maps end unfinished: {', '.join(running)}.", file=sys.stderr)
     for card in list(client.cards):
         if not card.state.has_ended:
-            card.close(Status.LEFT if restarts else Status.STOPPED)
-    if not restarts:
-        if client.has_background_cells and client.is_open(client.session):
-            _save_unfetched(client)
+            card.close(Status.LEFT if continues else Status.STOPPED)
+    if not continues:
         client.server._channel.kill(no_restart=True)
 
 
@@ -315,21 +330,22 @@ def known_clients(session: Session) -> list[CellClient]:
 def earlier_clients(session: Session) -> list[CellClient]:
     """Attach the earlier kernels of this notebook, and return the clients for their cells."""
     by_server = {client.server: client for client in known_clients(session)}
-    clients = []
-    namespace = notebook_id() or session.info["namespace"]
-    try:
-        names = session.requests.query(ListActorNames(namespace))
-    except UnsupportedError:  # on Ray and Dask, cells stop with their kernel
+    if not session.backend.is_native:  # on Ray and Dask, cells stop with their kernel
         return [client for client in _earlier if client.is_open(session)]
-    for _namespace, name in names:
+    clients = [by_server.get(server) or CellClient(session, server) for server in cell_servers(session)]
+    _earlier[:] = [client for client in clients if client is not _own]
+    return _earlier.copy()
+
+
+def cell_servers(session: Session) -> list[ActorHandle]:
+    """Return the cell servers of all kernels of this notebook."""
+    servers = []
+    namespace = notebook_id() or session.info["namespace"]
+    for _namespace, name in session.requests.query(ListActorNames(namespace)):
         if is_internal_name(name):
             with contextlib.suppress(ActorError):  # the cell server has just stopped
-                server = core.get_actor(name, namespace)
-                client = by_server.get(server) or CellClient(session, server)
-                if client is not _own:
-                    clients.append(client)
-    _earlier[:] = clients
-    return clients
+                servers.append(core.get_actor(name, namespace))
+    return servers
 
 
 def restoring_client(session: Session) -> CellClient:

@@ -135,4 +135,6 @@ def uploader(session: Session) -> Keep | None:
 
 def start_in_server(session: Session, request: MapRequest, state: MapState) -> Owner:
     """Return the proxy for a new map, which starts in the notebook's cell server with its first chunk."""
-    return ServerOwner(cell_client(session), request.id, state, request)
+    client = cell_client(session)
+    client.has_background_runs |= request.keeps_stored
+    return ServerOwner(client, request.id, state, request)

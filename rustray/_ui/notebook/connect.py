@@ -7,6 +7,7 @@ import os
 import re
 import time
 from collections.abc import Sequence
+from functools import partial
 from html import escape
 from pathlib import PurePath
 from typing import Any
@@ -26,10 +27,13 @@ from rustray._runtime.api import core, engine_addresses
 from rustray._runtime.api.connect import init as connect_process
 from rustray._runtime.api.connect import init_again, is_initialized
 from rustray._runtime.api.connect import shutdown as disconnect_process
-from rustray._runtime.cells.cell_client import grace_s
+from rustray._runtime.cells.cell_client import ANSWER_S, cell_client, cell_servers, grace_s
 from rustray._runtime.client.notebook_identity import kernel_connection_file, notebook_id, this_notebook
 from rustray._runtime.client.session import Session, auto_init, current, current_or_none, forbid_auto_init
 from rustray._runtime.console.tracebacks import running_shell
+from rustray._runtime.maps.history.loading import waiting_runs
+from rustray._runtime.maps.history.resume import in_local_store
+from rustray._runtime.maps.records import Status
 from rustray._ui.notebook import ssh
 from rustray._ui.notebook.variables.waiting import waiting_table
 
@@ -101,7 +105,32 @@ def init(
         print(f"The new cluster runs until you stop it: %rustray stop {name}")
     if is_previous:
         print("This is the cluster of the previous kernel. To get its results: %rustray attach")
+    elif notebook and (chosen or name) and current().backend.is_native:
+        with contextlib.suppress(
+            RustRayError, OSError
+        ):  # this is only a hint, and `attach` reports the error
+            _name_earlier_runs(current(), notebook, is_ssh=bool(chosen and discovery.ssh_address(chosen)))
     _link_dashboard()
+
+
+def _name_earlier_runs(session: Session, notebook: str, *, is_ssh: bool) -> None:
+    """Print the cells and maps that still run for an earlier kernel, or whose results no kernel has received."""
+    servers = cell_servers(session)
+    runs = {}
+    for cells in core.get([server.states.remote() for server in servers], timeout=ANSWER_S):
+        runs |= {cell.run_id: f"{cell.name} (running)" for cell in cells if cell.status is Status.RUNNING}
+    find_saved = partial(waiting_runs, notebook)
+    saved = []
+    if not session.info.get("on_gateway"):
+        saved = in_local_store(find_saved)
+    elif servers or is_ssh:  # on other clusters, a new cell server could start a node only for this hint
+        server = servers[0] if servers else cell_client(session).server
+        saved = core.get(server.in_store.remote(find_saved), timeout=ANSWER_S)
+    runs |= {each.run.id: f"{each.run.name} ({each.run.state})" for each in saved if not each.is_received}
+    if runs:
+        print(
+            f"Earlier cells and maps of this notebook: {', '.join(runs.values())}. To get them: %rustray attach"
+        )
 
 
 def _link_dashboard() -> None:

@@ -1,0 +1,62 @@
+"""What continues on a named cluster when a notebook is closed, restarted or disconnected."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import rustray
+from rustray._base.wire.messages.queries import ListActorNames
+from rustray._runtime.client.session import current
+from tests.support import eventually, rustray_command
+from tests.support.notebook import OPEN, Notebook
+
+NAMED = OPEN.replace("--num-cpus 4", "night")
+
+
+def state_of(name: str) -> str:
+    return rustray.runs(name)[0].state
+
+
+def test_background_work_outlives_its_notebook(runtime_folder: Path, tmp_path: Path) -> None:
+    environment = {"JPY_SESSION_NAME": str(tmp_path / "night.ipynb"), "RUSTRAY_KERNEL_GRACE_S": "1"}
+    with closing(Notebook(**environment)) as notebook:
+        assert "Earlier" not in notebook.run(f"{OPEN} --name night").text["stdout"]
+        namespace = notebook.run("print(rustray.get_runtime_context().namespace)").text["stdout"].strip()
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run("%%remote -b --name training\ngate.wait()\nmodel = 42")
+        notebook.run("%%remote -b --map 'n in [3]' -o squares\ngate.wait()\nn * n")
+        notebook.run("%%remote -b --name unwanted\ngate.wait()")
+        notebook.start("%%remote --name blocking\ngate.wait()")
+        gate.wait_for_waiters(4)
+    rustray.init("night")
+    rustray_command("cancel", "unwanted")
+    eventually(lambda: state_of("unwanted") == state_of("blocking") == "stopped")
+    assert state_of("training") == state_of("squares") == "running"
+    with closing(Notebook(**environment)) as notebook:
+        assert "training (running), squares (running)" in notebook.run(NAMED).text["stdout"]
+        notebook.run("%%remote -b --map 'n in [1]' --name later\ntime.sleep(3600)")
+        assert "end unfinished: later." in notebook.run("%rustray shutdown").text["stderr"]
+        gate.open()
+        eventually(lambda: not current().requests.query(ListActorNames(namespace)))
+        printed = notebook.run(NAMED).text["stdout"]
+        assert "training (done)" in printed and "squares (done)" in printed
+        notebook.run("%rustray attach")
+        assert notebook.run("%rustray get model\nmodel, list(squares)").value == "(42, [9])"
+
+
+def test_a_restart_interrupts_no_actor(tmp_path: Path) -> None:
+    with closing(Notebook()) as notebook:
+        notebook.run(OPEN)
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run("from rustray._integrations import ipykernel\nipykernel.RESTART_S = 60")
+        notebook.run(
+            "%%actor trainer --name trainer --detached\nclass Trainer:\n"
+            "    def train(self):\n        gate.wait()\n        self.loss = 0.5"
+        )
+        notebook.start("rustray.get(trainer.train.remote())")
+        gate.wait_for_waiters()
+        notebook.restart()
+        gate.open()
+        shown = notebook.run(f"{OPEN}\nrustray.get(rustray.get_actor('trainer').__ray_call__.remote(vars))")
+        assert shown.value == "{'loss': 0.5}"
