@@ -141,7 +141,7 @@ def reduce_imported(node: ObjectNode) -> Reduced | None:
     value = node.value
     if node.kind in CODE_KINDS:
         attributes = None
-        if node.kind is not Kind.CLASS or is_importable(value):
+        if node.kind is not Kind.CLASS or _has_name_after_import(value):
             return None
     elif (attributes := _attributes_of_marker(node)) is None:
         return None
@@ -156,6 +156,13 @@ def reduce_imported(node: ObjectNode) -> Reduced | None:
     if attributes is None:
         return _load_class, (scope.path_of(node),)
     return _load_marker, (scope.path_of(node), type(value), attributes)
+
+
+def _has_name_after_import(cls: type) -> bool:
+    """Return whether other processes find a class by its name. An actor unwraps its class only for itself."""
+    module = origins.nodes.get(id(sys.modules.get(cls.__module__)))
+    is_wrapped = module is not None and module.state.attributes.get(cls.__qualname__, cls) is not cls
+    return is_importable(cls) and not is_wrapped
 
 
 def _attributes_of_marker(node: ObjectNode) -> dict[str, object] | None:
