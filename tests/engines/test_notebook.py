@@ -124,6 +124,21 @@ def test_an_actor_from_a_cell(notebook: Notebook) -> None:
     assert (shown.value, "adds 5" in shown.text["stdout"]) == ("5", True)
 
 
+def test_an_edited_cell_replaces_a_named_actor(notebook: Notebook) -> None:
+    for version in "12":
+        shown = notebook.run(
+            f"%%actor model --name served\nclass Model:\n    def read(self):\n        return {version}"
+        )
+        assert not shown.error and not shown.text["stderr"]
+        assert notebook.run("rustray.get(model.read.remote())").value == version
+    notebook.run("rustray.kill(model)")
+
+
+def test_an_unread_error_appears_once(notebook: Notebook) -> None:
+    notebook.run("ref = rustray.remote(lambda: 1 / 0).remote()\nrustray.wait([ref]);")
+    assert notebook.run("del ref").text["stderr"].count("ZeroDivisionError") == 1
+
+
 @pytest.mark.parametrize("magic", [True, False])
 def test_the_stop_button_stops_the_tasks_of_the_cell(
     notebook: Notebook, address: str, magic: bool, tmp_path: Path

@@ -79,6 +79,9 @@ class Engine(Protocol):
 
     def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None: ...
 
+    def dismiss(self, job: EngineJob) -> None:
+        """Keep the engine from printing the error of a lost job, because RustRay raises or reports it."""
+
     def this_node(self) -> str:
         """Return the name of this worker's machine for `run_on`, or "" if the engine cannot kill workers."""
 

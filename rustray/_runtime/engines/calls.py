@@ -166,6 +166,8 @@ class Calls:
         self._when_done(batch[0].job.status, on_outcomes)
 
     def on_outcome(self, submission: EngineAttempt, outcome: object) -> None:
+        if isinstance(outcome, BaseException):
+            self.engine.dismiss(submission.job)
         if self.open.get(submission.task.number) is not submission:
             return  # it has not stopped at its time limit
         if isinstance(outcome, BaseException):

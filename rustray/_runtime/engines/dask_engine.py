@@ -118,6 +118,8 @@ class DaskEngine:
         self._id = uuid.uuid4().hex
         self._registered: list[str] = []
         """The names of actors that end with this program."""
+        self._names: dict[object, str] = {}
+        """The names of the actors that this process has created or found, by their keys."""
         if not self._worker:
             dask_programs.register(self._client, self._id)
 
@@ -182,6 +184,9 @@ class DaskEngine:
             self._graphs.flush()
             self._client.cancel([job.status.future], force=True)
 
+    def dismiss(self, job: EngineJob) -> None:
+        """Do nothing. Dask prints no unread errors."""
+
     def this_node(self) -> str:
         return ""
 
@@ -211,6 +216,7 @@ class DaskEngine:
                 raise errors.ActorAlreadyExistsError(
                     f"An actor named {spec['registered']!r} is already running."
                 ) from None
+            self._names[key] = name
             if not spec["detached"]:
                 self._registered.append(name)
         native = _Ref(future)
@@ -240,12 +246,17 @@ class DaskEngine:
         return _CallResult(reply)
 
     def kill(self, actor: Native, no_restart: bool) -> None:
+        if name := self._names.pop(actor.future.key, None):
+            published = self._client.get_dataset(name, default=None)
+            if published is not None and published.key == actor.future.key:  # a newer actor may have the name
+                self._client.unpublish_dataset(name)
         self._client.cancel([actor.future], force=True)
 
     def find(self, name: str, namespace: str) -> tuple[Native, bytes, HandleSpec] | None:
         future = self._client.get_dataset(_registered(name, namespace), default=None)
         if future is None or future.status in ("cancelled", "lost", "error"):
             return None
+        self._names[future.key] = _registered(name, namespace)
         native = _Ref(future)
         return native, *self._call_method(native, "description").reply.result()
 

@@ -145,6 +145,11 @@ class RayEngine:
     def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
         ray.cancel(job.status, force=force, recursive=recursive)
 
+    def dismiss(self, job: EngineJob) -> None:
+        # Ray prints "Unhandled error" for each result that was never read.
+        for value in job.values:
+            self.when_done(value.ref, lambda _error: None)
+
     def this_node(self) -> str:
         return str(ray.get_runtime_context().get_node_id())
 
