@@ -60,7 +60,7 @@ def run_cells(notebook: Notebook, text: str) -> None:
 def test_a_page_in_a_notebook(name: str, tmp_path: Path) -> None:
     if name == "guide/migrate":
         pytest.importorskip("submitit")
-    if name == "workspaces":
+    if name in ("actors", "workspaces"):
         pytest.importorskip("torch")
     page = (ROOT / f"docs/{name}.md").read_text(encoding="utf-8")
     registry = folder_until_exit("rr-")  # `%rustray init` must not find the clusters of other tests

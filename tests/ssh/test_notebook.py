@@ -7,6 +7,7 @@ import json
 import re
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -268,6 +269,18 @@ def test_a_new_kernel_attaches_without_init(hosts: Hosts, notebook: LaptopNotebo
     printed = notebook.ok("%load_ext rustray\nimport helper\n%rustray attach")
     assert "on ssh://srv1" in printed and "installing" not in printed
     assert notebook.ok(f"list(late{crash})").endswith("[('srv1', 0), ('srv1', 10), ('srv1', 20)]")
+
+
+def test_a_background_cell_outlives_its_closed_notebook(hosts: Hosts, notebook: LaptopNotebook) -> None:
+    gate = Gate(hosts.shared / "morning")
+    with closing(open_notebook(hosts, "night")) as evening:
+        evening.ok("%rustray init ssh://srv1")
+        evening.ok("%%remote -b --name training\nhelper.wait('/mnt/morning')\nmodel = 42")
+        gate.wait_for_waiters()
+    with closing(open_notebook(hosts, "night")) as morning:
+        assert "training (running)" in morning.ok("%rustray init ssh://srv1")
+        gate.open()
+        assert morning.ok("%rustray get model\nmodel").endswith("42")
 
 
 def test_two_notebooks_share_the_cluster_until_one_stops_it(hosts: Hosts, notebook: LaptopNotebook) -> None:
