@@ -12,6 +12,23 @@ MAX_GROUPS = 50
 MAX_EXAMPLES = 300
 
 
+class ErrorOrigin(NamedTuple):
+    """Groups unread errors. `line` is "" if no code of the user has raised the error, as after a crash."""
+
+    function: str
+    type: str
+    line: str
+
+
+class UnreadError(NamedTuple):
+    """`call` names the failed call, and `cell` is the number of the cell that made it. `text` is one line."""
+
+    origin: ErrorOrigin
+    call: str
+    cell: int
+    text: str
+
+
 class ErrorGroup(NamedTuple):
     """`examples` describes some of the failed tasks, the latest one last. The head sets `age_s` for that task."""
 

@@ -8,8 +8,8 @@ Rule 3. After the program has received an error, its repeats are not reported, u
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
+from rustray._base.metrics.errors import ErrorOrigin, UnreadError
 from rustray._base.text import counted
 
 FIRST_S = 1.0
@@ -17,23 +17,6 @@ AGAIN_S = 60.0
 """Seconds for which the errors of a group are collected before the first message, and before each later one."""
 NO_CELL = 0
 """The cell of all calls outside a notebook."""
-
-
-class ErrorOrigin(NamedTuple):
-    """The key of a group. `line` is "" if no code of the user has raised the error, as after a crash."""
-
-    function: str
-    type: str
-    line: str
-
-
-class UnreadError(NamedTuple):
-    """`call` names the failed call, and `cell` is the number of the cell that made it. `text` is one line."""
-
-    origin: ErrorOrigin
-    call: str
-    cell: int
-    text: str
 
 
 @dataclass
@@ -51,24 +34,25 @@ class ErrorReports:
     _reported: set[tuple[ErrorOrigin, int]] = field(default_factory=set)
     _raised_in: dict[ErrorOrigin, int] = field(default_factory=dict)  # the latest cell
 
-    def on_unread(self, error: UnreadError, now: float) -> None:
+    def on_unread(self, error: UnreadError, now: float, count: int = 1) -> None:
         key = error.origin, error.cell
         if key not in self._waiting:
             delay_s = AGAIN_S if key in self._reported else FIRST_S
             self._waiting[key] = _Group(error, due=now + delay_s)
-        self._waiting[key].count += 1
+        self._waiting[key].count += count
 
     def on_raised(self, error: UnreadError) -> None:
         self._raised_in[error.origin] = max(error.cell, self._raised_in.get(error.origin, NO_CELL))
+
+    def was_raised(self, error: UnreadError) -> bool:
+        return error.origin in self._raised_in and error.cell <= self._raised_in[error.origin]
 
     def take_due(self, now: float) -> list[str]:
         """Return the messages that are due. With infinity, return all."""
         messages = []
         for key in [key for key, group in self._waiting.items() if group.due <= now]:
             group = self._waiting.pop(key)
-            origin, cell = key
-            was_raised = origin in self._raised_in and cell <= self._raised_in[origin]
-            if not was_raised:
+            if not self.was_raised(group.first):
                 messages.append(_message(group.first, group.count, is_first=key not in self._reported))
                 self._reported.add(key)
         return messages

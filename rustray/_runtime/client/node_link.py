@@ -306,6 +306,10 @@ class Requests:
             raise SessionError(f"The program has not answered {type(query).__name__} within {timeout:g} s.")
         return reply.result(query.result_type)
 
+    def notify_driver(self, query: DriverQuery[None]) -> None:
+        """Send a query without waiting for its answer."""
+        self._link.send(client_node.AskDriver(0, query, self._link.info["driver"]))
+
     def ask_worker(self, worker: ClientNumber, query: DriverQuery[T], on_delay: Callable[[], None]) -> T:
         """Ask a worker, and wait as long as it exists. Raises SessionError if it has ended."""
         request = client_node.AskDriver(0, query, worker)

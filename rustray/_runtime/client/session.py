@@ -17,7 +17,7 @@ from rustray._base import logs
 from rustray._base.errors import RustRayError, SessionError, error_packing
 from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages import Dispatcher
-from rustray._base.wire.messages.queries import MainValue, SendProject
+from rustray._base.wire.messages.queries import MainValue, ReportUnread, SendProject
 from rustray._pickling import serialization
 from rustray._runtime.client import clock, objects
 from rustray._runtime.client.actors import Actors
@@ -94,6 +94,7 @@ class Session:
 
         objects = self.objects = ObjectTable(link, lambda entry: self.reader.value_of(entry))
         self.on_tick.append(lambda: objects.unread_errors.tick(clock.now()))
+        self.questions.on(ReportUnread, lambda query, _answer: objects.unread_errors.on_forwarded(query))
         sharing = self.sharing = Sharing(link.send, objects)
         self.store = backend.open_store(self)
         self.writer = ValueWriter(link, objects, sharing, self.store, reactor.shield)

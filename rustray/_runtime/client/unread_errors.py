@@ -13,10 +13,12 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
 from rustray._base.errors.error_packing import read_summary
+from rustray._base.metrics.errors import ErrorOrigin, UnreadError
 from rustray._base.model.ids import is_internal_code
 from rustray._base.text.code import line_of
+from rustray._base.wire.messages.queries import ReportUnread
 from rustray._runtime.client import clock
-from rustray._runtime.client.error_reports import NO_CELL, ErrorOrigin, ErrorReports, UnreadError
+from rustray._runtime.client.error_reports import NO_CELL, ErrorReports
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.records import Entry, Task
 
@@ -51,7 +53,8 @@ class _FailedCall:
         text = error_line(summary)
         if summary.traceback and not summary.function_name:  # the constructor of the actor has failed
             text += f" {summary.traceback.splitlines()[-1]}"
-        return UnreadError(origin, self.name, self.cell, text[:MAX_TEXT])
+        text = text[:MAX_TEXT].encode(errors="backslashreplace").decode()  # a file name may have surrogates
+        return UnreadError(origin, self.name, self.cell, text)
 
 
 class UnreadErrors:
@@ -63,6 +66,8 @@ class UnreadErrors:
         Returns the number of the notebook cell that has submitted a task.
     show
         Prints a message if the program has no handlers for `logging`. By default, `logging` itself prints it.
+    forward
+        Sends the errors of a worker to its driver, which groups them. An idle worker has no output of its own.
     """
 
     def __init__(self, lock: threading.RLock) -> None:
@@ -73,6 +78,7 @@ class UnreadErrors:
         self._reports_lock = threading.Lock()
         self.cell_of: Callable[[Task], int] = lambda _task: NO_CELL
         self.show: Callable[[str], None] | None = None
+        self.forward: Callable[[ReportUnread], None] | None = None
 
     def add(self, task: Task, error: bytes, entries: Sequence[Entry]) -> None:
         """Record a failure before `entries` get the error. The caller has the lock."""
@@ -124,16 +130,38 @@ class UnreadErrors:
                     self._remove(call)
         self._report(clock.now(), until=math.inf)
 
+    def on_forwarded(self, errors: ReportUnread) -> None:
+        with self._reports_lock:
+            for error in errors.raised:
+                self._reports.on_raised(error)
+            for error, count in errors.unread:
+                self._reports.on_unread(error, clock.now(), count)
+
+    def _take_removed(self) -> ReportUnread:
+        """Describe the calls that have left the table, without the repeats of raised errors."""
+        with self._lock:
+            removed, self._removed = self._removed, []
+        raised = []
+        groups: dict[tuple[ErrorOrigin, int], list[UnreadError]] = {}
+        for call in removed:
+            error = call.described()
+            if error is None or self._reports.was_raised(error):
+                continue
+            if call.was_raised:
+                self._reports.on_raised(error)
+                raised.append(error)
+            else:
+                groups.setdefault((error.origin, error.cell), []).append(error)
+        return ReportUnread([(group[0], len(group)) for group in groups.values()], raised)
+
     def _report(self, now: float, until: float) -> None:
         with self._reports_lock:
-            with self._lock:
-                removed, self._removed = self._removed, []
-            for call in removed:
-                error = call.described()
-                if error is not None and call.was_raised:
-                    self._reports.on_raised(error)
-                elif error is not None:
-                    self._reports.on_unread(error, now)
+            errors = self._take_removed()
+            if self.forward is None:
+                for error, count in errors.unread:
+                    self._reports.on_unread(error, now, count)
+            elif errors.unread or errors.raised:
+                self.forward(errors)
             messages = self._reports.take_due(until)
         for message in messages:
             if self.show is None or log.hasHandlers():

@@ -139,6 +139,7 @@ class Worker:
         output = Output(self._output.forward)
         session = self._session = Session(self._node, output, hooks)
         output.on_written = session.project.on_written
+        session.objects.unread_errors.forward = session.requests.notify_driver
         self._interruption = Interruption(self._inbox.lock, session.objects.lock)
         self._lending = SlotLending(
             session.send,

@@ -4,14 +4,8 @@ from __future__ import annotations
 
 import math
 
-from rustray._runtime.client.error_reports import (
-    AGAIN_S,
-    FIRST_S,
-    NO_CELL,
-    ErrorOrigin,
-    ErrorReports,
-    UnreadError,
-)
+from rustray._base.metrics.errors import ErrorOrigin, UnreadError
+from rustray._runtime.client.error_reports import AGAIN_S, FIRST_S, NO_CELL, ErrorReports
 
 ERROR = UnreadError(ErrorOrigin("add", "KeyError", "main.py:3"), "add", NO_CELL, "KeyError: 'amount'")
 

@@ -14,6 +14,9 @@ from rustray._runtime.client.error_reports import ErrorReports
 from rustray._runtime.client.session import current
 from rustray.actor import exit_actor
 from tests.support import Gate, eventually, run_program
+from tests.support.fixtures import cluster_fixture
+
+cluster = cluster_fixture(num_cpus=2)  # on a shared cluster, the calls of other tests could fail meanwhile
 
 Reports = Callable[[], list[str]]
 
@@ -76,6 +79,13 @@ def test_each_kind_of_result_counts_once(reports: Reports, method: str, returns:
     rustray.get(ledger.add.remote({"amount": 1}))
     (message,) = eventually(reports)
     assert f"1 call of Ledger.{method}()" in message
+
+
+def test_the_driver_reports_the_calls_of_an_idle_worker(reports: Reports) -> None:
+    ledger = Ledger.remote()
+    ledger.call.remote(lambda: fail.remote())
+    (message,) = eventually(reports)
+    assert "1 call of fail()" in message and "KeyError: 'title'" in message
 
 
 def test_only_the_end_of_a_chain_is_reported(reports: Reports) -> None:
