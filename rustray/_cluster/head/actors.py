@@ -215,11 +215,6 @@ class ActorRegistry(HeadPart):
         cause = text if kind == "killed" else f"its worker {text}"
         self.fail(actor, cause, restart=kind != "job", incarnation=incarnation)
 
-    def on_actor_ended(self, message: client_node.ActorEnded, _node: str) -> None:
-        """The actor has ended itself."""
-        self._callers.record_error(client_node.ActorDead(message.actor, message.reason, is_intended=True))
-        self.fail(message.actor, message.reason, restart=False, stop=False)
-
     def on_kill_actor(self, message: client_node.KillActor, _node: str) -> None:
         self.kill(message.actor, "it was killed by rustray.kill()", message.no_restart)
 
@@ -236,8 +231,6 @@ class ActorRegistry(HeadPart):
             if "error" not in result:
                 if result["state"] == records.RESTARTING:  # a node runs it, or may be starting it
                     self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
-                else:
-                    self._callers.record_error(client_node.ActorDead(actor, cause, is_intended=True))
                 self.after_failure(actor, kill=True)
 
         self._starts.submit_end(actor, commands.kill_actor(actor, cause, no_restart), killed)
@@ -296,7 +289,8 @@ class ActorRegistry(HeadPart):
 
         With `stop`, its process is stopped if it still runs. With `kill`, it is stopped immediately.
         """
-        self._callers.on_dead(actor)
+        # Only an actor that ends by itself needs no stop.
+        self._callers.on_dead(actor, is_intended=kill or not stop)
         self._owned.get(ids.owner_of(actor), set()).discard(actor)
         record = self._state.actors.get(actor)
         if self._starts.remove(actor) and record is not None:
@@ -452,11 +446,11 @@ class ActorCallers(HeadPart):
         for client in clients:
             self._send_restarting(client, record)
 
-    def on_dead(self, actor: bytes) -> None:
+    def on_dead(self, actor: bytes, *, is_intended: bool) -> None:
         """Notify the creator and the callers of a dead actor."""
         clients = self._connected.pop(actor, set()) | self._waiting.pop(actor, set())
         for client in {ids.owner_of(actor), *clients}:
-            self._send_dead(client, actor)
+            self._send_dead(client, actor, is_intended=is_intended)
 
     def on_refused(self, actor: bytes, creator: ClientNumber) -> None:
         """The actor was not registered. Notify the creator and the waiting clients."""
@@ -473,7 +467,8 @@ class ActorCallers(HeadPart):
     def _send_restarting(self, client: ClientNumber, record: records.ActorRecord) -> None:
         self._nodes.to_client(client, client_node.ActorRestarting(record.id, record.cause))
 
-    def _send_dead(self, client: ClientNumber, actor: bytes) -> None:
+    def _send_dead(self, client: ClientNumber, actor: bytes, *, is_intended: bool = False) -> None:
         record = self._state.actors.get(actor)
         cause = record.cause if record is not None else "it is unknown to this cluster, or died long ago"
-        self._nodes.to_client(client, self._errors.get(actor) or client_node.ActorDead(actor, cause))
+        message = self._errors.get(actor) or client_node.ActorDead(actor, cause, is_intended=is_intended)
+        self._nodes.to_client(client, message)

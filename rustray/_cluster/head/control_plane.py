@@ -154,7 +154,10 @@ class Head:
         on(client_node.ActorArguments, actors.on_actor_arguments)
         on(node_head.ActorReady, actors.on_actor_ready)
         on(client_node.ActorFailed, actors.on_actor_failed)
-        on(client_node.ActorEnded, actors.on_actor_ended)
+        on(
+            client_node.ActorEnded,
+            lambda end, _node: actors.fail(end.actor, end.reason, restart=False, stop=False),
+        )
         on(node_head.ActorExited, actors.on_actor_exited)
         on(client_node.KillActor, actors.on_kill_actor)
         on(client_node.ActorUnreferenced, actors.on_actor_unreferenced)

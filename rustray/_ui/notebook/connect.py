@@ -116,7 +116,7 @@ def init(
 def _name_earlier_runs(session: Session, notebook: str, *, is_ssh: bool) -> None:
     """Print the cells and maps that still run for an earlier kernel, or whose results no kernel has received."""
     servers = cell_servers(session)
-    runs = {}
+    runs: dict[str, str] = {}
     for cells in core.get([server.states.remote() for server in servers], timeout=ANSWER_S):
         runs |= {cell.run_id: f"{cell.name} (running)" for cell in cells if cell.status is Status.RUNNING}
     find_saved = partial(waiting_runs, notebook)

@@ -85,6 +85,8 @@ class InProcessEngine:
     def when_done(self, ref: Ref, call: Callable[[Any], object]) -> None:
         threading.Thread(target=lambda: (ref.done.wait(), call(ref.outcome)), daemon=True).start()
 
+    def dismiss(self, job: object) -> None: ...
+
     def cancel(self, job: EngineJob, force: bool, recursive: bool) -> None:
         job.status.outcome = TaskCancelledError()
         job.status.done.set()
