@@ -35,6 +35,7 @@ def run_cells(notebook: Notebook, text: str) -> None:
     assert cells_of(text)
     for code, output in cells_of(text):
         shown = notebook.run(code)
+        assert "Unread error" not in shown.text["stderr"], (code, shown)
         if expected := re.search(r"# raises (\w+)", code):
             assert shown.kind == expected[1], (code, shown)
         else:

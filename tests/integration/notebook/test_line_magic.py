@@ -128,7 +128,7 @@ def test_cancel_cells(notebook: Notebook) -> None:
     ("source", "message"),
     [
         ("%rustray cancel", "--all"),
-        ("%rustray cancel counter.add", "ActorMethod"),
+        ("%rustray cancel counter.one", "ActorMethod"),
         ("%rustray cancel " + "0" * 28, "This process has no task"),
         ("%rustray explain dozin", "'dozing'"),
         ("%rustray logs nod", "'nod'"),
