@@ -549,8 +549,10 @@ class Actors:
         if isinstance(channel, ActorChannel):
             if channel.is_counted and channel.reported_worker != channel.worker:  # the head may repeat itself
                 channel.reported_worker = channel.worker
-                cause = text.partition("\n")[0]
-                self.show_restart(f"rustray: Actor {channel.name} restarts with a new state, because {cause}")
+                cause = text.partition("\n")[0].partition(". ")[0]  # the other sentences are advice for tasks
+                self.show_restart(
+                    f"rustray: Actor {channel.name} restarts with a new state, because {cause}."
+                )
             channel.on_restarting(text)
 
     def on_overdue(self, message: CallOverdue) -> None:
