@@ -75,7 +75,7 @@ class Others(NamedTuple):
     """The memory outside the workers, such as the notebook's. `excess` is its bytes above the allowed memory."""
 
     excess: float
-    is_growing: bool
+    is_changing: bool
 
 
 def choose_victim(candidates: Sequence[KillCandidate], limit: int, others: Others) -> KillCandidate | None:
@@ -90,9 +90,9 @@ def choose_victim(candidates: Sequence[KillCandidate], limit: int, others: Other
         )
 
     notable = [candidate for candidate in candidates if candidate.size >= min(WORTH_KILLING, limit // 50)]
-    # A notebook that is still growing would take the memory of a small worker within milliseconds.
-    stays_full = others.excess >= 0 or others.is_growing
-    if stays_full:
+    # While a notebook fills or frees its memory, the end of a small worker would help only for milliseconds.
+    is_due_to_others = others.excess >= 0 or others.is_changing
+    if is_due_to_others:
         notable = [each for each in notable if each.size >= WORTH_KILLING or each.growth >= GROWTH_BYTES]
     return max(notable, key=rank, default=None)
 
@@ -126,9 +126,9 @@ class MemoryGuard:
         self._threshold = config.MEMORY_THRESHOLD.get()
         self._measured_at = self._reported_at = self._kernel_killed_at = self._freed_at = -inf
         self._pause = 0.0
-        # The memory outside the workers: its size now, and the size and time of its latest growth.
-        self._others = self._others_grew_to = 0
-        self._others_grew_at = -inf
+        # The memory outside the workers: its size now, and the size and time of its latest change.
+        self._others = self._others_changed_to = 0
+        self._others_changed_at = -inf
         # The time and the factor of each class's latest kill.
         self._kills: dict[bytes, tuple[float, float]] = {}
         self._kernel_kills: int | None = None
@@ -194,12 +194,12 @@ class MemoryGuard:
         workers = self._pool.workers.values()
         self._others = self.used - sum(worker.size for worker in workers) - self._pool.warm.size
         if self.used < self._threshold * self.limit:
-            self._others_grew_to = self._others
+            self._others_changed_to = self._others
             for worker in workers:
                 worker.size_before_full = worker.size
-        elif self._others > self._others_grew_to + (1 << 20):
-            self._others_grew_to = self._others
-            self._others_grew_at = now
+        elif abs(self._others - self._others_changed_to) > 1 << 20:
+            self._others_changed_to = self._others
+            self._others_changed_at = now
 
     def _own_bytes(self) -> int:
         pids = {os.getpid(), *(driver.spec.get("pid", 0) for driver in self._clients.drivers())}
@@ -253,7 +253,7 @@ class MemoryGuard:
         candidates = self._candidates()
         others = Others(
             excess=self._others - self._threshold * self.limit,
-            is_growing=now - self._others_grew_at < GROWING_S,
+            is_changing=now - self._others_changed_at < GROWING_S,
         )
         victim = choose_victim(candidates, self.limit, others)
         if victim is not None and (

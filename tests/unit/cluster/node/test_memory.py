@@ -16,7 +16,7 @@ from rustray._cluster.node.memory import KillCandidate, Others, choose_victim, r
 
 GIB = 1 << 30
 LIMIT = 16 * GIB
-FEW = Others(excess=-GIB, is_growing=False)
+FEW = Others(excess=-GIB, is_changing=False)
 F, G = (b"f", 1), (b"g", 1)
 
 
@@ -92,7 +92,7 @@ def test_a_kill_by_the_kernel_counts_like_our_own(
     )
 
 
-@pytest.mark.parametrize("others", [Others(excess=1, is_growing=False), Others(excess=-1, is_growing=True)])
+@pytest.mark.parametrize("others", [Others(excess=1, is_changing=False), Others(excess=-1, is_changing=True)])
 def test_only_large_or_growing_workers_end_if_others_fill_the_memory(others: Others) -> None:
     small = KillCandidate(1, 200 << 20, F, retriable=True, growth=1 << 20)
     assert choose_victim([small], 2 * GIB, FEW) == small
@@ -115,7 +115,7 @@ def test_a_small_task_outlasts_a_full_notebook_until_it_grows(monkeypatch: pytes
         guard._measure(now)
 
     measure(0.0, notebook_mib=100, worker_mib=40)
-    for now, notebook_mib in (1.0, 920), (2.0, 955), (12.0, 955):
+    for now, notebook_mib in (1.0, 920), (2.0, 955), (12.0, 955), (12.5, 920):
         measure(now, notebook_mib, worker_mib=41)
         guard._kill_one(now)
     pool.kill.assert_not_called()
