@@ -21,6 +21,7 @@ from rustray._base.model.rows import GoneNodeRow, NodeRow
 from rustray._base.wire.messages.client_node import CancelObject
 from rustray._base.wire.messages.queries import CopyToNodes, FindActor, GetResources, ListGoneNodes, ListNodes
 from rustray._base.wire.security import split_address
+from rustray._integrations.autoreload import update_on_reload
 from rustray._pickling import serialization
 from rustray._runtime.api import named_values
 from rustray._runtime.api.actors import ActorClass, ActorHandle, ActorProxy
@@ -137,6 +138,7 @@ def _make_remote(target: object, options: dict[str, object]) -> RemoteFunction |
     if inspect.isclass(target):
         if issubclass(target, ActorClass):
             raise OptionError("This class is already an actor class. Use @rustray.remote only once.")
+        update_on_reload(ActorClass)
         return ActorClass(target, ActorOptions.build(options))
     if isinstance(target, RemoteFunction | ActorClass):
         raise OptionError(f"{target!r} is already remote. Use .options(...) to change its options.")
@@ -147,6 +149,7 @@ def _make_remote(target: object, options: dict[str, object]) -> RemoteFunction |
         )
     if not callable(target):
         raise OptionError(f"@rustray.remote is for functions and classes, not for {type_text(target)}.")
+    update_on_reload(RemoteFunction)
     return RemoteFunction(target, TaskOptions.build(options))
 
 
@@ -440,7 +443,7 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
     force = bool(force)
     recursive = bool(recursive)
     if isinstance(ref, str):
-        task = _task_with_id(session, ref)
+        task = task_with_id(session, ref)
     elif isinstance(ref, ObjectRefGenerator):
         task = ref.task
     else:
@@ -458,7 +461,7 @@ def cancel(ref: Any, *, force: bool = False, recursive: bool = True) -> None:
         session.tasks.cancel(task, force, recursive)
 
 
-def _task_with_id(session: Session, task_id: str) -> Task | None:
+def task_with_id(session: Session, task_id: str) -> Task | None:
     """Return the task with this id, or None if it has ended. Raise ValueError for a task of another process."""
     try:
         oid = bytes.fromhex(task_id).ljust(ids.OBJECT_ID_BYTES, b"\0")
@@ -474,7 +477,8 @@ def _task_with_id(session: Session, task_id: str) -> Task | None:
 def cancel_all() -> Stopped:
     """Cancel all tasks and actor calls that this process has submitted.
 
-    Tasks that are still running after one second are killed. Actors are not killed; use `kill` for that.
+    Tasks that are still running after one second are killed. Running calls of actors are interrupted, as by
+    the stop button. Actors are not killed; use `kill` for that.
 
     Returns
     -------
@@ -531,7 +535,7 @@ def kill(actor: ActorProxy, *, no_restart: bool = True) -> None:
     if not isinstance(actor, ActorHandle):
         raise ValueError(f"kill() takes an actor handle, not {type_text(actor)}. Use cancel() for tasks.")
     actor._session.check_open()
-    actor._channel.kill(bool(no_restart))
+    actor._session.actors.kill(actor._channel, bool(no_restart))
 
 
 def get_actor(name: str, namespace: str | None = None) -> ActorHandle:

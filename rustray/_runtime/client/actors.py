@@ -11,6 +11,7 @@ from rustray._base import logs
 from rustray._base.errors import ActorDiedError, ActorUnavailableError, error_packing
 from rustray._base.model.descriptions import Description
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_internal_code
+from rustray._base.model.options import ActorOptions
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import FieldError, Invalid
 from rustray._base.wire.messages.client_node import (
@@ -103,6 +104,7 @@ class ActorChannel:
         self._connection: Connection | None = None
         self._page: LeasePage | None = None
         self.worker = NO_CLIENT
+        self.reported_worker = NO_CLIENT  # the latest process whose end `Actors.show_restart` has shown
         self.dead: bytes | None = None
         self.metrics: dict[str, TaskMetrics] = {}
 
@@ -224,7 +226,7 @@ class ActorChannel:
 
     def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
         if self._connection is not None:
-            self._connection.send([CancelTask(task.number, recursive)])
+            self._connection.send([CancelTask(task.number, recursive, force)])
 
     def name_of(self, task: Task) -> str:
         return call_name(self.name, task.method)
@@ -446,9 +448,12 @@ class Actors:
         self.tasks = tasks
         self.reactor = reactor
         self.on_output = on_output
+        self.show_restart: Callable[[str], None] = lambda _line: None  # only a notebook shows the line
         self._hooks = hooks
         self._channels: dict[bytes, ActorTarget] = {}
         self._owned: set[bytes] = set()
+        self.cell_options: dict[bytes, ActorOptions] = {}
+        """The options of the actors that `%%actor` has created, until this process kills or forgets them."""
         self._weak: dict[bytes, Entry] = {}
         """Entries for handles that do not keep their actor alive. The node does not know them."""
 
@@ -479,6 +484,7 @@ class Actors:
         left = self.objects.entries.get(actor) or weak
         if left is None:
             self._channels.pop(actor).disconnect()
+            self.cell_options.pop(actor, None)
         else:
             self._channels[actor].keep_alive.use_entry(left)
             self.objects.on_forgotten[actor] = lambda: self._on_forgotten(actor)
@@ -503,6 +509,18 @@ class Actors:
             self._owned.add(actor)
             self.sharing.publish_new(entry, arguments)
         return entry
+
+    def kill(self, channel: ActorTarget, no_restart: bool) -> None:
+        with self.lock:
+            self._dismiss_calls(channel)
+            if no_restart:
+                self.cell_options.pop(channel.key, None)
+        channel.kill(no_restart)
+
+    def _dismiss_calls(self, channel: ActorTarget) -> None:
+        """The actor ends on purpose, so its unfinished calls need no report. The caller has the lock."""
+        for task in channel.unfinished():
+            task.is_dismissed = True
 
     # -- messages from the node ------------------------------------------------------------------------
 
@@ -529,6 +547,12 @@ class Actors:
     def on_restarting(self, actor: bytes, text: str) -> None:
         channel = self._channels.get(actor)
         if isinstance(channel, ActorChannel):
+            if channel.is_counted and channel.reported_worker != channel.worker:  # the head may repeat itself
+                channel.reported_worker = channel.worker
+                cause = text.partition("\n")[0].partition(". ")[0]  # the other sentences are advice for tasks
+                self.show_restart(
+                    f"rustray: Actor {channel.name} restarts with a new state, because {cause}."
+                )
             channel.on_restarting(text)
 
     def on_overdue(self, message: CallOverdue) -> None:
@@ -544,6 +568,8 @@ class Actors:
             channel = self._channels.get(actor)
             if channel is None:
                 return
+            if message.is_intended:
+                self._dismiss_calls(channel)
             if cause is not None and not message.in_constructor:
                 channel.on_dead(cause)
             elif cause is not None:

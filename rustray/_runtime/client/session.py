@@ -17,7 +17,7 @@ from rustray._base import logs
 from rustray._base.errors import RustRayError, SessionError, error_packing
 from rustray._base.model.ids import ClientNumber
 from rustray._base.wire.messages import Dispatcher
-from rustray._base.wire.messages.queries import MainValue, SendProject
+from rustray._base.wire.messages.queries import MainValue, ReportUnread, SendProject
 from rustray._pickling import serialization
 from rustray._runtime.client import clock, objects
 from rustray._runtime.client.actors import Actors
@@ -93,6 +93,8 @@ class Session:
         waits = self.waits = UserWaits(link, reactor, requests, hooks.lend, backend.wait, hooks.running)
 
         objects = self.objects = ObjectTable(link, lambda entry: self.reader.value_of(entry))
+        self.on_tick.append(lambda: objects.unread_errors.tick(clock.now()))
+        self.questions.on(ReportUnread, lambda query, _answer: objects.unread_errors.on_forwarded(query))
         sharing = self.sharing = Sharing(link.send, objects)
         self.store = backend.open_store(self)
         self.writer = ValueWriter(link, objects, sharing, self.store, reactor.shield)
@@ -230,6 +232,7 @@ class Session:
 
     def close(self) -> None:
         """Leave the cluster. Pending objects fail with SessionError."""
+        self._call_all([self.objects.unread_errors.flush])
         if self.ended is None:
             self._call_all(self.on_leave)
             self.closed = True

@@ -166,6 +166,8 @@ class Calls:
         self._when_done(batch[0].job.status, on_outcomes)
 
     def on_outcome(self, submission: EngineAttempt, outcome: object) -> None:
+        if isinstance(outcome, BaseException):
+            self.engine.dismiss(submission.job)
         if self.open.get(submission.task.number) is not submission:
             return  # it has not stopped at its time limit
         if isinstance(outcome, BaseException):
@@ -550,6 +552,9 @@ class EngineActor(EngineTarget):
 
     def run_s(self, task: Task) -> float | None:
         return 0.0 if self._is_concurrent or next(iter(self.sent), None) == task.number else None
+
+    def interrupt(self, task: Task, force: bool, recursive: bool) -> None:
+        super().interrupt(task, force=False, recursive=recursive)  # no engine can interrupt an actor
 
     def kill(self, no_restart: bool) -> None:
         if self._exists():

@@ -40,9 +40,10 @@ class InStore(_Part):
 
 
 class TaskFailure(_Part):
-    """A packed error."""
+    """A packed error. It `is_intended` if the call has ended its actor with `exit_actor`."""
 
     error: bytes
+    is_intended: bool = False
 
 
 Value = bytes | Pickled | Stored
@@ -252,10 +253,14 @@ class RunTasks(FromSubmitter):
 
 
 class CancelTask(FromSubmitter):
-    """Cancel a task. With `recursive`, also cancel the tasks that it has submitted."""
+    """Cancel a task. With `recursive`, also cancel the tasks that it has submitted.
+
+    A running call of an actor is interrupted only with `force`.
+    """
 
     number: Count
     recursive: bool
+    force: bool = False
 
 
 class ItemsTaken(FromSubmitter):

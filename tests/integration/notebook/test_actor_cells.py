@@ -1,0 +1,180 @@
+"""Actors in a real kernel: the stop button, edited cells, restarts, and errors that nobody reads."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.support.notebook import Notebook
+
+TRAINER = """%%actor trainer {}
+class Trainer:
+    steps = 0
+    def train(self, gate):
+        self.steps += 1
+        gate.wait()
+    def read(self):
+        return self.steps
+"""
+READ = "rustray.get(trainer.read.remote())"
+
+
+def test_stop_interrupts_the_calls_of_the_cell_and_keeps_the_state(
+    notebook: Notebook, tmp_path: Path
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format(""))
+    cell = notebook.start(
+        "refs = [trainer.train.remote(gate) for _ in range(50)]\nprint('sent')\nrustray.get(refs)"
+    )
+    notebook.read_text("sent")
+    gate.wait_for_waiters()
+    notebook.interrupt()
+    assert (
+        notebook.finish(cell).text["stderr"] == "rustray: 50 tasks stopped: 49 not started, 1 interrupted\n"
+    )
+    assert notebook.run(READ).value == "1"
+
+
+@pytest.mark.parametrize("what", ["ref", "trainer", "--all"])
+def test_only_the_command_interrupts_an_earlier_call(notebook: Notebook, tmp_path: Path, what: str) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format(""))
+    notebook.run("ref = trainer.train.remote(gate)")
+    gate.wait_for_waiters()
+    cell = notebook.start(
+        "rustray.cancel(ref)\nlater = trainer.read.remote()\nprint('sent')\nrustray.get(later)"
+    )
+    notebook.read_text("sent")
+    notebook.interrupt()
+    assert "1 task stopped (1 not started)" in notebook.finish(cell).text["stderr"]
+    assert "1 task stopped (1 interrupted)" in notebook.run(f"%rustray cancel {what}").text["stdout"]
+    assert notebook.run(READ).value == "1"
+
+
+def test_a_call_in_a_thread_continues(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format("--concurrency 2"))
+    notebook.run("ref = trainer.train.remote(gate)\npatient_kernel.cancellation.KILL_S = 0")
+    gate.wait_for_waiters()
+    shown = notebook.run("%rustray cancel ref\npatient_kernel.raise_limits()")
+    gate.open()
+    assert "1 still running" in shown.text["stdout"] and "rustray.kill" in shown.text["stdout"]
+    assert notebook.run(READ).value == "1"
+
+
+def test_an_unread_error_appears_after_the_next_cell(notebook: Notebook) -> None:
+    notebook.run(TRAINER.format(""))
+    failing = "ref = trainer.train.remote(None)\nrustray.wait([ref])\nlen(In) - 1"
+    assert not notebook.run(failing).text["stderr"]
+    assert not notebook.run("rustray.get(ref)").text["stderr"]
+    number = notebook.run(failing).value
+    expected = (
+        rf"Trainer.train\(\) from Cell In\[{number}\] failed at Cell.*:6 in train\(\) with AttributeError"
+    )
+    assert re.search(expected, notebook.run("1").text["stderr"])
+    assert not notebook.run("del ref").text["stderr"]
+    dropping = f"trainer.train.remote(None)\n{READ}"
+    assert "Unread error" in notebook.run(dropping).text["stderr"]
+    notebook.run("import logging\nlogger = logging.getLogger('rustray.unread_errors')")
+    assert not notebook.run(f"logger.setLevel('CRITICAL')\n{dropping}").text["stderr"]
+    notebook.run("logger.setLevel('NOTSET')")
+
+
+def test_an_assignment_to_a_handle_is_an_error(notebook: Notebook) -> None:
+    notebook.run(TRAINER.format(""))
+    shown = notebook.run("trainer.steps = 5")
+    assert shown.kind == "AttributeError" and "write a method" in shown.error
+
+
+def test_a_restart_prints_one_line(notebook: Notebook) -> None:
+    notebook.run(TRAINER.format("--restarts 1 --retries 1"))
+    notebook.run("import os\npid = rustray.get(trainer.__ray_call__.remote(lambda _self: os.getpid()))")
+    (line,) = notebook.run(f"os.kill(pid, 9)\n{READ}").text["stderr"].splitlines()
+    assert "Actor Trainer restarts with a new state" in line and "SIGKILL" in line
+
+
+MODEL = """%%actor model {}
+VERSION = {}
+class Model:
+    def __init__(self, earlier=()):
+        self.versions = [*earlier, VERSION]
+    def read(self):
+        return self.versions
+"""
+
+
+@pytest.mark.parametrize("option", ["--name served", "--num-cpus 4"])
+def test_an_edited_cell_replaces_its_actor_unless_it_has_a_mistake(notebook: Notebook, option: str) -> None:
+    assert not notebook.run(MODEL.format(option, 1)).text["stdout"]
+    notebook.run("taken = Model.options(name='taken').remote()")
+    mistakes = [
+        "--args missing",
+        "--args 1,2",
+        "--args '(n for n in [])'",
+        "--args 'model.__ray_call__.remote(len)'",
+    ]
+    for mistake in [*mistakes, "--name taken"]:
+        shown = notebook.run(MODEL.format(f"{option} {mistake}", 2))
+        assert (shown.error or shown.text["stderr"]) and not shown.text["stdout"], mistake
+    shown = notebook.run(MODEL.format(f"{option} --args 'model.read.remote()'", 3))
+    assert "Stopped the old actor in `model`" in shown.text["stdout"] and not shown.text["stderr"]
+    assert notebook.run("rustray.get(model.read.remote())").value == "[1, 3]"
+    notebook.run("rustray.kill(model)\nrustray.kill(taken)")
+
+
+def test_a_busy_or_detached_actor_needs_kill(notebook: Notebook, tmp_path: Path) -> None:
+    notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format("--name kept"))
+    notebook.run("trainer.train.remote(gate);")
+    detached = TRAINER.format("--name kept --detached")
+    assert "1 unfinished call" in notebook.run(detached).text["stderr"]
+    assert "old code" in notebook.run(TRAINER.format("--name kept --get-if-exists")).text["stdout"]
+    notebook.run("rustray.kill(trainer)")
+    assert not notebook.run(detached).text["stderr"]
+    assert re.search(r"is detached.*rustray.kill\(trainer\)", notebook.run(detached).text["stderr"])
+    notebook.run("rustray.kill(trainer)")
+
+
+def test_the_actor_of_another_variable_stays(notebook: Notebook) -> None:
+    notebook.run(TRAINER.format("--num-cpus 1"))
+    notebook.run("model = trainer")
+    notebook.run(MODEL.format("", 1))
+    assert notebook.run(READ).value == "0"
+    notebook.run("rustray.kill(trainer)")
+
+
+SOLVER = """import rustray
+@rustray.remote
+def task({parameter}):
+    return {version}
+@rustray.remote
+class Model:
+    def version(self):
+        super(Model, self).__init__()
+        return {version}
+"""
+
+
+def test_autoreload_updates_imported_remote_functions_and_classes(notebook: Notebook, tmp_path: Path) -> None:
+    file = tmp_path / "solver.py"
+    file.write_text(SOLVER.format(parameter="", version=1))
+    notebook.run(f"%load_ext autoreload\n%autoreload 2\nimport sys\nsys.path.append({str(tmp_path)!r})")
+    notebook.run(
+        "from solver import task, Model\nsmall, Small = task.options(num_cpus=0), Model.options(num_cpus=0)"
+    )
+    shown = notebook.run("running = Model.remote()\nrustray.get([small.remote(), running.version.remote()])")
+    assert shown.value == "[1, 1]"
+    for version in 2, 3:
+        file.write_text(SOLVER.format(parameter="added", version=version))
+        os.utime(file, (time.time() + 10 * version,) * 2)
+        shown = notebook.run(
+            "refs = [actor.version.remote() for actor in (running, Model.remote(), Small.remote())]\n"
+            "rustray.get([*refs, task.remote(0), small.remote(0)]) + list(rustray.map(task, [0]))"
+        )
+        assert shown.value == str([1] + 5 * [version]) and not shown.text["stderr"], shown
+    notebook.run("%autoreload 0")
