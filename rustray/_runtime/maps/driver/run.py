@@ -643,7 +643,7 @@ class MapRun(MapReader):
     def _check_first_inputs(self, values: list[object]) -> None:
         if (work := self._unchecked) is not None:
             self._unchecked = None
-            note_shared_inputs(values, subject=work.subject, cell=work.cell, content=work.content)
+            note_shared_inputs(values, subject=work.subject, cell=work.cell)
 
     def _split(self, taken: PackedSnapshot) -> SeededSnapshot:
         """Add the seeds to a snapshot. Raises OptionError if an async map uses a random generator."""

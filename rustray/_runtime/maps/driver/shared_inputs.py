@@ -7,6 +7,7 @@ Inputs are pickled apart from the variables. So in a map over `model.parts`, a c
 from __future__ import annotations
 
 import functools
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -24,6 +25,8 @@ from rustray._runtime.maps.records import Point
 
 SEARCH_SHARE = 200
 """In a loop of maps, the searches take at most one part in this many of the time."""
+SEARCH_BURST = 5
+"""This many searches may follow the first one without a pause. A few maps in a row are not yet a loop."""
 COPIES = (
     "The inputs of this map are also inside {0}, but each element gets a separate copy of its input. A change of the "
     "input does not reach {0}, and `is` gives False. If that matters, map over indexes or keys, and look up each part "
@@ -33,26 +36,22 @@ COPIES = (
 
 @dataclass
 class _History:
-    """The variables that notes about one function or cell have named, and its last search."""
+    """The variables that notes about one function or cell have named, and when it may be searched again."""
 
     named: set[str] = field(default_factory=set)
-    input_classes: set[str] = field(default_factory=set)
-    next_search: float = 0.0
+    next_search: float = -math.inf
 
 
-_histories: dict[bytes | str, _History] = defaultdict(_History)
+_histories: dict[CodeType | str, _History] = defaultdict(_History)
 
 
-def note_shared_inputs(
-    inputs: Iterable[object], *, subject: Subject, cell: CodeType | None, content: bytes | None
-) -> None:
+def note_shared_inputs(inputs: Iterable[object], *, subject: Subject, cell: CodeType | None) -> None:
     """Name the variables that contain one of these inputs, once. The other arguments are fields of `Work`."""
     values = _unpacked(inputs)
     if not values:
         return
-    history = _histories[content or subject.name]
-    input_classes = {type(value).__name__ for value in values}
-    if input_classes == history.input_classes and clock.now() < history.next_search:
+    history = _histories[cell or _code_of(subject.code) or subject.name]
+    if clock.now() < history.next_search:
         return
     mutable = {id(value) for value in values if is_mutable(value)}
     if not mutable:
@@ -67,11 +66,20 @@ def note_shared_inputs(
         if name not in history.named and not parts_of({name: value}).keys().isdisjoint(mutable)
     }
     history.named |= names
-    history.input_classes = input_classes
-    history.next_search = clock.now() + SEARCH_SHARE * (thread_time() - began)
+    pause = SEARCH_SHARE * (thread_time() - began)
+    history.next_search = max(history.next_search, clock.now() - SEARCH_BURST * pause) + pause
     if names:
         listed = ", ".join(f"`{name}`" for name in sorted(names))
         advise(COPIES.format(listed, "function" if cell is None else "cell"))
+
+
+def _code_of(function: object) -> CodeType | None:
+    """Return the user's code in a callable. It stays equal if its cell runs again, but not after an edit."""
+    if isinstance(function, functools.partial):
+        return _code_of(function.func)
+    if isinstance(function, FunctionType | MethodType):
+        return _code_of(getattr(function, "__wrapped__", None)) or getattr(function, "__code__", None)
+    return None
 
 
 def _unpacked(inputs: Iterable[object]) -> list[object]:

@@ -33,6 +33,7 @@ class Slotted:
 model = Model()
 def score(): return model
 def ablate(part): return score()
+def decorate(inner): return functools.wraps(inner)(lambda part: inner(part))
 def given(net, part): pass
 def closure(inner): return lambda part: inner
 """
@@ -47,7 +48,7 @@ class Program:
     def named(self, function: str = "ablate", inputs: str = "model.parts") -> set[str]:
         self.notes.clear()
         subject = Subject(function, eval(function, self.space))
-        shared_inputs.note_shared_inputs(eval(inputs, self.space), subject=subject, cell=None, content=None)
+        shared_inputs.note_shared_inputs(eval(inputs, self.space), subject=subject, cell=None)
         return set(re.findall(r"`(\w+)`", "".join(self.notes))) - {"is"}
 
 
@@ -94,15 +95,8 @@ def test_mutable_inputs(program: Program, part: str) -> None:
     [
         *("score", "Part", "np.sin", "np.mean", "functools.partial(score)", "functools.cache(score)"),
         *("enum.Enum('Phase', 'SOLID').SOLID", "pathlib.Path()", "datetime.date.min", "re.compile('a')"),
-        *(
-            "Frozen(1)",
-            "slice(2)",
-            "(1, 2)",
-            "frozenset()",
-            "np.str_('a')",
-            "np.float64(1)",
-            "model.__call__",
-        ),
+        *("Frozen(1)", "slice(2)", "(1, 2)", "frozenset()", "np.str_('a')", "np.float64(1)"),
+        "model.__call__",
     ],
 )
 def test_immutable_inputs(program: Program, part: str) -> None:
@@ -117,16 +111,25 @@ def test_a_variable_that_the_function_does_not_read(program: Program) -> None:
 def test_a_loop_of_maps_rarely_searches_and_gets_one_note(
     program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert not program.named(inputs="[Part()]")
+    for _ in range(20):
+        assert not program.named(inputs="[Part()]")
     assert not program.named()
     monkeypatch.setattr(clock, "now", itertools.count(1000, 1000).__next__)
     assert program.named() == {"model"}
     assert not program.named()
 
 
-def test_inputs_of_another_class_are_searched_at_once(program: Program) -> None:
-    assert not program.named(inputs="[{}]")
+def test_a_few_maps_in_a_row_are_all_searched(program: Program) -> None:
+    for _ in range(3):
+        assert not program.named(inputs="[Part()]")
     assert program.named() == {"model"}
+
+
+@pytest.mark.parametrize("function", ["edited", "functools.partial(edited)", "decorate(edited)"])
+def test_an_edited_function_gets_the_note_again(program: Program, function: str) -> None:
+    for factor, names in [(0.5, {"model"}), (0.5, set()), (1.5, {"model"})]:
+        exec(f"def edited(part): return {factor} * score()", program.space)
+        assert program.named(function) == names
 
 
 def test_the_search_keeps_nothing_alive(program: Program) -> None:
