@@ -20,18 +20,8 @@ WITH_REDUCERS = frozenset(
     {
         *("accelerate", "anndata", "astropy", "bokeh", "cvxpy", "h5py", "holoviews", "ipywidgets", "jaxlib"),
         *("keras", "lmfit", "loguru", "mpmath", "numpy", "obspy", "pandas", "pendulum", "pint", "polars"),
-        *(
-            "pyarrow",
-            "pyvista",
-            "rdkit",
-            "scipy",
-            "spacy",
-            "sqlalchemy",
-            "sympy",
-            "torch",
-            "tqdm",
-            "traitlets",
-        ),
+        *("pyarrow", "pyvista", "rdkit", "scipy", "spacy", "sqlalchemy", "sympy", "torch", "tqdm"),
+        "traitlets",
     }
 )
 """The packages of the classes. A file is also asked about subclasses from other packages."""
