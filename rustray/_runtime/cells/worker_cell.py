@@ -307,13 +307,24 @@ def show_figures(value: object) -> bool:
     return matplotlib_backend.is_drawing(value)
 
 
+def final_semicolon(source: str, tree: ast.Module) -> int | None:
+    """Return the index of the ";" after the last statement, or None. As in IPython, comments do not count."""
+    if not tree.body:
+        return None
+    last = tree.body[-1]
+    assert last.end_lineno is not None
+    lines = source.encode().splitlines(keepends=True)[last.end_lineno - 1 :]  # `ast` counts bytes
+    rest = b"".join(lines)[last.end_col_offset :].decode().lstrip()
+    return len(source) - len(rest) if rest.startswith(";") else None
+
+
 def cell_tree(source: str, file: str, target: str = "") -> ast.Module:
     """Parse the cell, so that it keeps the value of its last expression, unless a ";" follows.
 
     With the `target` of `--map`, the cell becomes the body of a loop over one element. So `continue` works in it.
     """
     tree = ast.parse(source, file)
-    if not source.rstrip().endswith(";") and tree.body and isinstance(last := tree.body[-1], ast.Expr):
+    if final_semicolon(source, tree) is None and tree.body and isinstance(last := tree.body[-1], ast.Expr):
         assignment = ast.Assign([ast.Name(VALUE_NAME, ast.Store())], last.value)
         tree.body[-1] = ast.fix_missing_locations(ast.copy_location(assignment, last))
     if target:

@@ -22,6 +22,7 @@ from IPython.core.inputtransformer2 import TransformerManager
 
 from rustray._pickling.serialization.global_names import names_in_expression, names_in_text
 from rustray._runtime.cells.variables.records import Import, Targets
+from rustray._runtime.cells.worker_cell import final_semicolon
 from rustray._ui.notebook.assigned_names import closed_names, deleted_names, edited_paths, imports, top_level
 
 _LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
@@ -53,8 +54,8 @@ class CellCode:
         Whether it contains only these definitions and imports.
     has_value
         Whether it ends with an expression.
-    hides_value
-        Whether it ends with a semicolon.
+    semicolon
+        The index of the semicolon that hides its value, or None.
     may_skip
         Whether it has a `continue` for the loop of `--map`.
     """
@@ -71,13 +72,15 @@ class CellCode:
     classes: tuple[str, ...]
     only_defines: bool
     has_value: bool
-    hides_value: bool
+    semicolon: int | None
     may_skip: bool
 
     @property
     def source_with_value(self) -> str:
         """The source without a final semicolon, after which a worker would not send the value."""
-        return re.sub(r";(?=\s*\Z)", "", self.source)
+        if self.semicolon is None:
+            return self.source
+        return self.source[: self.semicolon] + self.source[self.semicolon + 1 :]
 
 
 def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
@@ -120,7 +123,7 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
         classes=tuple(dict.fromkeys(node.name for node in made if isinstance(node, ast.ClassDef))),
         only_defines=_only_defines(tree),
         has_value=ends_with_expression,
-        hides_value=source.rstrip().endswith(";"),
+        semicolon=final_semicolon(source, tree),
         may_skip=skips.found,
     )
 

@@ -130,6 +130,16 @@ def test_a_line_names_returned_views_once(
     assert named_views(notebook, cell) == []
 
 
+@pytest.mark.parametrize("between", ["data['n'] = 1", "split['n'] = 1", "data['n'] = split['n'] = 1"])
+def test_views_are_remembered_until_a_cell_writes(notebook: Notebook, between: str) -> None:
+    run(notebook, "%reset -f\nimport numpy as np")
+    assert named_views(notebook, "data = {'X': np.ones(4)}\nsplit = {'train': data['X'][:2]}") == []
+    assert named_views(notebook, between) == []
+    write = "split['train'] /= 2\ndata['scaled'] = split['train'].sum()"
+    assert named_views(notebook, write) == ["split", "data"]
+    assert named_views(notebook, write) == []
+
+
 @pytest.mark.slow
 def test_a_line_names_views_of_tensors(notebook: Notebook) -> None:
     if importlib.util.find_spec("torch") is None:
@@ -171,12 +181,17 @@ def test_the_recursion_limit_travels(notebook: Notebook) -> None:
 
 
 @pytest.mark.parametrize(("loop", "fits"), [("--map 'n in range(3)'", "[0, 111, 222]"), ("", "222")])
-def test_a_semicolon_only_hides_the_value_of_an_output(notebook: Notebook, loop: str, fits: str) -> None:
+@pytest.mark.parametrize("line", ["111 * n;", "(111 * n * len('µ')) ;  # quiet\n# end"])
+def test_a_semicolon_only_hides_the_value(notebook: Notebook, loop: str, fits: str, line: str) -> None:
     run(notebook, "%reset -f\nn = 2")
-    shown = notebook.run(f"%%remote {loop} -o fits\n111 * n;")
+    shown = notebook.run(f"%%remote {loop} -o fits\n{line}")
     assert not shown.error and shown.value is None
     assert not any("111, 222" in data.get("text/plain", "") for data in shown.displays)
     assert run(notebook, "str(fits)") == repr(fits)
+
+
+def test_a_semicolon_in_a_comment_hides_nothing(notebook: Notebook) -> None:
+    assert run(notebook, "%%remote\n111\n# plot();") == "111"
 
 
 def test_a_note_precedes_a_map_over_the_parts_of_a_variable(notebook: Notebook) -> None:

@@ -113,9 +113,8 @@ def _remember(*arrays: object) -> None:
 
 
 def _were_connected(first: _View, second: _View) -> bool:
-    return frozenset((id(first.array), id(second.array))) in _former_views or share_memory(
-        first.memory, second.memory
-    )
+    key = frozenset((id(first.array), id(second.array)))
+    return key in _former_views or share_memory(first.memory, second.memory)
 
 
 def separated_views(
@@ -125,6 +124,8 @@ def separated_views(
     kept: Collection[Path],
 ) -> dict[str, list[str]]:
     """For each changed variable of the kernel, return the variables that missed its writes. Each pair occurs once.
+
+    Views that were separated without a write are remembered for later cells.
 
     Parameters
     ----------
@@ -157,11 +158,21 @@ def separated_views(
         return is_variable or (path in after and have_other_items(memory, after[path].memory))
 
     missed: dict[str, list[str]] = {name: [] for name in replaced}
+    unwritten: list[ViewPair] = []
     for path in before:
         name = path[0]
         if path in kept and name in replaced:
             named = {name, *missed[name], *(other for other in missed if name in missed[other])}
-            sharing = {other[0] for other in before if other[0] not in named and is_separated(path, other)}
+            sharing = [other for other in before if other[0] not in named and is_separated(path, other)]
             if sharing and is_written(path):
-                missed[name] += sorted(sharing)
+                missed[name] += sorted({other[0] for other in sharing})
+            else:
+                unwritten += [(path, other) for other in sharing]
+
+    present = {path: view for path, view in before.items() if path[0] in others}
+    present |= {path: view for path, view in after.items() if path in kept}
+    for path, other in unwritten:
+        is_named = other[0] in missed[path[0]] or path[0] in missed.get(other[0], ())
+        if path in present and other in present and not is_named:
+            _remember(present[path].array, present[other].array)
     return missed
