@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -20,9 +21,9 @@ PACKAGE = ROOT / "rustray"
 def own_patches(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(patches, "_patches", [])
     monkeypatch.setattr(patches, "_installers", set())
-    monkeypatch.setattr(patches, "_listeners", {})
-    yield
-    patches.undo(everything=True)
+    with mock.patch.dict(patches._listeners, clear=True):
+        yield
+        patches.undo(everything=True)
 
 
 @pytest.fixture(scope="module")
