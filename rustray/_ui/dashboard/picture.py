@@ -22,6 +22,7 @@ from rustray._base.text import clock
 from rustray._integrations.ipykernel import is_interactive
 from rustray._integrations.jupyter_sessions import dashboard_path
 from rustray._runtime.cells.cell_client import report_runs
+from rustray._runtime.client.cancellation import unfinished_tasks
 from rustray._runtime.client.notebook_identity import kernel_connection_file
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.console.cells import publish
@@ -36,7 +37,11 @@ log = logging.getLogger(__name__)
 
 UNCONFIRMED_BYTES_PER_S = 3000
 """The limit for a page that may be closed. Jupyter Server keeps its messages in memory: 11 MB in an hour."""
+BURST_S = 10.0
+"""The bytes of this many seconds may be sent in advance, so that a few quick cells get their updates at once."""
 RENEW_S = 2.0
+FOLLOW_S = 60.0
+"""The view follows the work of other programs for this time after the notebook's last cell or task."""
 SETTLE_S = 3.0
 """Within this time, the cluster has noticed that work has begun or ended."""
 QUERY_TIMEOUT_S = 10.0
@@ -62,21 +67,38 @@ class Schedule:
 
     has_plots: bool = False
     _state: object = None
-    _allowed_at: float = 0.0
+    _owes_update: bool = False
+    _next_at: float = 0.0
+    _paid_at: float = 0.0
+    """When UNCONFIRMED_BYTES_PER_S covers all bytes that were sent."""
     _active_until: float = 0.0
+    _follows_until: float = 0.0
+
+    def on_own_work(self, now: float) -> None:
+        """The notebook runs a cell, or has unfinished tasks."""
+        self._follows_until = now + FOLLOW_S
 
     def on_data(self, now: float, state: object, *, has_work: bool, after_cell: bool) -> bool:
         """Return whether to send this data. `state` is the part of it that does not change in an idle cluster."""
+        if after_cell:
+            self.on_own_work(now)
+            self._owes_update = not self.has_plots
+        if now >= self._follows_until:  # a shared cluster may never be idle
+            return False
         has_changed = state != self._state
-        if has_work or after_cell or has_changed:
+        if has_work or after_cell or has_changed or self._owes_update:
             self._active_until = now + SETTLE_S
+        if self._paid_at > now + BURST_S:
+            return False
         if self.has_plots:  # the widget shows the work, and a saved notebook needs only its outcome
             return has_changed and not has_work
-        return after_cell or (now >= self._allowed_at and (has_work or has_changed))
+        return self._owes_update or (now >= self._next_at and (has_work or has_changed))
 
     def on_sent(self, now: float, state: object, size: int) -> None:
         self._state = state
-        self._allowed_at = now + max(RENEW_S, size / UNCONFIRMED_BYTES_PER_S)
+        self._owes_update = False
+        self._next_at = now + RENEW_S
+        self._paid_at = max(self._paid_at, now) + size / UNCONFIRMED_BYTES_PER_S
 
     def is_idle(self, now: float) -> bool:
         return now >= self._active_until
@@ -105,9 +127,8 @@ class Picture:
         self._wake = threading.Event()
         self._cell_ended = False
         self._renewing = threading.Lock()
-        self._sending = (
-            threading.Lock()
-        )  # never held during a query, because the kernel's main thread waits for it
+        self._sending = threading.Lock()
+        """Never held during a query, because the kernel's main thread waits for it."""
 
     def display(self) -> None:
         """Add the output to the running cell, and end the updates of the previous picture."""
@@ -163,7 +184,9 @@ class Picture:
         if self._problem:
             parts.append(escape(self._problem))
         elif self._is_interactive and _newest is self and not self._schedule.has_plots:
-            parts.append("It is renewed after each cell and during work, until the page is reloaded.")
+            parts.append(
+                "It is renewed after each cell and while this notebook has work, until the page is reloaded."
+            )
         if self._link:
             parts.append(f'<a href="{escape(self._link)}" target="_blank">Open the live dashboard</a>')
         style = "padding:6px 10px;margin-bottom:8px;border-radius:6px;background-color:rgba(143,149,155,0.2)"
@@ -203,9 +226,11 @@ class Picture:
                 self._renew(after_cell=False)
 
     def _renew(self, *, after_cell: bool) -> None:
+        # A batch runner has no page that could be closed, and each cell may be its last.
+        is_final = after_cell and not self._is_interactive
         with self._renewing:
             try:
-                tables = self._fetch(is_final=after_cell and not self._is_interactive)
+                tables = self._fetch(is_final=is_final)
             except Exception as error:
                 self._show_problem(error)
                 return
@@ -215,10 +240,16 @@ class Picture:
             state = (runs, tables["health"]["values"]["text"], tables["nodes"]["nodes"]["state"])
             counts = {value["key"]: value["number"] for value in rows_of(tables["runs"], "values")}
             now = time.monotonic()
+            if self._has_own_work():
+                self._schedule.on_own_work(now)
             is_due = self._schedule.on_data(now, state, has_work=counts["active"] > 0, after_cell=after_cell)
-            if is_due or has_recovered:
+            if is_due or is_final or has_recovered:
                 size = self.show(plain_html(tables), time.time())
                 self._schedule.on_sent(now, state, size)
+
+    def _has_own_work(self) -> bool:
+        """Background cells count too, because an unfinished call follows their output."""
+        return self._is_in_cell or (self._session is not None and bool(unfinished_tasks(self._session)))
 
     def _show_problem(self, error: Exception) -> None:
         if self._problem:

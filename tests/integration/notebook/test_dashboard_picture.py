@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import queue
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from rustray._base.text import clock
+from rustray._ui.dashboard.picture import RENEW_S
+from tests.support import eventually
 from tests.support.notebook import Notebook, Shown
 
 INIT = "%rustray init --num-cpus 1"
@@ -43,6 +46,29 @@ def test_only_the_newest_view_follows_the_work(notebook: Notebook, tmp_path: Pat
     assert "1 of 1 done" in picture(newest)
     notebook.run(INIT)
     notebook.wait_until(lambda: "No runs yet" in picture(newest))
+
+
+def test_only_the_notebooks_own_work_keeps_the_view_active(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run("%%actor colleague\nclass Colleague:\n    def start(self, task): self.ref = task.remote()")
+    notebook.run("rustray.get(colleague.start.remote(rustray.remote(num_cpus=0)(lambda: gate.wait())))")
+    gate.wait_for_waiters()
+    notebook.run(
+        "from unittest.mock import patch\npatch('rustray._ui.dashboard.picture.FOLLOW_S', 0.1).start()"
+    )
+    try:
+        shown = notebook.run("%rustray dashboard")
+        own_gate = notebook.make_gate(tmp_path / "own")
+        notebook.run("%%remote -b\ngate.wait()")
+        for _update in range(3):
+            notebook.read(lambda message: "rustray-picture" in str(message["content"]))
+        assert "running" in picture(shown)
+        own_gate.open()
+        with pytest.raises(queue.Empty):
+            eventually(lambda: not notebook.client.get_iopub_msg(timeout=2 * RENEW_S))
+    finally:
+        gate.open()
+        notebook.run("patch.stopall()")
 
 
 def test_a_batch_runner_gets_the_last_state_and_no_plots(

@@ -452,9 +452,8 @@ class UsageSample(Reported):
             raise ValueError(f"Expected {', '.join(sorted(missing))} - at `values`")
 
 
-SAMPLED = frozenset((*NodeSample.__annotations__, "ran_per_s", "ran_failed_per_s", "newly_finished")) - {
-    "gpus"
-}
+_ONLY_FOR_HEAD = ("ran_per_s", "ran_failed_per_s", "newly_finished")
+SAMPLED = frozenset((*NodeSample.__annotations__, *_ONLY_FOR_HEAD)) - {"gpus"}
 
 
 class TaskReport(Reported):

@@ -17,6 +17,7 @@ from tests.support.queries import name_of
 
 def seconds_with_updates(schedule: Schedule, work_s: int, size: int) -> list[int]:
     sent = []
+    schedule.on_own_work(0)
     for second in range(60):
         state = min(second, work_s)
         if schedule.on_data(second, state, has_work=second < work_s, after_cell=False):
@@ -27,9 +28,20 @@ def seconds_with_updates(schedule: Schedule, work_s: int, size: int) -> list[int
     raise AssertionError("the queries never end")
 
 
-@pytest.mark.parametrize(("size", "expected"), [(100, [0, 2, 4, 6]), (20 * UNCONFIRMED_BYTES_PER_S, [0, 20])])
+@pytest.mark.parametrize(("size", "expected"), [(100, [0, 2, 4, 6]), (20 * UNCONFIRMED_BYTES_PER_S, [0, 10])])
 def test_updates_are_limited_and_end_with_the_outcome_of_the_work(size: int, expected: list[int]) -> None:
     assert seconds_with_updates(Schedule(), work_s=5, size=size) == expected
+
+
+def test_many_quick_cells_keep_the_limit_and_the_last_cell_gets_its_update() -> None:
+    schedule = Schedule()
+    sent = []
+    for tenth in range(600):
+        now = tenth / 10
+        if schedule.on_data(now, "unchanged", has_work=False, after_cell=tenth < 200):
+            schedule.on_sent(now, "unchanged", size=4 * UNCONFIRMED_BYTES_PER_S)
+            sent.append(now)
+    assert sent == [0, 0.1, 0.2, 2, 6, 10, 14, 18, 22]
 
 
 def test_a_page_with_plots_gets_only_the_outcome() -> None:
