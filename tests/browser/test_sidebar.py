@@ -39,7 +39,8 @@ OPEN_LAUNCHER = """async () => {
   await focused;
 }"""
 FOCUS = "[getComputedStyle(document.activeElement).outline, document.activeElement.outerHTML.slice(0, 200)]"
-BUTTON_NAME = re.compile(r' "\w.*"')
+BUTTON_NAME = re.compile(r' ".*\w.*"')
+"""A name needs a word, but may begin with a symbol: earlier tests save runs with the name "<lambda>"."""
 
 
 @pytest.fixture(scope="module")
