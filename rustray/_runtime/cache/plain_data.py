@@ -1,4 +1,4 @@
-"""Recognizes nested lists, tuples and dicts of strings and numbers, which `ValueHasher` can hash in bulk.
+"""Recognizes nested lists, tuples and dicts of strings, numbers and dates, which `ValueHasher` can hash in bulk.
 
 The search reads a whole level of the data at a time, so it makes no Python call for each record.
 """
@@ -10,19 +10,30 @@ from itertools import chain, filterfalse
 from typing import Any, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
+from rustray._integrations import class_name
 
 MARSHALLED = ATOMS - {range}  # marshal cannot write a range
 CONTAINERS = frozenset({list, tuple, dict})
+_VALUE_CLASSES = frozenset(
+    {
+        *("datetime.date", "datetime.datetime", "datetime.time", "datetime.timedelta", "datetime.timezone"),
+        *("decimal.Decimal", "zoneinfo.ZoneInfo"),
+        *("pandas.Timestamp", "pandas.api.typing.NaTType"),  # since pandas 3
+        *("pandas._libs.tslibs.timestamps.Timestamp", "pandas._libs.tslibs.nattype.NaTType"),
+    }
+)
+"""Their instances never change. Except for a `tzinfo`, their pickles contain no code of the user."""
 _MAX_LEVELS = 30
 _MAX_LEVEL_ITEMS = 2_000_000
 """Limits the memory of the search. A tuple that all records share counts again for each record."""
 
 
 class PlainData(NamedTuple):
-    """The lists and dicts in some data by their ids, level by level, and the strings that may be paths."""
+    """The lists and dicts in some data by their ids, level by level, its possible paths, and its `_VALUE_CLASSES`."""
 
     mutable: dict[int, object]
     strings: set[str]
+    classes: set[type]
 
 
 def find_plain_data(items: Sequence[Any]) -> PlainData | None:
@@ -30,11 +41,13 @@ def find_plain_data(items: Sequence[Any]) -> PlainData | None:
 
     Also return None if a list or dict appears twice. It may be large, or part of a cycle.
     """
-    data = PlainData(mutable={}, strings=set())
+    data = PlainData(mutable={}, strings=set(), classes=set())
     for _level in range(_MAX_LEVELS):
         kinds = set(map(type, items))
-        if not kinds <= MARSHALLED | CONTAINERS:
+        classes = kinds - MARSHALLED - CONTAINERS
+        if not _VALUE_CLASSES.issuperset(map(class_name, classes)):
             return None
+        data.classes.update(classes)
         data.strings.update(_of_type(str, items, kinds))
         if kinds <= MARSHALLED:
             return data
@@ -52,7 +65,9 @@ def find_plain_data(items: Sequence[Any]) -> PlainData | None:
         if not key_kinds <= MARSHALLED:
             return None
         data.strings.update(strings_in(keys, key_kinds, are_keys=True))
-        items = list(chain.from_iterable(chain(lists, tuples, map(dict.values, dicts))))
+        times = chain.from_iterable(_of_type(cls, items, kinds) for cls in classes if hasattr(cls, "tzinfo"))
+        zones = [time.tzinfo for time in times]
+        items = [*chain.from_iterable(chain(lists, tuples, map(dict.values, dicts))), *zones]
     return None
 
 

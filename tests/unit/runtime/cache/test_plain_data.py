@@ -7,10 +7,14 @@ import marshal
 import sys
 from collections import OrderedDict
 from collections.abc import Iterator
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
+from decimal import Decimal
 from http import HTTPMethod, HTTPStatus
 from typing import Any
 from unittest.mock import patch
+from zoneinfo import ZoneInfo
 
+import pandas as pd
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -18,6 +22,7 @@ from hypothesis import strategies as st
 from rustray._runtime.cache import values
 from rustray._runtime.cache.names import code_names
 from rustray._runtime.cache.parts import PartHasher
+from rustray._runtime.cache.plain_data import find_plain_data
 from rustray._runtime.cache.stamps import Paths, Use
 from rustray._runtime.cache.texts import LONG_COLUMN
 from tests.unit.runtime.cache.programs import write
@@ -91,6 +96,31 @@ def test_the_sharing_of_lists_counts_in_a_block_and_across_blocks_and_variables(
         rows[first]["tags"] = rows[second]["tags"]
         digests.add(hashed(rows[0], rows[1:-1], rows[-1], block=3).finish())
     assert len(digests) == len(pairs)
+
+
+def test_dates_are_hashed_in_bulk_with_all_their_details() -> None:
+    noon = datetime(2024, 5, 1, 12)
+    zones = [None, UTC, timezone(timedelta(), "GMT"), ZoneInfo("UTC"), ZoneInfo("Europe/Paris")]
+    times = [noon.replace(tzinfo=zone) for zone in zones]
+    items = [*times, *map(pd.Timestamp, times), pd.Timestamp(noon).as_unit("s"), pd.NaT, noon.replace(fold=1)]
+    items += [date(2024, 5, 1), time(12), timedelta(hours=12), Decimal("1.0"), Decimal("1.00")]
+    digests = set()
+    for item in items:
+        shared = [{"when": item} for _ in range(4)]
+        assert find_plain_data(shared) is not None
+        digests.add(digest := hashed(shared, block=3).finish())
+        assert hashed(list(map(copy.deepcopy, shared)), block=3).finish() == digest
+    assert len(digests) == len(items)
+
+
+def test_the_code_of_a_time_zone_counts() -> None:
+    def digest(hours: int) -> bytes:
+        zone = type(
+            "Zone", (tzinfo,), {"__module__": "__main__", "utcoffset": lambda *_: timedelta(hours=hours)}
+        )
+        return hashed([[time(12, tzinfo=zone())] for _ in range(4)], block=3).finish()
+
+    assert digest(1) == digest(1) != digest(2)
 
 
 def test_cycles_and_deep_records_are_hashed() -> None:
