@@ -113,7 +113,8 @@ def test_progress_returns_the_refs_and_counts_failures() -> None:
         """
     )
     assert (ran.returncode, ran.stdout) == (0, "1\n"), ran.stderr
-    first, second, third = ran.stderr.splitlines()
+    first, second, third, unread, _advice = ran.stderr.splitlines()
+    assert "Unread error: 5 calls of odd()" in unread  # the bar has only counted them
     assert first.startswith("odd: 100 %") and "5 failed" in first
     assert "1 of 1" in second and "0 of 0" in third
 
