@@ -16,7 +16,7 @@ from rustray._base.wire.messages.specs import ActorSpec
 from rustray._cluster.head import commands, records
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared, Then
 from rustray._cluster.head.jobs import Jobs
-from rustray._cluster.head.records import Result
+from rustray._cluster.head.records import ActorResult
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.events import Constraint
 
@@ -203,11 +203,13 @@ class ActorStarts(HeadPart):
 
     # -- ends of processes -----------------------------------------------------------------------------
 
-    def submit_end(self, actor: bytes, command: commands.Command, then: Then) -> None:
+    def submit_end(
+        self, actor: bytes, command: commands.Command[ActorResult], then: Then[ActorResult]
+    ) -> None:
         """Submit a command that ends the current incarnation. The actor does not start before the commit."""
         self._ending[actor] = self._ending.get(actor, 0) + 1
 
-        def ended(result: Result) -> None:
+        def ended(result: ActorResult) -> None:
             self._ending[actor] -= 1
             if not self._ending[actor]:
                 del self._ending[actor]

@@ -16,7 +16,7 @@ from rustray._cluster.head import commands, records
 from rustray._cluster.head.actor_starts import ActorStarts, actor_event
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, refusal
 from rustray._cluster.head.jobs import Jobs
-from rustray._cluster.head.records import Result
+from rustray._cluster.head.records import ActorResult, Result
 
 log = logging.getLogger(__name__)
 
@@ -227,7 +227,7 @@ class ActorRegistry(HeadPart):
             self._nodes.to_all(node_head.StopActor(actor, "kill", cause))
             return
 
-        def killed(result: Result) -> None:
+        def killed(result: ActorResult) -> None:
             if "error" not in result:
                 if result["state"] == records.RESTARTING:  # a node runs it, or may be starting it
                     self._nodes.to_all(node_head.StopActor(actor, "kill", cause))

@@ -16,18 +16,27 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Concatenate, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Concatenate, Generic, NamedTuple, ParamSpec, TypeVar
 
 from rustray._base.model.ids import NO_CLIENT, NO_NODE, ClientNumber, JobNumber, NodeNumber
 from rustray._base.wire.messages.specs import JobOptions
 from rustray._cluster.head import records
 from rustray._cluster.head.records import (
     ActorRecord,
+    ActorResult,
+    AddNodeResult,
     CommandRefused,
+    EndJobResult,
     GroupRecord,
     JobRecord,
+    KvResult,
+    LeaderResult,
     NodeRecord,
+    RemoveGroupResult,
+    RemoveNodeResult,
     Result,
+    ResultT,
+    StartJobResult,
 )
 
 if TYPE_CHECKING:
@@ -36,6 +45,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 K = TypeVar("K")
 V = TypeVar("V")
+ResultT_co = TypeVar("ResultT_co", bound=Result, covariant=True)
 
 # Maximum numbers of ended jobs, removed nodes, dead actors and removed groups whose records are kept.
 ENDED_JOBS_KEPT = 1_000
@@ -44,13 +54,13 @@ DEAD_ACTORS_KEPT = 10_000
 REMOVED_GROUPS_KEPT = 1_000
 
 
-class Command(NamedTuple):
-    """An entry of the log, as plain values."""
+class Command(NamedTuple, Generic[ResultT_co]):
+    """An entry of the log, as plain values. The type parameter is the type of its result."""
 
     op: str
     payload: dict[str, object]
 
-    def once(self, operation: str) -> Command:
+    def once(self, operation: str) -> Command[ResultT_co]:
         """Return the command with an id. A second command with the same id only returns the result of the first."""
         return Command(self.op, {**self.payload, "operation": operation})
 
@@ -66,10 +76,10 @@ value is the share of a journal segment that must remain free after the command.
 
 def command(
     *, reads: bool = False, upkeep: float = 0.0
-) -> Callable[[Callable[Concatenate[ClusterState, P], Result]], Callable[P, Command]]:
+) -> Callable[[Callable[Concatenate[ClusterState, P], ResultT]], Callable[P, Command[ResultT]]]:
     """Define a command. See the module docstring, `READS` and `UPKEEP`."""
 
-    def define(run: Callable[Concatenate[ClusterState, P], Result]) -> Callable[P, Command]:
+    def define(run: Callable[Concatenate[ClusterState, P], ResultT]) -> Callable[P, Command[ResultT]]:
         name = run.__name__
         _state, *fields = inspect.signature(run).parameters.values()
         names = [field.name for field in fields]
@@ -80,7 +90,7 @@ def command(
         if upkeep:
             UPKEEP[name] = upkeep
 
-        def make(*args: P.args, **kwargs: P.kwargs) -> Command:
+        def make(*args: P.args, **kwargs: P.kwargs) -> Command[ResultT]:
             return Command(name, {**defaults, **dict(zip(names, args, strict=False)), **kwargs})
 
         return make
@@ -101,7 +111,7 @@ def _mark_finished(table: dict[K, V], over: dict[K, None], key: K, maximum: int)
 
 
 @command(upkeep=1 / 8)
-def become_leader(state: ClusterState, head: str) -> Result:
+def become_leader(state: ClusterState, head: str) -> LeaderResult:
     """A head was elected. -> {"epoch": its number, one more than the previous leader's}."""
     state.epoch += 1
     state.leader = head
@@ -118,7 +128,7 @@ def add_node(
     number: NodeNumber = NO_NODE,
     hostname: str = "",
     time: float = 0.0,
-) -> Result:
+) -> AddNodeResult:
     """A node joins. If it has a `number`, it joins again, and its record is updated.
 
     -> {"number": n}.
@@ -145,7 +155,7 @@ def add_node(
 
 
 @command(upkeep=1 / 4)
-def remove_node(state: ClusterState, node: str, time: float, cause: str = "") -> Result:
+def remove_node(state: ClusterState, node: str, time: float, cause: str = "") -> RemoveNodeResult:
     """A node left or died. Its actors restart or die, and its bundles need another node.
 
     -> {"restarting": [actor, ...], "dead": [actor, ...], "rescheduling": [group, ...]}.
@@ -154,7 +164,7 @@ def remove_node(state: ClusterState, node: str, time: float, cause: str = "") ->
     record.removed = time
     record.cause = cause
     reason = f"its node {state.node_title(record, time)} was lost: {cause}"
-    result: Result = {"restarting": [], "dead": []}
+    result: RemoveNodeResult = {"restarting": [], "dead": []}
     for actor in [
         candidate
         for candidate in state.actors.values()
@@ -194,7 +204,7 @@ def start_job(
     driver_info: bytes,
     options: JobOptions,
     time: float,
-) -> Result:
+) -> StartJobResult:
     """A driver has connected. Submit the command with an id (`Command.once`), so that a repetition has no effect.
 
     Without a namespace, the job gets its own: "job-N". For the other fields see `records.JobRecord`.
@@ -217,7 +227,7 @@ def start_job(
 
 
 @command(upkeep=1 / 4)
-def end_job(state: ClusterState, job: JobNumber, time: float, cause: str = "") -> Result:
+def end_job(state: ClusterState, job: JobNumber, time: float, cause: str = "") -> EndJobResult:
     """End a job with its actors and placement groups, except detached ones.
 
     -> {"killed": [actor, ...]}.
@@ -285,7 +295,7 @@ def register_actor(
     max_restarts: int = 0,
     complete: bool = True,
     variable: str = "",
-) -> Result:
+) -> ActorResult:
     """Create an actor in the state PENDING.
 
     -> {"incarnation": 0}. The error "name_taken" also returns the existing "actor".
@@ -355,7 +365,7 @@ def actor_alive(
 @command(upkeep=1 / 4)
 def actor_failed(
     state: ClusterState, actor: bytes, incarnation: int, cause: str, restart: bool = True
-) -> Result:
+) -> ActorResult:
     """The process of this incarnation has ended. The actor restarts if `restart` and its `max_restarts` allow it.
 
     -> {"state": "RESTARTING" or "DEAD", "incarnation": the next or the last one}.
@@ -366,7 +376,7 @@ def actor_failed(
 
 
 @command(upkeep=1 / 4)
-def kill_actor(state: ClusterState, actor: bytes, cause: str, no_restart: bool = True) -> Result:
+def kill_actor(state: ClusterState, actor: bytes, cause: str, no_restart: bool = True) -> ActorResult:
     """Kill the current incarnation. -> the same result as `actor_failed`."""
     record = _find_actor(state, actor, records.DEAD, None)
     _restart_or_end(state, record, cause, not no_restart)
@@ -495,7 +505,7 @@ def group_placed(state: ClusterState, group: bytes, nodes: Sequence[str]) -> Res
 
 
 @command(upkeep=1 / 4)
-def remove_group(state: ClusterState, group: bytes, cause: str) -> Result:
+def remove_group(state: ClusterState, group: bytes, cause: str) -> RemoveGroupResult:
     """Remove a placement group. -> {"removed": False if it was removed before}."""
     record = _find_group(state, group)
     if record.state == records.REMOVED:
@@ -537,7 +547,7 @@ def _remove_groups_of(state: ClusterState, job: JobNumber, actor: bytes, cause: 
 
 
 @command()
-def kv_put(state: ClusterState, namespace: str, key: bytes, value: bytes, overwrite: bool = True) -> Result:
+def kv_put(state: ClusterState, namespace: str, key: bytes, value: bytes, overwrite: bool = True) -> KvResult:
     """Store a value. Without `overwrite`, an existing value stays. -> {"added": whether the key is new}."""
     pairs = state.kv.setdefault(namespace, {})
     added = key not in pairs
@@ -547,7 +557,7 @@ def kv_put(state: ClusterState, namespace: str, key: bytes, value: bytes, overwr
 
 
 @command(upkeep=1 / 4)
-def kv_delete(state: ClusterState, namespace: str, key: bytes) -> Result:
+def kv_delete(state: ClusterState, namespace: str, key: bytes) -> KvResult:
     """Delete a value. -> {"deleted": whether the key existed}."""
     pairs = state.kv.get(namespace, {})
     deleted = pairs.pop(key, None) is not None
@@ -557,18 +567,18 @@ def kv_delete(state: ClusterState, namespace: str, key: bytes) -> Result:
 
 
 @command(reads=True)
-def kv_get(state: ClusterState, namespace: str, key: bytes) -> Result:
+def kv_get(state: ClusterState, namespace: str, key: bytes) -> KvResult:
     """Read a value. -> {"value": bytes or None}."""
     return {"value": state.kv.get(namespace, {}).get(key)}
 
 
 @command(reads=True)
-def kv_exists(state: ClusterState, namespace: str, key: bytes) -> Result:
+def kv_exists(state: ClusterState, namespace: str, key: bytes) -> KvResult:
     """Check a key. -> {"exists": whether the key exists}."""
     return {"exists": key in state.kv.get(namespace, {})}
 
 
 @command(reads=True)
-def kv_keys(state: ClusterState, namespace: str, prefix: bytes = b"") -> Result:
+def kv_keys(state: ClusterState, namespace: str, prefix: bytes = b"") -> KvResult:
     """Find the keys with this prefix. -> {"keys": sorted list}."""
     return {"keys": sorted(key for key in state.kv.get(namespace, {}) if key.startswith(prefix))}

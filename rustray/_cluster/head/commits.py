@@ -17,7 +17,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, cast
 
 from rustray._base.errors import NotCommittedError, OptionError, RustRayError, SessionError, error_packing
 from rustray._base.model import ids
@@ -29,14 +29,14 @@ from rustray._base.wire.messages.directions import Acknowledged, HeadToNode, Nod
 from rustray._base.wire.messages.node_head import StartJob, ToClient
 from rustray._base.wire.messages.specs import NodeSpec
 from rustray._cluster.head.commands import Command
-from rustray._cluster.head.records import Result
+from rustray._cluster.head.records import Result, ResultT
 from rustray._cluster.head.state import ClusterState
 from rustray._cluster.scheduler.events import Event
 from rustray._cluster.scheduler.status import SchedulerStatus
 
 log = logging.getLogger(__name__)
 
-Then = Callable[[Result], None]
+Then = Callable[[ResultT], None]
 """Receives the result of a command (`ClusterState.apply`)."""
 
 _UNKNOWN = frozenset(("unknown_outcome", "not_leader"))
@@ -200,7 +200,7 @@ class Commits:
     _name: str
     _handle_message: Callable[[Message, str], None]
     _refuse: Callable[[str, Message, Exception], None]
-    _on_result: Then
+    _on_result: Then[Result]
 
     def __post_init__(self) -> None:
         self.closed = False
@@ -217,8 +217,8 @@ class Commits:
 
     def submit(
         self,
-        command: Command,
-        then: Then = lambda _result: None,
+        command: Command[ResultT],
+        then: Then[ResultT] = lambda _result: None,
         retry_on: Collection[str] = _NO_SPACE,
     ) -> None:
         """Commit a command and call `then(result)`.
@@ -239,7 +239,7 @@ class Commits:
         # If the node sends the message again, its commands get the same ids, so each command is applied once.
         operation = f"{handling.operation}.{handling.submitted}" if handling.operation else ""
 
-        def committed(result: Result) -> None:
+        def committed(result: ResultT) -> None:
             link = handling.link
             link.busy -= 1
             handling.pending -= 1
@@ -258,7 +258,7 @@ class Commits:
 
         self._commit(command, operation, committed, retry_on)
 
-    def hold(self, then: Then) -> Then:
+    def hold(self, then: Then[ResultT]) -> Then[ResultT]:
         """Return a function that calls `then`. The current message is not acknowledged before this call.
 
         So the next leader receives the message again. Later messages of the node do not wait.
@@ -268,7 +268,7 @@ class Commits:
             return then
         handling.pending += 1
 
-        def release(result: Result) -> None:
+        def release(result: ResultT) -> None:
             then(result)
             handling.pending -= 1
             if not handling.pending and handling.done is not None and self._handling is not handling:
@@ -277,13 +277,16 @@ class Commits:
         return release
 
     def submit_own(
-        self, command: Command, then: Then = lambda _result: None, retry_on: Collection[str] = _NO_SPACE
+        self,
+        command: Command[ResultT],
+        then: Then[ResultT] = lambda _result: None,
+        retry_on: Collection[str] = _NO_SPACE,
     ) -> None:
         """Commit a command that belongs to no message, even while a message is being handled."""
         self._own_commands += 1
         operation = f"{self._name}.{self._own_commands}" if self._name else ""
 
-        def committed(result: Result) -> None:
+        def committed(result: ResultT) -> None:
             try:
                 self._on_result(result)
                 then(result)
@@ -296,7 +299,9 @@ class Commits:
         finally:
             self._handling = previous
 
-    def _commit(self, command: Command, operation: str, then: Then, retry_on: Collection[str]) -> None:
+    def _commit(
+        self, command: Command[ResultT], operation: str, then: Then[ResultT], retry_on: Collection[str]
+    ) -> None:
         if operation:
             command = command.once(operation)
 
@@ -316,7 +321,7 @@ class Commits:
             if error in _UNKNOWN or error in retry_on or (may_be_applied and error in _NO_SPACE):
                 self._postponed.append(submit)
             else:
-                then(result)
+                then(cast(ResultT, result))  # the log knows a command only by its name
 
         if self._postponed and retry_on:
             self._postponed.append(submit)  # keep the order
@@ -383,7 +388,7 @@ class Log(Protocol):
 
     state: ClusterState
 
-    def submit(self, op: str, payload: Mapping[str, object], then: Then) -> None:
+    def submit(self, op: str, payload: Mapping[str, object], then: Then[Result]) -> None:
         """Commit a command. `then(result)` is called once, when the command is committed or has failed."""
 
     def heads(self) -> list[HeadRow]:
@@ -397,7 +402,7 @@ class LocalLog:
         self.state = ClusterState()
         self._applied = 0
 
-    def submit(self, op: str, payload: Mapping[str, object], then: Then) -> None:
+    def submit(self, op: str, payload: Mapping[str, object], then: Then[Result]) -> None:
         self._applied += 1
         then(self.state.apply(op, payload))
 

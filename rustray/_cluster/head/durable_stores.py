@@ -8,7 +8,7 @@ from rustray._base.wire.messages import Dispatcher, node_head
 from rustray._base.wire.messages.queries import CommitVersions, LoadVersion
 from rustray._cluster.head import version_commands
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Responder, Shared, Then
-from rustray._cluster.head.records import Result
+from rustray._cluster.head.records import CommitResult, Result
 from rustray._cluster.head.versions import Change, Name, new_change
 
 CHECK_S = 1.0
@@ -20,9 +20,9 @@ class DurableStores(HeadPart):
 
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
-        self._deferred: list[tuple[int, ConnectedNode, Then]] = []
+        self._deferred: list[tuple[int, ConnectedNode, Then[Result]]] = []
         """The reports that wait for the outcome of a write: its number, the reporting node, and what to call then."""
-        self._waiting: dict[int, list[Then]] = {}
+        self._waiting: dict[int, list[Then[CommitResult]]] = {}
         """The functions that wait for the result of each ticket."""
         self._sent: tuple[int, ConnectedNode] | None = None
         """The number of the last write that was sent, and the connection that it took."""
@@ -32,10 +32,10 @@ class DurableStores(HeadPart):
 
     # -- commits
 
-    def commit(self, change: Change, then: Then) -> None:
+    def commit(self, change: Change, then: Then[CommitResult]) -> None:
         """Commit a change, and call `then` with its final result."""
 
-        def submitted(result: Result) -> None:
+        def submitted(result: CommitResult) -> None:
             if "ticket" not in result:
                 then(result)
                 return
@@ -48,7 +48,7 @@ class DurableStores(HeadPart):
         """Deliver the results of finished commits, and send the next write. Call this after each command."""
         state = self._state.durable
         for ticket in [ticket for ticket in self._waiting if ticket not in state.queue]:
-            forgotten = Result(error="outcome_unknown", message="the heads no longer have its result")
+            forgotten = CommitResult(error="outcome_unknown", message="the heads no longer have its result")
             for then in self._waiting.pop(ticket, ()):
                 then(state.results.get(ticket, forgotten))
         link = self._nodes.by_number.get(state.writer)

@@ -17,7 +17,7 @@ from rustray._base.wire.messages.node_head import EndJob, JobInfo, JobStarted, S
 from rustray._base.wire.messages.specs import ClassSpec, JobOptions
 from rustray._cluster.head import commands, records
 from rustray._cluster.head.commits import ConnectedNode, HeadPart, Shared, refusal
-from rustray._cluster.head.records import Result
+from rustray._cluster.head.records import EndJobResult, StartJobResult
 from rustray._cluster.scheduler import events
 
 log = logging.getLogger(__name__)
@@ -76,7 +76,7 @@ class Jobs(HeadPart):
         )
         self._nodes.by_name[node].clients.add(client)
 
-        def started(result: Result) -> None:
+        def started(result: StartJobResult) -> None:
             if "error" in result:
                 raise refusal("This program cannot join the cluster", result)
             job = result["job"]
@@ -117,7 +117,7 @@ class Jobs(HeadPart):
     def end(self, job: JobNumber, cause: str = "its driver has ended") -> None:
         """End a job and its actors, except detached ones."""
 
-        def ended(result: Result) -> None:
+        def ended(result: EndJobResult) -> None:
             for actor in result.get("killed", ()):
                 self._on_actor_killed(actor)
             self._ended.add(job)

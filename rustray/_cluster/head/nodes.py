@@ -38,7 +38,7 @@ from rustray._cluster.head.commits import ConnectedNode, HeadPart, Send, Shared
 from rustray._cluster.head.jobs import Jobs
 from rustray._cluster.head.leases import Leases
 from rustray._cluster.head.metrics import NodeMetrics
-from rustray._cluster.head.records import NodeRecord, Result
+from rustray._cluster.head.records import AddNodeResult, NodeRecord, RemoveNodeResult, Result
 from rustray._cluster.scheduler import events
 
 SETTLE_S = 1.0
@@ -132,7 +132,7 @@ class NodeMembership(HeadPart):
         state = report or NodeReport()
         is_new = not number
 
-        def added(result: Result) -> None:
+        def added(result: AddNodeResult) -> None:
             number = result.get("number", NO_NODE)
             if not number:
                 refused(result)
@@ -314,7 +314,7 @@ class NodeMembership(HeadPart):
         self._metrics.forget(name)
         since = self._wall() - silent_s
 
-        def removed(result: Result) -> None:
+        def removed(result: RemoveNodeResult) -> None:
             if "error" in result:
                 return  # it was removed before
             if not node.is_gateway:

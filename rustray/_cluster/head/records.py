@@ -6,7 +6,7 @@ Times are in seconds since the epoch. Amounts of resources are in units (`model.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypedDict, Unpack
+from typing import TypedDict, TypeVar, Unpack
 
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, JobNumber, NodeNumber
 from rustray._base.model.rows import NodeIdentity
@@ -169,8 +169,13 @@ class GroupRecord:
 
 
 class Result(TypedDict, total=False):
-    """The result of a command. Its docstring names the fields that it has."""
+    """The keys that the result of any command may have. Each kind of command adds its own keys in a subclass.
 
+    These are optional too, because a refused command has "error" and "message" in their place.
+    """
+
+    groups_removed: list[bytes]
+    released: list[tuple[bytes, list[NodeNumber]]]
     # A refused command
     error: str
     message: str
@@ -178,33 +183,60 @@ class Result(TypedDict, total=False):
     group: bytes
     name: str  # the named value that has a conflict
     version: int
-    # Any command
-    groups_removed: list[bytes]
-    released: list[tuple[bytes, list[NodeNumber]]]
-    # Leaders, nodes and jobs
+
+
+ResultT = TypeVar("ResultT", bound=Result)
+
+
+class LeaderResult(Result, total=False):
     epoch: int
+
+
+class AddNodeResult(Result, total=False):
     number: NodeNumber
+
+
+class RemoveNodeResult(Result, total=False):
     restarting: list[bytes]
     dead: list[bytes]
     rescheduling: list[bytes]
+
+
+class StartJobResult(Result, total=False):
     job: JobNumber
     namespace: str
+
+
+class EndJobResult(Result, total=False):
     killed: list[bytes]
-    # Actors and placement groups
+
+
+class ActorResult(Result, total=False):
     state: str
     incarnation: int
+
+
+class RemoveGroupResult(Result, total=False):
     removed: bool
-    # Keys and values
+
+
+class KvResult(Result, total=False):
     added: bool
     deleted: bool
     value: bytes | None
     exists: bool
     keys: list[bytes]
-    # Named values
+
+
+class CommitResult(Result, total=False):
     commit: int
     versions: dict[str, int]
     ticket: int
+
+
+class SnapshotResult(Result, total=False):
     snapshot: int
+    commit: int
 
 
 class CommandRefused(Exception):

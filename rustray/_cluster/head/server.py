@@ -33,7 +33,7 @@ from rustray._cluster.deploy.processes import HeadSettings
 from rustray._cluster.head import commands
 from rustray._cluster.head.connections import NodeConnections
 from rustray._cluster.head.metrics import SEND_EVERY_S, History
-from rustray._cluster.head.records import Result
+from rustray._cluster.head.records import LeaderResult
 from rustray._cluster.head.state import ClusterState
 
 if TYPE_CHECKING:
@@ -142,10 +142,10 @@ class HeadProcess(Daemon[HeadSettings]):
         if self._replica is not None and self._replica.is_leader and election == self._elections:
             op, payload = commands.become_leader(self._address)
             self._replica.submit(
-                op, payload, lambda result: self._on_committed(election, cast(Result, result))
+                op, payload, lambda result: self._on_committed(election, cast(LeaderResult, result))
             )
 
-    def _on_committed(self, election: int, result: Result) -> None:
+    def _on_committed(self, election: int, result: LeaderResult) -> None:
         if self._replica is None or not self._replica.is_leader or election != self._elections:
             return
         if "epoch" not in result:

@@ -16,12 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from rustray._base.model.durable import FAILED, STALE, UNKNOWN, WRITTEN, DurableRecord, DurableVersion, Write
 from rustray._base.model.ids import NO_NODE, ClientNumber, NodeNumber
 from rustray._cluster.head.commands import command
-from rustray._cluster.head.records import CommandRefused, Result
+from rustray._cluster.head.records import CommandRefused, CommitResult, Result, SnapshotResult
 from rustray._cluster.head.versions import Change, Name, ValueVersion, VersionIndex
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class DurableState:
     times: dict[tuple[str, str], float] = field(default_factory=dict)
     homes: dict[tuple[str, str], str] = field(default_factory=dict)
     queue: dict[int, Change] = field(default_factory=dict)
-    results: dict[int, Result] = field(default_factory=dict)
+    results: dict[int, CommitResult] = field(default_factory=dict)
     write: Write | None = None
     writer: NodeNumber = NO_NODE
     deferred: list[tuple[str, list[DurableRecord]]] = field(default_factory=list)
@@ -78,7 +78,7 @@ class DurableState:
 
 
 @command()
-def commit_versions(state: ClusterState, change: Change) -> Result:
+def commit_versions(state: ClusterState, change: Change) -> CommitResult:
     """Commit a transaction, or one change without a transaction. This always closes its snapshot.
 
     -> {"commit": its number, "versions": {name: number} of the values that were put}. Errors: conflict,
@@ -129,7 +129,7 @@ def _end_write(state: ClusterState, write: Write, outcome: str, store: str, reas
         _finish(state, ticket, result)
     elif outcome != STALE:
         code = "not_written" if outcome == FAILED else "outcome_unknown"
-        _finish(state, ticket, CommandRefused(code, reason).result)
+        _finish(state, ticket, {"error": code, "message": reason})
     durable.write = None
     durable.writer = NO_NODE
     deferred, durable.deferred = durable.deferred, []
@@ -198,10 +198,10 @@ def _advance(state: ClusterState) -> None:
                 index.close_snapshots([change["snapshot"]])
                 _finish(state, ticket, index.apply(change, state.member_numbers()))
         except CommandRefused as refused:
-            _finish(state, ticket, refused.result)
+            _finish(state, ticket, cast(CommitResult, refused.result))
 
 
-def _finish(state: ClusterState, ticket: int, result: Result) -> None:
+def _finish(state: ClusterState, ticket: int, result: CommitResult) -> None:
     durable = state.durable
     state.versions.close_snapshots([durable.queue.pop(ticket)["snapshot"]])
     durable.results[ticket] = result
@@ -349,7 +349,7 @@ def place_object(state: ClusterState, object: bytes, nodes: Sequence[NodeNumber]
 
 
 @command(upkeep=1 / 4)
-def open_snapshot(state: ClusterState, client: ClientNumber) -> Result:
+def open_snapshot(state: ClusterState, client: ClientNumber) -> SnapshotResult:
     """Open a snapshot for a client. -> {"snapshot": its number, "commit": the last commit that it contains}."""
     return {"snapshot": state.versions.open_snapshot(client), "commit": state.versions.commit}
 
@@ -362,6 +362,6 @@ def close_snapshots(state: ClusterState, snapshots: Sequence[int]) -> Result:
 
 
 @command(reads=True)
-def read_versions(state: ClusterState) -> Result:
+def read_versions(state: ClusterState) -> CommitResult:
     """Wait until this head has applied all earlier commits. -> {"commit": the last one}."""
     return {"commit": state.versions.commit}

@@ -22,7 +22,7 @@ from rustray._base.wire.messages import Dispatcher, node_head, queries
 from rustray._cluster.head import version_commands
 from rustray._cluster.head.commits import HeadPart, Responder, Shared, refusal
 from rustray._cluster.head.durable_stores import DurableStores
-from rustray._cluster.head.records import Result
+from rustray._cluster.head.records import CommitResult, Result, SnapshotResult
 from rustray._cluster.head.versions import Name, ValueVersion, new_change
 
 WAIT_S = 2.0
@@ -63,7 +63,7 @@ class VersionQueries(HeadPart):
     def _commit(self, query: queries.CommitVersions, answer: Responder) -> None:
         change = new_change(query, self._wall())
 
-        def done(result: Result) -> None:
+        def done(result: CommitResult) -> None:
             if "error" in result:
                 needed = self._state.versions.nodes_of_objects()  # an unknown outcome may be a commit
                 objects = [(put["version"]["object"], put["version"]["nodes"]) for put in query.puts]
@@ -84,7 +84,7 @@ class VersionQueries(HeadPart):
             raise DurableStoreError(problem)
 
     def _open_snapshot(self, query: queries.OpenSnapshot, answer: Responder) -> None:
-        def done(result: Result) -> None:
+        def done(result: SnapshotResult) -> None:
             _answer(
                 answer,
                 result,

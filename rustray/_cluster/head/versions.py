@@ -27,7 +27,7 @@ from rustray._base.wire.messages.queries import (
     Selector,
 )
 from rustray._base.wire.messages.specs import Payload
-from rustray._cluster.head.records import CommandRefused, Result
+from rustray._cluster.head.records import CommandRefused, CommitResult
 
 KEPT_VERSIONS = 10
 """Default number of versions that are kept of each name."""
@@ -293,7 +293,7 @@ class VersionIndex:
                     text = f"{name!r} has no version {number}. rustray.versions({name!r}) lists its versions."
                 raise CommandRefused("unknown_version", text, name=name)
 
-    def apply(self, change: Change, members: set[NodeNumber]) -> Result:
+    def apply(self, change: Change, members: set[NodeNumber]) -> CommitResult:
         """Apply a valid change as the next commit. `members` are the nodes of the cluster."""
         namespace = change["namespace"]
         self.commit += 1
