@@ -98,10 +98,10 @@ class CellClient:
 
         return self._outputs.call(write, lambda: self.server.run_cell.remote(request, chunk, timeout))
 
-    def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> CellResults:
+    def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> CellResults[ObjectRef]:
         """Start a background cell, and return the refs of its results."""
         self.has_background_runs = True
-        results: CellResults = result_of(self.server.submit.remote(request, chunk, timeout))
+        results: CellResults[ObjectRef] = result_of(self.server.submit.remote(request, chunk, timeout))
         return results
 
     def follow(self, run_id: str, name: str, state: MapState | None) -> ObjectRef:

@@ -81,7 +81,7 @@ class CellEnd(NamedTuple):
     """The last report of a cell, and its results if its task has ended."""
 
     report: Report
-    results: CellResults | None = None
+    results: CellResults[Item | ObjectRef] | None = None
 
 
 def _caller() -> object:
@@ -129,7 +129,9 @@ class CellServer:
             results = CellResults.from_list(list(map(item_or_ref, refs)))
         return CellEnd(record.job.report(0, 0.0), results)
 
-    async def submit(self, request: MapRequest, chunk: Chunk, timeout: float | None) -> CellResults:
+    async def submit(
+        self, request: MapRequest, chunk: Chunk, timeout: float | None
+    ) -> CellResults[ObjectRef]:
         """Start a background cell, and return the refs of its results."""
         # Ranks must have this cell before the kernel prepares the next one. So it must not wait for connections.
         if request.ranks is not None:
@@ -305,7 +307,7 @@ class CellServer:
         """Wait until the head has the present state of all cells."""
         await in_thread(self._session.runs.flush)
 
-    async def results(self, run_id: str) -> CellResults | None:
+    async def results(self, run_id: str) -> CellResults[ObjectRef] | None:
         """Return the refs of a cell without `--map`, or None if they are no longer available."""
         record = self._records.get(run_id)
         if record is not None and (refs := await in_thread(record.job.wait_for_refs)):

@@ -92,7 +92,8 @@ class ReturningCell(CellCall):
                 results = packer.pack(value)
             refusal = packer.refusal
             del packer  # the traceback of a failed cell keeps this frame
-            returned: Returned = results.returned
+            returned = results.returned
+            assert isinstance(returned, Returned)
             returned.random_states = random_states
             returned.settings = settings
             self.results = results.to_list()

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
     from rustray._runtime.client.cancellation import Stopped
     from rustray._runtime.client.objects import ObjectRef
     from rustray._runtime.maps.records import CellReport
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 REUSED = 0
 """The number of the first source in `CellResults.buffers`. It lists, as `StoredPart`s, the buffers that the object
@@ -18,10 +21,11 @@ FAILED = object()
 """In the worker, the value of a cell that has failed. This result gets the error of the task."""
 
 
-class CellResults(NamedTuple):
+class CellResults(NamedTuple, Generic[T_co]):
     """The results of a plain cell, a cached cell or a cell in a workspace. Only this class knows their order.
 
-    In the worker, each result is a value. Elsewhere it is a ref or an `Item`, and in a saved run also a packed error.
+    The type parameter is the form of each result. In the worker, it is a value. Elsewhere it is a ref or an `Item`,
+    and in a saved run also a packed error.
     Saved runs and the cache store the results in this order, so it must not change.
 
     Attributes
@@ -36,17 +40,17 @@ class CellResults(NamedTuple):
         The sources of the large buffers of all bundles: see `cells.variables.buffers`.
     """
 
-    value: Any
-    returned: Any
-    waiting: Any
-    buffers: Sequence[Any] = ()
+    value: T_co
+    returned: T_co
+    waiting: T_co
+    buffers: Sequence[T_co] = ()
 
-    @classmethod
-    def from_list(cls, results: Sequence[object]) -> CellResults:
+    @staticmethod
+    def from_list(results: Sequence[T]) -> CellResults[T]:
         value, returned, waiting, *buffers = results
-        return cls(value, returned, waiting, buffers)
+        return CellResults(value, returned, waiting, buffers)
 
-    def to_list(self) -> list[Any]:
+    def to_list(self) -> list[T_co]:
         return [self.value, self.returned, self.waiting, *self.buffers]
 
     @staticmethod

@@ -39,7 +39,7 @@ from rustray._runtime.maps.driver.inputs import Inputs
 from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.run import MapRun, Work
 from rustray._runtime.maps.kinds import PLAIN_CELL, CellResults
-from rustray._runtime.maps.records import Chunk, Layout, MapRequest, Ranks, Report, Status
+from rustray._runtime.maps.records import Chunk, Item, Layout, MapRequest, Ranks, Report, Status
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.workspaces.job import stop_patiently
 from rustray._ui.notebook import cached_cell
@@ -175,8 +175,7 @@ def _returning_work(
 
 def _leave_in_background(shell: InteractiveShell, owner: _Owner, received: frozenset[str]) -> None:
     card = owner.card
-    results = owner.take_results()
-    assert results is not None
+    results = cast("CellResults[ObjectRef]", owner.take_results())  # only a blocking cell gets items
     cell = BackgroundCell(
         name=card.state.layout.name,
         run_id=card.id,
@@ -254,7 +253,7 @@ class _Owner(map_owner.ServerOwner):
         self._timeout = timeout
         self._block = not card.state.layout.is_background_cell
         self._ranks = ranks
-        self._results: CellResults | None = None
+        self._results: CellResults[Item | ObjectRef] | None = None
         self._query: ObjectRef[Report] | None = None
         self._progress = Report()
         self._interrupt = b""
@@ -315,8 +314,9 @@ class _Owner(map_owner.ServerOwner):
         if self._block:
             self._output = [client.run(request, chunk, self._timeout, self._on_notice)]
         else:
-            self._results = client.submit(request, chunk, self._timeout)
-            self.card.value = self._results.value
+            refs = client.submit(request, chunk, self._timeout)
+            self._results = refs
+            self.card.value = refs.value
             self._output = [client.follow(self._id, self._name, None)]
 
     def _on_notice(self, notice: Notice) -> None:
@@ -386,7 +386,7 @@ class _Owner(map_owner.ServerOwner):
             return error
         return None
 
-    def take_results(self) -> CellResults | None:
+    def take_results(self) -> CellResults[Item | ObjectRef] | None:
         """Return the results and forget them, because a traceback keeps this object."""
         results = self._results
         self._results = None

@@ -284,7 +284,7 @@ def load_in_store(stored: StoredRun, _store: RunStore) -> LoadedRun:
     return load_run(stored)
 
 
-def _returned_variables(results: CellResults) -> dict[str, Any]:
+def _returned_variables(results: CellResults[Item | bytes]) -> dict[str, Any]:
     """Their functions see only these variables, because the notebook's other variables were not saved."""
     returned = Returned.of(_value_of(results.returned))
     sources = dict(enumerate(results.buffers))

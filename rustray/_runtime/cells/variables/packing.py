@@ -98,7 +98,7 @@ class Packer:
         # The notebook's own generators get their new states separately, so a draw is no change.
         return digest(self._before[name], with_generators=name in self._waiting_inputs)
 
-    def pack(self, value: object) -> CellResults:
+    def pack(self, value: object) -> CellResults[object]:
         """Pack the variables, once the cell has ended with this value. The caller adds the value to the results."""
         returned = self._returned
         after = _variables(self._space)
@@ -138,7 +138,7 @@ class Packer:
             )
         return results
 
-    def _separate_buffers(self, whole: list[Bundle]) -> CellResults:
+    def _separate_buffers(self, whole: list[Bundle]) -> CellResults[object]:
         returned = self._returned
         count = len(returned.bundles)
         bundles, sources = buffers.separate(whole, self._received_objects)

@@ -34,7 +34,7 @@ from rustray._runtime.cells.variables.views import is_inner_view, remember_views
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import current
 from rustray._runtime.maps.kinds import CellResults
-from rustray._runtime.maps.records import decode, encode
+from rustray._runtime.maps.records import Item, decode, encode
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook.named_cells import CELLS
 from rustray._ui.notebook.variables.background import BackgroundCell
@@ -59,7 +59,7 @@ def user_variables(shell: InteractiveShell) -> dict[str, object]:
     }
 
 
-def returned_by(state: MapState, results: CellResults) -> Returned | None:
+def returned_by(state: MapState, results: CellResults[Item | ObjectRef]) -> Returned | None:
     """Load the `Returned` of a cell that has ended. Return None if the cell has failed without returning anything."""
     stopped = state.report.stopped
     if stopped is not None and stopped.left:  # Dask cannot stop a running task
@@ -92,7 +92,7 @@ def receive(
     shell: InteractiveShell,
     cell: str,
     returned: Returned,
-    results: CellResults,
+    results: CellResults[Item | ObjectRef],
     conflicts: Collection[str] = (),
 ) -> dict[str, object]:
     """Update the notebook after a cell, and return the new values.

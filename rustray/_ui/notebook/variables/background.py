@@ -9,6 +9,7 @@ from types import ModuleType
 
 from rustray._base.model.atoms import ATOMS
 from rustray._runtime.cells.variables.digests import digest
+from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.session import Session, current_or_none
 from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.state import MapState
@@ -54,7 +55,7 @@ class BackgroundCell:
     name: str
     run_id: str
     state: MapState
-    results: CellResults
+    results: CellResults[ObjectRef]
     release: Callable[[], object]
     on_removed: Callable[[], object]
     expected: frozenset[str] | None = None
