@@ -186,12 +186,28 @@ check_site() {
     log=$("$venv/bin/mkdocs" build --strict 2>&1) || { say "$log"; return 1; }
 }
 
+# Checks the JavaScript of the dashboard, with the version of TypeScript that compiles the sidebar.
+check_javascript() {
+    local version folder
+    if ! command -v node >/dev/null || ! command -v npm >/dev/null; then
+        say "The JavaScript is not checked, because Node.js or npm is not installed"
+        return 0
+    fi
+    version=$(node -p 'require("./jupyter_ext/labextension/package.json").devDependencies.typescript') || return 1
+    folder="$venv/typescript-$version"
+    if [ ! -x "$folder/node_modules/.bin/tsc" ]; then
+        npm install --prefix "$folder" --no-package-lock --no-audit --ignore-scripts "typescript@$version" >/dev/null || return 1
+    fi
+    "$folder/node_modules/.bin/tsc" --project jsconfig.json
+}
+
 check_source() {
     local layers failed=0
     "$venv/bin/ruff" check --quiet . || failed=1
     "$venv/bin/ruff" format --check --quiet . || failed=1
     layers=$("$venv/bin/lint-imports" --no-cache --no-logo) || { say "$layers"; failed=1; }
     "$venv/bin/mypy" --no-error-summary || failed=1
+    check_javascript || failed=1
     check_site || failed=1
     return "$failed"
 }

@@ -37,3 +37,19 @@ jobs:
       - name: Test macOS, by emulation on Linux
         if: ${{ !cancelled() }}
         run: .venv/bin/python -m pytest tests/macos
+
+  sidebar:
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    defaults:
+      run:
+        working-directory: jupyter_ext/labextension
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
+      - run: npm install --ignore-scripts
+      - run: npx tsc

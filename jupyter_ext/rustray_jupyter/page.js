@@ -2,6 +2,8 @@
 // updates them over a WebSocket while the page is visible. In a JupyterLab tab, the page has no URL of its own. Relative
 // URLs then start from JupyterLab's URL.
 
+export {}; // this is a module, so it may use `await` at its top level
+
 const config = JSON.parse(document.getElementById("config").textContent);
 const RETRY_MS = [500, 1000, 2000, 5000];
 const REQUEST_TIMEOUT_MS = 10000;
@@ -66,7 +68,7 @@ async function receive() {
   panels.setCluster(name);
   const url = new URL(`${clusterUrl}/live`, document.baseURI);
   url.protocol = url.protocol.replace("http", "ws");
-  url.search = new URLSearchParams({ panels: config.panels.join(",") });
+  url.search = new URLSearchParams({ panels: config.panels.join(",") }).toString();
   socket = new WebSocket(url);
   let hasData = false;
   let lastUpdate = Date.now();
@@ -86,7 +88,7 @@ async function receive() {
 }
 
 for (let failures = 0; ; ) {
-  if (!visible) await new Promise((resolve) => (onVisible = resolve));
+  if (!visible) await new Promise((resolve) => (onVisible = () => resolve()));
   const succeeded = await receive().catch((error) => {
     panels.setState("reconnecting", `No connection to the Jupyter server: ${error.message}. Retrying …`);
   });

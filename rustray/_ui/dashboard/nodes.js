@@ -22,7 +22,8 @@ class Sparkline {
   constructor() {
     this.element = make("div", { class: "rustray-sparkline", title: "The last two minutes" });
     this.element.innerHTML = '<svg viewBox="0 -3 100 106" preserveAspectRatio="none"><polygon/><polyline/></svg>';
-    [this.area, this.line] = this.element.firstChild.children;
+    this.area = this.element.querySelector("polygon");
+    this.line = this.element.querySelector("polyline");
   }
 
   update(points) {

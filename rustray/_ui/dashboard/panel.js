@@ -25,6 +25,9 @@ function timeLabels(seconds) {
 }
 
 class Panel {
+  drawing; // the promise of `draw`
+  list; // created with the first rows
+
   constructor(item, options) {
     this.item = item;
     this.options = options;
@@ -59,7 +62,7 @@ class Panel {
       this.models.push(...model.document.all_models);
     }
     const tagged = (tag) => this.models.filter((model) => model.tags?.[0]?.[tag]);
-    [this.stream] = tagged("span");
+    this.stream = tagged("span")[0];
     this.rowPlots = tagged("rows");
     if (this.rowPlots.length) {
       this.resizeObserver = new ResizeObserver(() => this.render());

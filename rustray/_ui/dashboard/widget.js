@@ -84,7 +84,7 @@ class Server {
     if (!this.wanted) return;
     const url = new URL(`${this.url}/live`, document.baseURI);
     url.protocol = url.protocol.replace("http", "ws");
-    url.search = new URLSearchParams({ panels: this.panels.join(","), ...(this.token ? { token: this.token } : {}) });
+    url.search = new URLSearchParams({ panels: this.panels.join(","), ...(this.token ? { token: this.token } : {}) }).toString();
     const socket = (this.socket = new WebSocket(url));
     socket.onmessage = (event) => {
       if (this.socket !== socket) return;
