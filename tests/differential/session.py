@@ -158,7 +158,9 @@ class Session:
             self.restart()
         source = f"got = rustray.map(lambda x: f(x), {inputs}, resume=True, {options})"
         if event == "nothing":
-            source += "\nassert 'from earlier code' in got._state.summary(), got._state.sentences()"
+            source += (
+                "\nassert 'kept from before the code changed' in got._state.summary(), got._state.sentences()"
+            )
         self._compare(source, f"[f(x) for x in {inputs}]")
 
     def cell(self) -> None:

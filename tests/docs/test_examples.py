@@ -108,5 +108,5 @@ def test_the_script_of_the_sweep_resumes_after_a_fix_of_its_package(tmp_path: Pa
         ).stderr
 
     assert "5 of 6 done, 1 failed" in run(broken)
-    assert "5 from earlier code, 1 computed" in run(fixed)
+    assert "5 kept from before the code changed, 1 computed" in run(fixed)
     assert "1,1,1,inf" in (tmp_path / "periods.csv").read_text()

@@ -107,7 +107,7 @@ NOTES_OF_THE_DAY = {
     "data/run_1.csv AttributeError: 'DataFrame' object has no attribute 'y', at CELL:3",
     "To compute only the rest, run it again with --resume. You may edit the code first.",
     "fits has the 2 finished values.",
-    "Resumed 2 values from the run of TIME. Values from earlier code: 2.",
+    "Resumed 2 values from the run of TIME. An earlier version of the code computed 2 of them.",
     "This is the cluster of the previous kernel. To get its results: %rustray attach",
     "rustray: From the cache: computed on TIME, in TIME.",
     "Only the computed elements show their prints and figures.",

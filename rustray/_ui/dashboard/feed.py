@@ -217,7 +217,7 @@ PANELS = {
             cluster_table,
             tabs=("cluster",),
             is_on_engines=False,
-            hint="One head should lead, and a follower that stays behind has a slow disk or network.",
+            hint="One head should be the leader. If a follower keeps lagging behind, check its disk and network.",
         ),
         Panel(
             "queues",
@@ -226,7 +226,7 @@ PANELS = {
             queues_table,
             tabs=("cluster",),
             is_on_engines=False,
-            hint="Short tasks go first, so slots that stay requested at level 0 mean that even those have to wait.",
+            hint="Level 0 is for short tasks and goes first. If requests pile up there, even short tasks are waiting.",
         ),
         Panel(
             "store",
@@ -235,7 +235,7 @@ PANELS = {
             store_table,
             tabs=("cluster",),
             is_on_engines=False,
-            hint="Steady spilling and restoring means that the objects in use do not fit in memory.",
+            hint="If objects are constantly spilled to disk and restored, your data does not fit in memory.",
         ),
     )
 }

@@ -174,7 +174,9 @@ def test_failures_name_their_inputs_and_can_be_resumed(tmp_path: Path) -> None:
     assert isinstance(raised.value.__cause__, ValueError)
     fixed = rustray.map(lambda path: "new", ["other", *reversed(files)], resume=True, name="fit")
     assert collections.Counter(fixed) == {"old": 397, "new": 4} and fixed[400 - 77] == "new"
-    assert fixed._state.summary().startswith("401 of 401 done, 397 from earlier code, 4 computed")
+    assert fixed._state.summary().startswith(
+        "401 of 401 done, 397 kept from before the code changed, 4 computed"
+    )
     assert rustray.map(lambda path: "newer", files[:1], resume=True, name="fit") == ["newer"]
 
 

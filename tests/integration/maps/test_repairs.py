@@ -77,7 +77,7 @@ def test_a_run_without_resume_dismisses_the_refused_attempts() -> None:
 def test_a_forced_edit_stays_accepted(capsys: pytest.CaptureFixture[str]) -> None:
     sweep("6 // x")
     sweep("-1", iter([1]), resume="force")
-    assert 'earlier code: 1. "force" has kept values although the code has changed' in capsys.readouterr().err
+    assert '1 of them. "force" has kept values although the code has changed' in capsys.readouterr().err
     with pytest.raises(ResumeError):
         sweep("-2", [2, 0])
     assert sweep("-1", [2, 0]) == [3, -1]

@@ -184,7 +184,9 @@ def test_a_difference_inside_an_object_of_a_library_asks_the_user() -> None:
     with pytest.raises(rustray.errors.ResumeError, match=r'`spec` differs inside .* resume="force"'):
         sweep("len(spec)", setup=setup.format(1), resume=True)
     forced = sweep("len(spec)", setup=setup.format(1), resume="force")
-    assert forced == [6, 3, 0] and forced._state.summary().startswith("3 of 3 done, 2 from earlier code")
+    assert forced == [6, 3, 0] and forced._state.summary().startswith(
+        "3 of 3 done, 2 kept from before the code changed"
+    )
     assert sweep("len(spec)", setup=setup.format(1), resume=True) == [0, 0, 0]
 
 
@@ -235,7 +237,9 @@ def test_after_an_edit_a_generator_may_be_as_the_failed_map_has_left_it() -> Non
     after_one_map = names["rng"].getstate()
     names["rng"].seed(0)
     draw("rng.random() / x")
-    assert "2 from earlier code" in draw("rng.random() / (x or 0)", resume=True)._state.summary()
+    assert (
+        "2 kept from before the code changed" in draw("rng.random() / (x or 0)", resume=True)._state.summary()
+    )
     fixed = draw("rng.random() / (x or 1)", resume="force")
     assert fixed == expected and "1 computed" in fixed._state.summary()
     assert names["rng"].getstate() == after_one_map

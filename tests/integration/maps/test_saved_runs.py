@@ -151,7 +151,7 @@ def test_only_an_edit_makes_code_earlier_code() -> None:
     sweep("6 // x")
     assert "2 from the earlier run" in sweep("6 // x", resume=True, cache=True)._state.summary()
     for resume in "force", True:
-        assert "2 from earlier code" in sweep("7 // x", resume=resume)._state.summary()
+        assert "2 kept from before the code changed" in sweep("7 // x", resume=resume)._state.summary()
 
 
 def test_equal_inputs_never_get_a_value_and_its_copy() -> None:

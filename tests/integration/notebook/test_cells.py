@@ -102,7 +102,10 @@ def test_failures_name_their_inputs_and_a_fixed_cell_resumes(notebook: Notebook)
     kept = "thirds[1:3], isinstance(thirds[3], ZeroDivisionError), rustray_cells['thirds'][4:]"
     assert notebook.run(kept).value == "([6, 3], True, [6, 3])"
     shown = notebook.run("%%remote --map 'n in range(6)' -o thirds --resume\n-n")
-    assert shown.value == "[0, 6, 3, -3, 6, 3]" and "4 from earlier code, 2 computed" in shown.card
+    assert (
+        shown.value == "[0, 6, 3, -3, 6, 3]"
+        and "4 kept from before the code changed, 2 computed" in shown.card
+    )
 
 
 def test_a_failed_grid_shows_its_pattern_and_then_the_next_step(notebook: Notebook) -> None:

@@ -172,7 +172,7 @@ def test_without_a_file_another_kernel_needs_a_name_or_the_same_code(notebook: N
         assert "the same --name" in other.run(f"{line} --resume\n-1").card
         assert other.run("results").value == "[-1, -1, -1]"
         assert "2 from the earlier run" in other.run(f"{line} --resume\n2 // n").card
-        assert "2 from earlier code" in other.run(f"{line} --name named --resume\n-1").card
+        assert "2 kept from before the code changed" in other.run(f"{line} --name named --resume\n-1").card
 
 
 def test_resume_does_not_run_beside_its_earlier_attempt(notebook: Notebook, tmp_path: Path) -> None:

@@ -45,7 +45,7 @@ class ResumedValues:
             source += ", because that run of the script did not end normally"
         note = f"Resumed {counted(self.count, 'value')} from {source}."
         if self.from_earlier_code:
-            note += f" Values from earlier code: {self.from_earlier_code:,}."
+            note += f" An earlier version of the code computed {self.from_earlier_code:,} of them."
         if self.overridden:
             note += f' "force" has kept values although {listed(list(self.overridden))}.'
         return note
