@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import statistics
 from pathlib import Path
-from typing import TypedDict
+from typing import NamedTuple, TypedDict
 
 from rows import ROWS, SECTIONS, SIDES, Row
 
@@ -25,6 +25,15 @@ class Measured(TypedDict):
     samples: dict[str, list[float]]
 
 
+class Pair(NamedTuple):
+    """The values of RustRay and of one rival in one round. Pairs sort by `ratio`: how many times better RustRay is."""
+
+    ratio: float
+    ours: float
+    theirs: float
+    side: str
+
+
 Results = dict[str, Measured]
 
 INTRODUCTION = """\
@@ -33,7 +42,8 @@ INTRODUCTION = """\
 <!-- benchmarks/compare.py writes this page from results.json. Do not edit it. -->
 
 The ratio shows how many times better RustRay is than the first system under "others".
-Below 1x, [RustRay loses](#where-rustray-loses).
+Below 1x, [RustRay loses](#where-rustray-loses). Each round measures both systems. A row shows the two values of
+the round with the median ratio, and the range of the ratios in all rounds.
 """
 SLOW_LINKS = """\
 ## Slow links
@@ -84,9 +94,9 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 
 - Each system has two workers and runs in a new process. Libraries use one thread. [workloads.py](workloads.py) has
   the code, which checks the results.
-- RustRay and the first system under "others" run in turns, and the ratio is the median of these pairs. Further systems
-  run once, except in the rows of the README. Short work is repeated for 0.6 s in each process.
-  All values are medians.
+- RustRay and the first system under "others" run in turns. With an even number of rounds, the worse of the two middle
+  ratios counts. Further systems run once, except in the rows of the README, where their values are medians.
+  Short work is repeated for 0.6 s in each process.
 - Compare values only within a row. The rows come from different runs, on machines whose speed differs by a factor of
   about two. [results.json](results.json) has the date and the versions of each row.
 - The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
@@ -128,23 +138,43 @@ def _samples(results: Results, row: Row, side: str) -> list[float]:
     return results[row.key]["samples"].get(side, []) if row.key in results else []
 
 
-def _number(value: float) -> str:
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}" if value >= 10 else f"{value:.2g}"
+def _number(value: float, digits: int = 3) -> str:
+    if value >= 100:
+        return f"{value:,.0f}"
+    if value >= 10:
+        return f"{value:.3g}"
+    return f"{value:.{digits}g}"
 
 
-def _value(results: Results, row: Row, side: str) -> str:
-    if not (samples := _samples(results, row, side)):
-        return ""
-    return f"{_number(statistics.median(samples))} {row.unit}".replace(" /s", "/s")
+def _value(row: Row, value: float) -> str:
+    return f"{_number(value)} {row.unit}".replace(" /s", "/s")
 
 
-def ratio(results: Results, row: Row, side: str) -> float | None:
-    """Return how many times better RustRay is. A side that has run once is compared with RustRay's median."""
+def _times(ratio: float) -> str:
+    return f"{_number(ratio, digits=2)}x"
+
+
+def pairs_with(results: Results, row: Row, side: str) -> list[Pair]:
+    """Return a pair for each round. A side that has run once is paired with RustRay's median."""
     ours, theirs = _samples(results, row, "rustray"), _samples(results, row, side)
     if not (ours and theirs and all(ours) and all(theirs)):
-        return None
-    pairs = zip(ours if len(theirs) > 1 else [statistics.median(ours)], theirs, strict=False)
-    return statistics.median(one / other if row.more_is_better else other / one for one, other in pairs)
+        return []
+    if len(theirs) == 1:
+        ours = [statistics.median(ours)]
+    return [
+        Pair(ratio=one / other if row.more_is_better else other / one, ours=one, theirs=other, side=side)
+        for one, other in zip(ours, theirs, strict=False)
+    ]
+
+
+def median_pair(pairs: list[Pair]) -> Pair:
+    """Return the pair with the median ratio. Of two in the middle, it is the worse one for RustRay."""
+    return sorted(pairs)[(len(pairs) - 1) // 2]
+
+
+def _median_pairs(results: Results, row: Row) -> list[Pair]:
+    """Return one pair for each rival."""
+    return [median_pair(pairs) for side in row.sides[1:] if (pairs := pairs_with(results, row, side))]
 
 
 def table(header: list[str], lines: list[list[str]]) -> str:
@@ -158,12 +188,17 @@ def _measured(results: Results, rows: list[Row]) -> list[Row]:
 
 def _line(results: Results, row: Row) -> list[str]:
     rivals = [side for side in row.sides[1:] if _samples(results, row, side)]
-    others = "; ".join(f"{SIDES[side]} {_value(results, row, side)}" for side in rivals)
-    shown_ratio = ""
-    if rivals and (times := ratio(results, row, rivals[0])):
-        shown_ratio = f"{_number(times)}x"
+    values = {side: statistics.median(_samples(results, row, side)) for side in ["rustray", *rivals]}
+    ratio = ratio_range = ""
+    if rivals and (pairs := pairs_with(results, row, rivals[0])):
+        pair = median_pair(pairs)
+        values |= {"rustray": pair.ours, pair.side: pair.theirs}
+        ratio = _times(pair.ratio)
+        if len(pairs) > 1:
+            ratio_range = f"{_times(min(pairs).ratio)} to {_times(max(pairs).ratio)}"
+    others = "; ".join(f"{SIDES[side]} {_value(row, values[side])}" for side in rivals)
     rounds = len(_samples(results, row, "rustray"))
-    return [row.title, _value(results, row, "rustray"), others, shown_ratio, str(rounds)]
+    return [row.title, _value(row, values["rustray"]), others, ratio, ratio_range, str(rounds)]
 
 
 def conditions(results: Results, rows: list[Row]) -> str:
@@ -187,7 +222,10 @@ def tables(results: Results, rows: list[Row]) -> str:
     parts = [conditions(results, rows)]
     for title, section in SECTIONS.items():
         if lines := [_line(results, row) for row in _measured(results, section) if row in rows]:
-            parts += [f"## {title}\n", table(["work", "RustRay", "others", "ratio", "rounds"], lines)]
+            parts += [
+                f"## {title}\n",
+                table(["work", "RustRay", "others", "ratio", "range", "rounds"], lines),
+            ]
     return "\n".join(parts)
 
 
@@ -195,29 +233,35 @@ def losses(results: Results) -> str:
     """List each row in which any other side is better. The largest loss comes first."""
     lines = []
     for row in ROWS:
-        for side in row.sides[1:]:
-            times = ratio(results, row, side)
-            if times is not None and times < LOSS:
-                line = f"- {row.title}: {SIDES[side]} is **{_number(1 / times)} times** better. {row.reason}"
-                lines.append((times, line.rstrip()))
-    return "## Where RustRay loses\n\n" + "".join(f"{line}\n" for _times, line in sorted(lines))
+        for pair in _median_pairs(results, row):
+            if pair.ratio < LOSS:
+                line = (
+                    f"- {row.title}: {SIDES[pair.side]} is **{_number(1 / pair.ratio, digits=2)} times** better, "
+                    f"with {_value(row, pair.theirs)} against {_value(row, pair.ours)}. {row.reason}"
+                )
+                lines.append((pair.ratio, line.rstrip()))
+    return "## Where RustRay loses\n\n" + "".join(f"{line}\n" for _ratio, line in sorted(lines))
 
 
 def results_page(results: Results) -> str:
     return "\n".join([INTRODUCTION, tables(results, ROWS), losses(results), SLOW_LINKS, PROJECT_COPY, METHOD])
 
 
-def pages(results: Results) -> dict[Path, str]:
-    """Return the content of the two pages."""
-    rows = [row for row in _measured(results, ROWS) if row.in_readme]
-    sides = ["rustray", "loky", "pool", "dask", "ray"]
+def readme_table(results: Results) -> str:
+    """Compare RustRay with the best rival of each row. The largest win comes first."""
+    best = {row: min(pairs) for row in ROWS if row.in_readme and (pairs := _median_pairs(results, row))}
+    rows = sorted(best, key=lambda row: best[row].ratio, reverse=True)
     lines = []
     for row in rows:
-        others = [side for side in ("kernel", "map") if _value(results, row, side)]
-        other = ", ".join(f"{SIDES[side]}: {_value(results, row, side)}" for side in others)
-        lines.append([row.title, *(_value(results, row, side) for side in sides), other])
-    text = f"{table(['', *(SIDES[side] for side in sides), 'other'], lines)}\n{conditions(results, rows)}"
+        pair = best[row]
+        alternative = f"{SIDES[pair.side]}: {_value(row, pair.theirs)}"
+        lines.append([row.title, _value(row, pair.ours), alternative, _times(pair.ratio)])
+    return f"{table(['work', 'RustRay', 'best alternative', 'ratio'], lines)}\n{conditions(results, rows)}"
+
+
+def pages(results: Results) -> dict[Path, str]:
+    """Return the content of the two pages."""
     readme = HERE.parent / "README.md"
     between = re.compile(r"(?<=<!-- benchmarks -->\n\n).*(?=\n<!-- /benchmarks -->)", re.DOTALL)
     before, after = between.split(readme.read_text())
-    return {HERE / "RESULTS.md": results_page(results), readme: before + text + after}
+    return {HERE / "RESULTS.md": results_page(results), readme: before + readme_table(results) + after}

@@ -191,7 +191,7 @@ SECTIONS = {
         Row("dict_pool", "40 calls that read a dict of 100,000 keys, with our `Pool`", "ms", "records", "loky"),
         Row("dict_joblib", "40 calls that read this dict, with our joblib backend", "ms", "records", "loky"),
         Row("table_imap", "300 calls of our `Pool.imap` that read a dict of 50,000 tuples", "ms", "imap", "map",
-            in_readme=True, reason="`imap` sends each call by itself, and a map sends them in batches."),
+            reason="`imap` sends each call by itself, and a map sends them in batches."),
         Row("records_cell", "a cell that reads 200,000 records", "ms", "records_cell", "loky",
             reason="The worker compares the records before and after the cell, because changes come back."),
     ],

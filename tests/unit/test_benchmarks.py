@@ -30,7 +30,7 @@ def test_the_pages_are_current(report: ModuleType) -> None:
 
 def test_the_page_shows_ratios_of_pairs_losses_and_load(report: ModuleType) -> None:
     samples = {
-        "first_fits": {"rustray": [1, 2, 9], "loky": [2, 4, 9], "ray": [0.5]},
+        "first_fits": {"rustray": [1, 2, 9], "loky": [2, 6, 9], "ray": [0.5]},
         "array_rows": {"rustray": [1], "pool": [4]},
         "one_by_one": {"rustray": [4000], "pool": [1000]},
         "idle_actors": {"rustray": [1.5]},
@@ -40,13 +40,19 @@ def test_the_page_shows_ratios_of_pairs_losses_and_load(report: ModuleType) -> N
     }
     rows["first_fits"]["busy_cores"] = 1
     page = report.results_page(rows)
-    assert "| 2 s | joblib 4 s; Ray 0.5 s | 2x | 3 |" in page
-    assert "| 1 s | `Pool` 4 s | 4x | 1 |" in page
+    assert "| 1 s | joblib 2 s; Ray 0.5 s | 2x | 1x to 3x | 3 |" in page
+    assert "| 1 s | `Pool` 4 s | 4x |  | 1 |" in page
     assert "| 4,000/s | `Pool` 1,000/s | 4x |" in page
-    assert "scikit-learn: Ray is **4 times** better." in page
+    assert "scikit-learn: Ray is **4 times** better, with 0.5 s against 2 s." in page
     assert "a chain of" not in page and "## Tasks that read variables" not in page
     assert page.count("Measured on D: M.") == 1
     assert "Other programs used the machine during 1 of the rows" in page
+
+
+def test_the_readme_shows_the_best_rival_and_the_worse_of_two_middle_pairs(report: ModuleType) -> None:
+    samples = {"rustray": [1, 4], "loky": [8, 8], "pool": [3, 2]}
+    results = {"first_fits": {"date": "D", "machine": "M", "busy_cores": 0, "samples": samples}}
+    assert "scikit-learn | 4 s | `Pool`: 2 s | 0.5x |" in report.readme_table(results)
 
 
 @pytest.mark.slow
