@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
+from enum import Enum
 from types import UnionType
 from typing import Annotated, Any, Literal, NotRequired, Union, get_args, get_origin, get_type_hints
 
@@ -86,6 +87,8 @@ class Values:
             return list(map(self.right, parts))
         if origin is not None:
             return [self.right(parts[0]) for _ in range(rng.randrange(3))]
+        if issubclass(kind, Enum):
+            return rng.choice(list(kind)).value
         fields = {name: self.right(hint) for name, hint in get_type_hints(kind, include_extras=True).items()}
         if issubclass(kind, tuple):
             return list(fields.values())

@@ -7,6 +7,7 @@ from typing import Any
 
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.model import ids
+from rustray._base.model.exits import ExitKind
 from rustray._base.wire.messages import Message, node_head
 from rustray._base.wire.messages.client_node import ActorDead, Answer, CreateActor
 from rustray._base.wire.messages.node_head import ToClient
@@ -151,7 +152,7 @@ class Bench:
         """The node reports the end of an actor's process, and then of its lease."""
         self.send(
             node_head.ActorExited(
-                node_head.ActorProcess(actor, worker, self.incarnation(actor)), "signal", text
+                node_head.ActorProcess(actor, worker, self.incarnation(actor)), ExitKind.SIGNAL, text
             )
         )
         self.send(node_head.LeaseReturned(lease))

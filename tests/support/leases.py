@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from rustray._base.errors import error_packing
+from rustray._base.model.exits import ExitKind
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages.client_node import NeedLeases
 from rustray._base.wire.messages.directions import ClientToNode
@@ -71,7 +72,7 @@ class Worker:
     def answer(self, *numbers: int, seconds: float = 0.0) -> None:
         self.send(TasksDone([TaskAnswer(number, b"result") for number in numbers], seconds))
 
-    def die(self, kind: str = "signal") -> None:
+    def die(self, kind: ExitKind = ExitKind.SIGNAL) -> None:
         self.connection.close()
         self.bench.turn()
         self.bench.leases.on_lease_lost(self.lease, kind, "ended")

@@ -6,6 +6,7 @@ import logging
 
 from rustray._base.errors import ActorAlreadyExistsError, InfeasibleError, RustRayError, error_packing
 from rustray._base.model import ids
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import ClientNumber, JobNumber
 from rustray._base.wire import disk_format
 from rustray._base.wire.codec import from_plain, to_plain
@@ -204,7 +205,7 @@ class ActorRegistry(HeadPart):
         kind = message.kind
         text = message.reason
         self._starts.on_exit(actor)
-        if kind == "unstarted":
+        if kind == ExitKind.ACTOR_UNSTARTED:
             self._starts.pause(actor)
             return
         record = self._state.actors.get(actor)
@@ -212,8 +213,8 @@ class ActorRegistry(HeadPart):
             return  # the actor has another process
         if record is not None and record.incarnation == incarnation:
             self._starts.backoff.on_death(actor, self._now())
-        cause = text if kind == "killed" else f"its worker {text}"
-        self.fail(actor, cause, restart=kind != "job", incarnation=incarnation)
+        cause = text if kind == ExitKind.ACTOR_KILLED else f"its worker {text}"
+        self.fail(actor, cause, restart=kind != ExitKind.JOB_ENDED, incarnation=incarnation)
 
     def on_kill_actor(self, message: client_node.KillActor, _node: str) -> None:
         self.kill(message.actor, "it was killed by rustray.kill()", message.no_restart)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import pack_system_error
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_internal_code, owner_of
 from rustray._base.wire.messages import client_node, node_head
 from rustray._base.wire.messages.directions import NodeToHead
@@ -90,7 +91,7 @@ class HostedActors:
             text = "was not started because its job has ended"
             self._head(
                 node_head.ActorExited(
-                    node_head.ActorProcess(actor, NO_CLIENT, spec["incarnation"]), "job", text
+                    node_head.ActorProcess(actor, NO_CLIENT, spec["incarnation"]), ExitKind.JOB_ENDED, text
                 )
             )
             self._head(node_head.LeaseReturned(lease))
@@ -127,7 +128,7 @@ class HostedActors:
         worker = self._worker_of(client, message.actor)
         if worker is not None and worker.termination is None:
             worker.termination = (
-                "unstarted",
+                ExitKind.ACTOR_UNSTARTED,
                 "ended before its constructor started, because an argument is lost",
             )
 
@@ -138,7 +139,7 @@ class HostedActors:
             return None
         return worker
 
-    def on_exited(self, worker: WorkerProcess, kind: str, text: str) -> None:
+    def on_exited(self, worker: WorkerProcess, kind: ExitKind, text: str) -> None:
         assert worker.actor is not None
         if self.hosted.get(worker.actor) is worker:
             del self.hosted[worker.actor]
@@ -157,9 +158,9 @@ class HostedActors:
         if message.how == "when_idle":
             self._clients.send(worker.client, client_node.ExitWhenIdle())
         elif message.how == "terminate":
-            self._pool.terminate(worker, "killed", message.reason)
+            self._pool.terminate(worker, ExitKind.ACTOR_KILLED, message.reason)
         else:
-            self._pool.kill(worker, "killed", message.reason)
+            self._pool.kill(worker, ExitKind.ACTOR_KILLED, message.reason)
 
     def on_over(self, actor: bytes) -> None:
         """The actor has ended and does not restart."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import ClientNumber, JobNumber
 from rustray._base.wire.messages.client_node import (
     ActorLog,
@@ -118,7 +119,7 @@ class NodeJobs:
             self._pool.put_idle(worker)
 
     def _end_worker(self, worker: WorkerProcess) -> None:
-        self._pool.terminate(worker, "job", "was stopped because its job has ended")
+        self._pool.terminate(worker, ExitKind.JOB_ENDED, "was stopped because its job has ended")
 
     def forget_if_over(self, number: JobNumber) -> None:
         if number in self.by_number and self._is_over(number):

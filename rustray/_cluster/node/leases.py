@@ -16,6 +16,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from rustray._base import logs
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import NO_NODE, ClientNumber, JobNumber, LeaseNumber, NodeNumber, node_of
 from rustray._base.system import batch_jobs
 from rustray._base.system.processes import has_file_lock
@@ -246,7 +247,7 @@ class WorkerLeases:
     def on_client_gone(self, numbers: set[LeaseNumber]) -> None:
         """The client of these leases has disconnected. Its workers may still run tasks whose results are not needed."""
         for number in list(numbers):
-            self._pool.terminate(self.here[number].worker, "owner", OWNER_ENDED)
+            self._pool.terminate(self.here[number].worker, ExitKind.OWNER_ENDED, OWNER_ENDED)
 
     def on_remote_client_gone(self, client: ClientNumber) -> None:
         self.on_client_gone(self.of_remote_clients.get(client, set()))
@@ -280,7 +281,8 @@ class WorkerLeases:
             self._clients.send(worker.client, client_node.EndLease(number))
         else:
             self._relays.end(
-                relay, client_node.LeaseLost(number, "requeue", "was idle while its client was disconnected")
+                relay,
+                client_node.LeaseLost(number, ExitKind.REQUEUE, "was idle while its client was disconnected"),
             )
             self.close(number)
 
@@ -323,7 +325,9 @@ class WorkerLeases:
     def on_evict(self, number: LeaseNumber) -> None:
         lease = self.here.get(number)
         if lease is not None:
-            self._pool.kill(lease.worker, "evicted", "was stopped because its placement group was removed")
+            self._pool.kill(
+                lease.worker, ExitKind.EVICTED, "was stopped because its placement group was removed"
+            )
 
 
 _WHOLE = 1.0 - 1e-9
@@ -433,6 +437,6 @@ class RemoteLeases:
         for lease, (other, client) in list(self.leases.items()):
             if other == node:
                 del self.leases[lease]
-                self._clients.send(client, client_node.LeaseLost(lease, "node", text))
+                self._clients.send(client, client_node.LeaseLost(lease, ExitKind.NODE_LOST, text))
         for local in self._clients.connected.values():
             local.nodes.discard(node)

@@ -18,6 +18,7 @@ from math import inf
 from typing import NamedTuple
 
 from rustray._base import config
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import ClientNumber, LeaseNumber
 from rustray._base.system.limits import memory, oom_kills
 from rustray._base.system.processes import descendants, private_memory, proportional_memory
@@ -277,7 +278,7 @@ class MemoryGuard:
 
     def _verdict(
         self, worker: WorkerProcess, victim: KillCandidate, candidates: list[KillCandidate]
-    ) -> tuple[str, str]:
+    ) -> tuple[ExitKind, str]:
         """Return the kind and the text of the termination. Also report that the task needs more space next time."""
         rivals = rivals_of(victim, candidates)
         text = "was killed because the memory is full. "
@@ -323,7 +324,7 @@ class MemoryGuard:
             self._kills[key] = now, factor
             size = WorkerSize(key, int(factor * more * (worker.size - worker.leftover)), growing=False)
             self._report(now, dict.fromkeys(worker.leases, size))
-        return "requeue" if victim.retriable and rivals else "oom", text
+        return ExitKind.REQUEUE if victim.retriable and rivals else ExitKind.OUT_OF_MEMORY, text
 
 
 def _measure_families(families: dict[WorkerProcess, list[int]]) -> None:

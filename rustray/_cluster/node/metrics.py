@@ -7,12 +7,13 @@ from collections.abc import Mapping
 
 from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.task_events import BUDGET, CANCELLED, FAILED, FinishedTask, RunningTask, notable
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import ClientNumber, is_internal_code, number_of, task_id
 from rustray._base.wire.messages.client_node import TaskCounts, TasksOwned, TasksRan
 from rustray._base.wire.messages.node_head import TaskReport
 from rustray._cluster.node.worker_pool import WorkerPool
 
-STOPPED = ("cancelled", "owner", "job", "requeue", "evicted")
+STOPPED = (ExitKind.CANCELLED, ExitKind.OWNER_ENDED, ExitKind.JOB_ENDED, ExitKind.REQUEUE, ExitKind.EVICTED)
 """Kinds of worker terminations that are not failures."""
 HELD = 5_000
 """Maximum number of rows that are kept while no head answers. The oldest rows are dropped first."""
@@ -102,7 +103,7 @@ class MetricsCollector:
         else:
             self._present.pop(client, None)
 
-    def on_exited(self, client: ClientNumber, kind: str, now: float) -> None:
+    def on_exited(self, client: ClientNumber, kind: ExitKind, now: float) -> None:
         """A worker has ended at the time `now`, in seconds since the Unix epoch.
 
         Creates the events of its running tasks.

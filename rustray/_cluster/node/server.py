@@ -25,6 +25,7 @@ from rustray._base.errors import (
     SessionError,
     VersionMismatchError,
 )
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import ClientNumber, NodeNumber, new_node_name
 from rustray._base.model.launches import LABEL
 from rustray._base.runtime_env.versions import installed
@@ -489,7 +490,7 @@ class NodeHost:
 
     def on_lost(self, worker: ClientNumber) -> None:
         if self.agent is not None and (process := self.agent.pool.workers.get(worker)) is not None:
-            self.agent.pool.kill(process, "signal", ZYGOTE_DIED)
+            self.agent.pool.kill(process, ExitKind.SIGNAL, ZYGOTE_DIED)
 
     def on_setup_failed(self, worker: ClientNumber, reason: str) -> None:
         if self.agent is not None:
@@ -501,7 +502,9 @@ class NodeHost:
 
     async def end_workers(self) -> None:
         if self.agent is not None:
-            await self.agent.pool.terminate_all("node", "was stopped because its node is shutting down")
+            await self.agent.pool.terminate_all(
+                ExitKind.NODE_LOST, "was stopped because its node is shutting down"
+            )
 
     def close_agent(self) -> None:
         agent, self.agent = self.agent, None

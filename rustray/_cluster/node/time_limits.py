@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from rustray._base.model.exits import ExitKind
 from rustray._base.text import duration
 from rustray._base.wire.clock_file import Deadline, read_deadline, request_stack
 from rustray._base.wire.messages.client_node import CallOverdue
@@ -33,7 +34,7 @@ class TimeLimits:
         if worker.actor is not None:
             self._clients.send(deadline.client, CallOverdue(worker.actor, worker.position))
         text = f"was killed because a call did not stop at its time limit of {duration(deadline.timeout)}"
-        self._pool.kill(worker, "timeout", text)
+        self._pool.kill(worker, ExitKind.TIMEOUT, text)
 
 
 def _missed_deadline(worker: WorkerProcess) -> Deadline | None:

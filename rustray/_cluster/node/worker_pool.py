@@ -25,6 +25,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import ClientNumber, JobNumber
 from rustray._base.system.children import signal_group
 from rustray._base.system.files import write_private
@@ -293,7 +294,7 @@ class WorkerPool:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(worker.pid, signal.SIGCONT)
 
-    def kill(self, worker: WorkerProcess, kind: str, text: str) -> None:
+    def kill(self, worker: WorkerProcess, kind: ExitKind, text: str) -> None:
         """Kill a worker and the processes that it has started. Its clients receive the reason as `kind` and `text`."""
         if worker.termination is None:
             worker.termination = (kind, text)
@@ -304,7 +305,7 @@ class WorkerPool:
         if worker.pid and not worker.exited:
             signal_group(worker.pid)
 
-    def terminate(self, worker: WorkerProcess, kind: str, text: str) -> None:
+    def terminate(self, worker: WorkerProcess, kind: ExitKind, text: str) -> None:
         """End a worker gracefully. Its clients receive the reason, as with `kill`."""
         if worker.termination is None:
             worker.termination = (kind, text)
@@ -318,7 +319,7 @@ class WorkerPool:
         self._deadlines[worker.client] = time.monotonic() + INTERRUPT_S
         self._clients.send(worker.client, Terminate())
 
-    async def terminate_all(self, kind: str, text: str) -> None:
+    async def terminate_all(self, kind: ExitKind, text: str) -> None:
         for worker in list(self.workers.values()):
             self.terminate(worker, kind, text)
         while self._deadlines:
@@ -336,18 +337,18 @@ class WorkerPool:
             return
         local = self._clients.connected.get(client)
         if client in worker.leases.values() or (local is not None and worker.setting.job == local.job):
-            self.kill(worker, "cancelled", reason)
+            self.kill(worker, ExitKind.CANCELLED, reason)
 
     def on_setup_failed(self, client: ClientNumber, reason: str) -> None:
         worker = self.workers.get(client)
         if worker is not None:
-            self.kill(worker, "setup", f"could not be set up: {reason}")
+            self.kill(worker, ExitKind.SETUP, f"could not be set up: {reason}")
 
     def on_socket_lost(self, client: ClientNumber) -> None:
         if (worker := self.workers.get(client)) is not None:
             self.kill(
                 worker,
-                "signal",
+                ExitKind.SIGNAL,
                 "was stopped because your code has closed its socket. Close only the file descriptors that you have "
                 "opened, and close each one only once.",
             )

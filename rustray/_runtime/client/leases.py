@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 from rustray._base import logs
 from rustray._base.advice import advise
 from rustray._base.errors import InfeasibleError, error_packing
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import NO_NODE, ClientNumber, LeaseNumber, NodeNumber, node_of
 from rustray._base.system.limits import file_limit
 from rustray._base.text import byte_size, counted
@@ -407,12 +408,12 @@ class LeaseManager:
     def on_lease_lost(
         self,
         number: int,
-        kind: str,
+        kind: ExitKind,
         text: str,
         position: Position | None = None,
         answers: Sequence[TaskAnswer] = (),
     ) -> None:
-        """The worker has died. `kind` and `text` are the reason: see `losses`."""
+        """The worker has died. `kind` and `text` are the reason."""
         with self.lock:
             lease = self._leases.get(number)
             if lease is None:
@@ -516,7 +517,9 @@ class LeaseManager:
         self._reactor.remove(lease.connection)
         lease.page.close()
 
-    def _on_worker_died(self, lease: ClientLease, kind: str, text: str, position: Position | None) -> None:
+    def _on_worker_died(
+        self, lease: ClientLease, kind: ExitKind, text: str, position: Position | None
+    ) -> None:
         """Retry or fail the tasks of a dead worker, after all its results were read. The caller has the lock."""
         target = lease.target
         in_flight = lease.in_flight
@@ -524,7 +527,7 @@ class LeaseManager:
         self._remove(lease)
         logs.debug("lease %d: worker %d has died: %s", lease.id, lease.worker, text)
         self.tasks.retract(in_flight.values())
-        if kind == losses.TIMEOUT and position and (late := in_flight.pop(position.number, None)):
+        if kind == ExitKind.TIMEOUT and position and (late := in_flight.pop(position.number, None)):
             self.tasks.take_answer(
                 late, TaskAnswer(late.number, losses.overdue(late, position)), lease.worker
             )
@@ -551,7 +554,7 @@ class LeaseManager:
         self._requeue(target, again)
         if again:  # request a lease again, because the head may know by now that no node can run these tasks
             target.demand = min(target.demand, len(target.leases))
-        if kind == losses.SETUP:
+        if kind == ExitKind.SETUP:
             # Do not count a failure that may be older than the tasks, because its cause may no longer exist.
             limit = MAX_FAILED_SETUPS
             is_false_start = any(number < lease.next_number for number in in_flight)

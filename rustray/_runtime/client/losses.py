@@ -23,6 +23,7 @@ from rustray._base.errors import (
 )
 from rustray._base.errors.error_packing import ErrorSummary, read_summary
 from rustray._base.errors.file_names import with_cell_names
+from rustray._base.model.exits import ExitKind
 from rustray._base.text import duration, short_duration
 from rustray._base.text.code import line_text
 from rustray._base.wire.messages.specs import JobTime, Position
@@ -30,49 +31,36 @@ from rustray._base.wire.messages.tasks import TaskFailure
 from rustray._base.wire.page import LeasePage
 from rustray._runtime.client.records import ERROR, PENDING, Entry, Task
 
-# How a worker has ended, as the node reports it.
-BY_ITSELF = ("exit", "signal")
+BY_ITSELF = (ExitKind.EXIT, ExitKind.SIGNAL)
 """The process exited, or a signal killed it. The node did not kill it."""
-SETUP = "setup"
-"""The worker's runtime environment could not be set up."""
-OUT_OF_MEMORY = "oom"
-"""The node killed the worker because memory was full, and more space would probably not help."""
-CANCELLED = "cancelled"
-"""The node killed the worker for `cancel(force=True)`."""
-REQUEUE = "requeue"
-"""The tasks are sent again, which is not a retry. Either the node killed the worker, so that its task gets more memory,
-or it ended an idle lease while this client was disconnected."""
-TIMEOUT = "timeout"
-"""The node killed the worker because a task did not stop at its time limit."""
-NODE = "node"
-"""The whole node was lost. It is unknown which tasks the worker had started."""
 
 
 def of_lease(
-    in_flight: Mapping[int, Task], started: int, kind: str, text: str, position: Position | None = None
+    in_flight: Mapping[int, Task], started: int, kind: ExitKind, text: str, position: Position | None = None
 ) -> tuple[list[Task], list[tuple[Task, bytes]]]:
     """Divide a dead worker's tasks into tasks to retry and tasks that fail. Each failed task has a packed error.
 
     Only the running task loses one of its `retries`. A finished task whose result was lost is retried as well, but it
-    fails if it must not run twice. `started` is the number of the task that the worker started last. `kind` is one of
-    the constants above, and `text` the end of an error message.
+    fails if it must not run twice. `started` is the number of the task that the worker started last. `text` is the end
+    of an error message.
     """
     again: list[Task] = []
     failed: list[tuple[Task, bytes]] = []
-    if kind == NODE and started not in in_flight:
+    if kind == ExitKind.NODE_LOST and started not in in_flight:
         started = next(iter(in_flight), 0)  # the page was not up to date
+    costs_a_retry = kind not in (ExitKind.CANCELLED, ExitKind.REQUEUE, ExitKind.TIMEOUT)
     has_run = started in in_flight
     for number, task in in_flight.items():
         has_run = has_run and number != started
-        if (has_run or (kind == NODE and number != started)) and task.retries == 0:
+        if (has_run or (kind == ExitKind.NODE_LOST and number != started)) and task.retries == 0:
             text_of_lost = "had not sent its result yet when it " + text
             failed.append((task, crash(task, kind, text_of_lost)))
             continue
-        if number == started and (task.cancelled or kind not in (CANCELLED, REQUEUE, TIMEOUT)):
-            if task.cancelled or task.retries == 0 or (kind == OUT_OF_MEMORY and task.is_element):
+        if number == started and (task.cancelled or costs_a_retry):
+            if task.cancelled or task.retries == 0 or (kind == ExitKind.OUT_OF_MEMORY and task.is_element):
                 failed.append((task, crash(task, kind, text, position)))
                 continue
-            if kind == OUT_OF_MEMORY:
+            if kind == ExitKind.OUT_OF_MEMORY:
                 task.retries = 0  # the last attempt runs alone on the largest node
             elif task.retries > 0:
                 task.retries -= 1
@@ -87,7 +75,7 @@ JOB_CLOCK_S = 5.0
 
 
 def of_job_time(
-    task: Task, job: JobTime, held_s: float, run_s: float, kind: str, has_explicit_retries: bool = False
+    task: Task, job: JobTime, held_s: float, run_s: float, kind: ExitKind, has_explicit_retries: bool = False
 ) -> str:
     """Return how the worker has ended if the cause is the time limit of its Slurm job. Otherwise return "".
 
@@ -96,7 +84,7 @@ def of_job_time(
     An explicit `max_retries` still applies, because the task may continue from a checkpoint.
     `job` was measured `held_s` seconds ago, and the task has run for `run_s` seconds.
     """
-    if kind not in (*BY_ITSELF, NODE) or held_s < job.left_s - JOB_CLOCK_S:
+    if kind not in (*BY_ITSELF, ExitKind.NODE_LOST) or held_s < job.left_s - JOB_CLOCK_S:
         return ""
     had_whole_job = job.age_s + held_s - run_s < min(FRESH_JOB_S, job.limit_s / 4)
     if had_whole_job and not has_explicit_retries:
@@ -135,16 +123,16 @@ def of_actor(
     return again, cancelled, lost
 
 
-def crash(task: Task, kind: str, text: str, position: Position | None = None) -> bytes:
+def crash(task: Task, kind: ExitKind, text: str, position: Position | None = None) -> bytes:
     if task.cancelled:
         return cancelled(task)
     message = f"The worker that ran task {task.target.name}() {text}"
     error: RustRayError
-    if kind == OUT_OF_MEMORY:
+    if kind == ExitKind.OUT_OF_MEMORY:
         error = OutOfMemoryError(message)
-    elif kind == SETUP:
+    elif kind == ExitKind.SETUP:
         error = RuntimeEnvSetupError(message)
-    elif kind == "exit":
+    elif kind == ExitKind.EXIT:
         error = WorkerExitedError(message)
     else:
         error = WorkerCrashedError(message)

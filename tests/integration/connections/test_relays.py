@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from rustray._base.model.exits import ExitKind
 from rustray._base.wire import channels
 from rustray._base.wire.channels import Channel, ChannelServer, ChannelUnavailable, dial
 from rustray._base.wire.messages import Message
@@ -170,10 +171,10 @@ def test_end_of_a_worker_arrives_after_its_data() -> None:
         os.pwrite(pair.page, (77).to_bytes(8, "little"), 0)
         worker.send(b"x" * 100_000)
         worker.close()
-        pair.two.relays.end(pair.relay, LeaseLost(5, "signal", "died"))
+        pair.two.relays.end(pair.relay, LeaseLost(5, ExitKind.SIGNAL, "died"))
         assert await receive(client, 200_000) == b"x" * 100_000
         message, _fds = await asyncio.wait_for(pair.one.delivered.get(), LIMIT_S)
-        assert message == LeaseLost(5, "signal", "died")
+        assert message == LeaseLost(5, ExitKind.SIGNAL, "died")
         assert int.from_bytes(os.pread(pair.client_page, 8, 0), "little") == 77
         assert not pair.one.relays._relays and not pair.two.relays._relays
 

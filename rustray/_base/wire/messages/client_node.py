@@ -8,6 +8,7 @@ from typing import Literal
 from rustray._base.metrics.functions import Measured, OwnerMetrics, Ran
 from rustray._base.metrics.task_events import FinishedTask, RunningTask
 from rustray._base.model.descriptions import Description
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import NO_CLIENT, NO_JOB, ClientNumber, JobNumber, LeaseNumber, NodeNumber
 from rustray._base.model.inspection import TaskView, ThreadStack
 from rustray._base.model.structs import Count, Id, Int, Text
@@ -189,7 +190,7 @@ class LeaseLost(NodeToClient):
     """The worker of the lease has ended. `reason` completes the sentence "the worker ..."."""
 
     lease: LeaseNumber
-    kind: str
+    kind: ExitKind
     reason: str
     position: Position | None = None
     answers: list[TaskAnswer] = []  # the unsent answers from the lease's page

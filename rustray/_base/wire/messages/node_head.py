@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 from rustray._base.metrics.functions import OwnerMetrics, Ran
 from rustray._base.metrics.task_events import FinishedTask, RunningTask
 from rustray._base.model.durable import DurableRecord, Write
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import ClientNumber, JobNumber, LeaseNumber, NodeNumber
 from rustray._base.model.rows import GpuRow, NodeSample, StoreRow, WorkerLoad
 from rustray._base.model.structs import Amount, Count, Id, Int, Number, Struct, Text
@@ -292,14 +293,10 @@ class ActorReady(Acknowledged):
 
 
 class ActorExited(Acknowledged):
-    """The process of an actor has ended.
-
-    `kind` is "killed" if RustRay killed it, and "job" if it was not started because the job has ended. It is
-    "unstarted" if an argument of the constructor must first be created again.
-    """
+    """The process of an actor has ended, or was not started."""
 
     process: ActorProcess
-    kind: Text
+    kind: ExitKind
     reason: str
 
 

@@ -8,6 +8,7 @@ import sys
 import numpy as np
 import pytest
 
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import ClientNumber
 from rustray._base.model.structs import Amount, Count, Id, Text
 from rustray._base.wire.codec import decoder_of, encode
@@ -80,6 +81,13 @@ class Word(str):
 def test_scalars_of_numpy_and_of_subclasses_arrive_as_built_in_values(path, text):
     (message,) = travel(Free(text(path), np.int64(3), {b"": (np.uint8(1), np.float64(0.5))}))
     assert message == Free(path, 3, {b"": (1, 0.5)}) and type(message.path) is str
+
+
+@pytest.mark.parametrize("reason", ["died", "died in \udcff"], ids=["MessagePack", "marshal"])
+def test_the_member_of_an_enum_arrives_as_itself(reason):
+    body = encode([client_node.LeaseLost(1, ExitKind.OUT_OF_MEMORY, reason)])
+    [message] = decoder_of(client_node.NodeToClient).decode(body)
+    assert message.kind is ExitKind.OUT_OF_MEMORY
 
 
 def test_other_objects_cannot_be_sent():

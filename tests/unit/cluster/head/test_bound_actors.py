@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from rustray._base.errors import InfeasibleError, error_packing
+from rustray._base.model.exits import ExitKind
 from rustray._base.wire.messages import node_head
 from rustray._base.wire.messages.client_node import ActorDead, Ask
 from rustray._base.wire.messages.queries import CreateGroup, RemoveGroup
@@ -49,7 +50,7 @@ def test_an_actor_dies_with_its_group(bench: Bench, max_restarts: int, slow: boo
     lease = bench.up(actor, 2000)
     assert [message.lease for message in remove_group(bench)] == [lease]
     bench.log.held = slow  # then the lease returns before the actor is dead
-    bench.send(node_head.ActorExited(node_head.ActorProcess(actor, 2000, 0), "evicted", EVICTED))
+    bench.send(node_head.ActorExited(node_head.ActorProcess(actor, 2000, 0), ExitKind.EVICTED, EVICTED))
     bench.send(node_head.LeaseReturned(lease))
     assert not slow or bench.received() == []
     bench.log.release()

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from rustray._base.model.exits import ExitKind
 from rustray._base.wire.messages import node_head
 from rustray._base.wire.messages.client_node import (
     ActorDead,
@@ -26,7 +27,7 @@ def test_an_actor_restarts_on_a_new_lease(bench: Bench) -> None:
     actor, lease = bench.alive(max_restarts=1, resources={"CPU": 2.0})
     bench.send(ConnectActor(actor, 0, DRIVER))
     bench.received()
-    bench.send(node_head.ActorExited(node_head.ActorProcess(actor, 2000, 0), "signal", "was killed"))
+    bench.send(node_head.ActorExited(node_head.ActorProcess(actor, 2000, 0), ExitKind.SIGNAL, "was killed"))
     assert [(each.client, each.message.actor) for each in bench.received()] == [(DRIVER, actor)]
     bench.send(ConnectActor(actor, 2000, DRIVER))
     assert bench.ops() == [ActorRestarting]
@@ -55,7 +56,7 @@ def test_kill_with_and_without_restart(bench: Bench) -> None:
     assert bench.ops() == [node_head.StopActor]
     bench.send(
         node_head.ActorExited(
-            node_head.ActorProcess(actor, 2000, 0), "killed", "it was killed by rustray.kill()"
+            node_head.ActorProcess(actor, 2000, 0), ExitKind.ACTOR_KILLED, "it was killed by rustray.kill()"
         )
     )
     bench.send(node_head.LeaseReturned(lease))
@@ -78,7 +79,9 @@ def test_an_actor_that_ends_itself_is_not_stopped_and_not_restarted(bench: Bench
 def crash(bench: Bench, actor: bytes, start: tuple[Any, ...]) -> None:
     """The process that was started dies before its constructor has returned."""
     bench.send(
-        node_head.ActorExited(node_head.ActorProcess(actor, 2000, start.spec["incarnation"]), "exit", "ended")
+        node_head.ActorExited(
+            node_head.ActorProcess(actor, 2000, start.spec["incarnation"]), ExitKind.EXIT, "ended"
+        )
     )
     bench.send(node_head.LeaseReturned(start.lease))
 
@@ -141,7 +144,9 @@ def test_an_actor_restarts_after_its_node_has_reported_the_end_of_the_last_proce
     # The actor has died. The connection was lost before the node could report that.
     join(exits=[node_head.ActorProcess(actor, 2000, 0)])
     assert starts() == []
-    bench.send(node_head.ActorExited(node_head.ActorProcess(actor, 2000, 0), "exit", "ended"), node="n2")
+    bench.send(
+        node_head.ActorExited(node_head.ActorProcess(actor, 2000, 0), ExitKind.EXIT, "ended"), node="n2"
+    )
     assert starts() == [1] and bench.head.state.actors[actor].restarts == 1
     # The command to start it was lost, and is sent again.
     join()

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rustray._base.model.exits import ExitKind
 from rustray._base.model.options import TaskOptions
 from rustray._base.wire.messages.specs import JobTime
 from rustray._base.wire.messages.tasks import TaskAnswer, TasksDone
@@ -47,9 +48,15 @@ class TestDeath:
 
     @pytest.mark.parametrize(
         ("kind", "error"),
-        [("signal", WorkerCrashedError), ("exit", WorkerExitedError), ("oom", OutOfMemoryError)],
+        [
+            (ExitKind.SIGNAL, WorkerCrashedError),
+            (ExitKind.EXIT, WorkerExitedError),
+            (ExitKind.OUT_OF_MEMORY, OutOfMemoryError),
+        ],
     )
-    def test_each_reason_has_its_own_error(self, bench: Bench, kind: str, error: type[Exception]) -> None:
+    def test_each_reason_has_its_own_error(
+        self, bench: Bench, kind: ExitKind, error: type[Exception]
+    ) -> None:
         entries = bench.submit()
         worker = bench.worker()
         worker.start(entries[0].task.number)
@@ -69,7 +76,7 @@ class TestDeath:
         entries = bench.submit()
         worker = bench.worker()
         worker.start(entries[0].task.number)
-        worker.die("cancelled")
+        worker.die(ExitKind.CANCELLED)
         assert entries[0].state == PENDING
         assert bench.worker().received() == numbers(entries)
 
@@ -78,7 +85,7 @@ class TestDeath:
         worker = bench.worker()
         worker.start(entries[0].task.number)
         worker.connection.send([TasksDone([TaskAnswer(entries[0].task.number, b"result")], 0.0)])
-        bench.leases.on_lease_lost(worker.lease, "signal", "ended")
+        bench.leases.on_lease_lost(worker.lease, ExitKind.SIGNAL, "ended")
         assert entries[0].state == VALUE
 
     def test_tasks_fail_if_no_worker_ever_starts_one(self, bench: Bench) -> None:
@@ -110,19 +117,19 @@ class TestDeath:
         for _attempt in range(MAX_FALSE_STARTS - 1):
             bench.worker().die()
         for _attempt in range(MAX_FALSE_STARTS):
-            bench.worker().die("owner")
+            bench.worker().die(ExitKind.OWNER_ENDED)
         assert entries[0].state == PENDING
 
     def test_a_failed_setup_counts_only_for_workers_that_are_newer_than_the_task(self, bench: Bench) -> None:
         for _idle in range(MAX_FAILED_SETUPS):
-            bench.worker().die("setup")
+            bench.worker().die(ExitKind.SETUP)
         waiting = [bench.worker() for _ in range(MAX_FAILED_SETUPS)]
         entries = bench.submit()
         for worker in waiting:
-            worker.die("setup")
+            worker.die(ExitKind.SETUP)
         for _attempt in range(MAX_FAILED_SETUPS):
             assert entries[0].state == PENDING
-            bench.worker().die("setup")
+            bench.worker().die(ExitKind.SETUP)
         assert isinstance(error_of(entries[0]), RuntimeEnvSetupError)
 
     def test_all_tasks_finish_after_repeated_deaths(self, bench: Bench) -> None:
@@ -146,7 +153,7 @@ def test_a_requeued_task_keeps_its_retries(bench: Bench) -> None:
         worker = bench.worker()
         worker.received()
         worker.start(entry.task.number)
-        worker.die("requeue")
+        worker.die(ExitKind.REQUEUE)
     assert entry.state == PENDING and entry.task.retries == 1
 
 
@@ -156,7 +163,7 @@ def test_all_tasks_of_a_lost_node_may_have_started(bench: Bench) -> None:
     once = bench.submit(2, retries=0)
     bench.target.dispatch()
     worker.received()
-    worker.die("node")
+    worker.die(ExitKind.NODE_LOST)
     assert all(isinstance(error_of(entry), WorkerCrashedError) for entry in once)
     # The oldest task counts as the running one, so it loses a retry.
     assert [entry.task.retries for entry in repeatable] == [0, 1, 1]
@@ -166,16 +173,16 @@ def test_all_tasks_of_a_lost_node_may_have_started(bench: Bench) -> None:
 @pytest.mark.parametrize(
     ("age_s", "held_s", "run_s", "kind", "is_named", "retries"),
     [
-        (5, 3600, 3600, "signal", True, 0),
-        (5, 3600, 3600, losses.NODE, True, 0),
-        (5, 3600, 3000, "signal", True, 3),  # earlier tasks have used a part of the job
-        (600, 3000, 3000, "signal", True, 3),
-        (5, 1000, 1000, "signal", False, 3),
-        (5, 3600, 3600, losses.OUT_OF_MEMORY, False, 3),
+        (5, 3600, 3600, ExitKind.SIGNAL, True, 0),
+        (5, 3600, 3600, ExitKind.NODE_LOST, True, 0),
+        (5, 3600, 3000, ExitKind.SIGNAL, True, 3),  # earlier tasks have used a part of the job
+        (600, 3000, 3000, ExitKind.SIGNAL, True, 3),
+        (5, 1000, 1000, ExitKind.SIGNAL, False, 3),
+        (5, 3600, 3600, ExitKind.OUT_OF_MEMORY, False, 3),
     ],
 )
 def test_only_a_task_that_had_a_whole_job_loses_its_retries(
-    age_s: float, held_s: float, run_s: float, kind: str, is_named: bool, retries: int
+    age_s: float, held_s: float, run_s: float, kind: ExitKind, is_named: bool, retries: int
 ) -> None:
     task = SimpleNamespace(retries=3, attempt=1)
     text = losses.of_job_time(task, JobTime(3600, age_s, 3600 - age_s), held_s, run_s, kind)
@@ -184,7 +191,9 @@ def test_only_a_task_that_had_a_whole_job_loses_its_retries(
 
 def test_explicit_retries_hold_at_the_time_limit() -> None:
     task = SimpleNamespace(retries=3, attempt=1)
-    text = losses.of_job_time(task, JobTime(3600, 5, 3595), 3600, 3600, "signal", has_explicit_retries=True)
+    text = losses.of_job_time(
+        task, JobTime(3600, 5, 3595), 3600, 3600, ExitKind.SIGNAL, has_explicit_retries=True
+    )
     assert task.retries == 3 and "max_retries" in text
 
 
@@ -196,5 +205,5 @@ def test_a_pickled_function_knows_whether_its_retries_are_explicit(given: dict[s
 
 def test_an_element_that_is_killed_beside_a_large_task_keeps_its_retries() -> None:
     task = SimpleNamespace(retries=3, cancelled=False, is_element=True)
-    assert losses.of_lease({1: task}, 1, losses.REQUEUE, "") == ([task], [])
+    assert losses.of_lease({1: task}, 1, ExitKind.REQUEUE, "") == ([task], [])
     assert task.retries == 3

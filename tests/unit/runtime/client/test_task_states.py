@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from rustray._base.errors.error_packing import pack_error
+from rustray._base.model.exits import ExitKind
 from rustray._base.wire.messages.tasks import TaskAnswer, TaskFailure, TasksDone, TasksReturned
 from rustray._runtime.client.cancellation import Stop, unfinished_tasks
 from rustray._runtime.client.inputs import input_of
@@ -104,7 +105,7 @@ def test_the_invariants_hold_after_random_events(bench: Bench, seed: int) -> Non
             worker.start(*numbers[:1] or [0])
             if event == "die":
                 workers.remove(worker)
-                worker.die(rng.choice(("signal", "node", "requeue")))
+                worker.die(rng.choice((ExitKind.SIGNAL, ExitKind.NODE_LOST, ExitKind.REQUEUE)))
             elif event == "return":
                 worker.send(TasksReturned(numbers[1:]))
             elif numbers:
