@@ -71,7 +71,7 @@ class Pool(multiprocessing.pool.ThreadPool):
         Options of `rustray.remote` for the actors, such as {"num_gpus": 1}.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0917 (the signature of Ray's Pool)
         self,
         processes: int | None = None,
         initializer: Callable[..., object] | None = None,

@@ -25,7 +25,13 @@ def main() -> int:
     options = parser.parse_args()
     print(f"seed {options.seed}", flush=True)
     total = run(
-        options.seconds, options.seed, options.rate, options.heads, options.every, _print, options.logs
+        options.seconds,
+        options.seed,
+        options.rate,
+        options.heads,
+        every=options.every,
+        report=_print,
+        logs=options.logs,
     )
     print(f"\ntotal:\n{_text(total)}")
     for name, count in total.counts.most_common():

@@ -99,7 +99,7 @@ class Node:
             channel.close()
             await channel.wait_closed()
 
-    async def _send_messages(self, channel: Channel) -> None:
+    async def _send_messages(self, channel: Channel) -> None:  # noqa: C901 (one branch for each kind of message)
         joined = asyncio.Event()
         closed = asyncio.Event()
         self._jobs.clear()

@@ -253,6 +253,7 @@ def run(
     seed: int,
     rate: float,
     heads: int = 1,
+    *,
     every: float = 60.0,
     report: Callable[[Outcome], None] = lambda _outcome: None,
     logs: str = "",

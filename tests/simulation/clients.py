@@ -151,9 +151,9 @@ class Session:
             objects,
             tasks,
             reactor,
-            lambda *_output: None,
-            self.hooks,
-            lambda entry, handle: ActorChannel(self.actors, entry, handle),
+            on_output=lambda *_output: None,
+            hooks=self.hooks,
+            new_target=lambda entry, handle: ActorChannel(self.actors, entry, handle),
         )
         self._requests: dict[int, Done] = {}
         self.handlers = Dispatcher[[]]()

@@ -48,9 +48,9 @@ class SimulatedHead(HeadProcess, VirtualDaemon, Host):
             raft_address(address),
             peers,
             disk,
-            self._on_leader,
-            self._on_follower,
-            self._history.apply,
+            on_leader=self._on_leader,
+            on_follower=self._on_follower,
+            on_broadcast=self._history.apply,
         )
         self._replica = self.replica  # type: ignore[assignment]
         peers[raft_address(address)] = self.replica

@@ -48,7 +48,7 @@ class VirtualHost:
         self._node: SimulatedNode = settings.node
         self.agent: NodeAgent | None = None
 
-    def make_agent(self, name: str, neighbours: Neighbours, *links: Any) -> NodeAgent:
+    def make_agent(self, name: str, neighbours: Neighbours, head: Any, on_driver_gone: Any) -> NodeAgent:
         node = self._node
         self.agent = NodeAgent(
             node.loop,
@@ -57,8 +57,9 @@ class VirtualHost:
             "/sim",
             node,
             None,
-            neighbours,
-            *links,
+            neighbours=neighbours,
+            head=head,
+            on_driver_gone=on_driver_gone,
             spill_folder="/sim/spill",
         )
         return self.agent

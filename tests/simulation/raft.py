@@ -49,6 +49,7 @@ class Replica:
         address: str,
         peers: dict[str, Replica],
         disk: Disk,
+        *,
         on_leader: Callable[[], None],
         on_follower: Callable[[], None],
         on_broadcast: Callable[[bytes], None],

@@ -63,7 +63,14 @@ def head() -> Head:
 def agent(tmp_path: Path, head: Head) -> Iterator[NodeAgent]:
     loop = asyncio.new_event_loop()
     made = NodeAgent(
-        loop, "n1", {"CPU": 1.0}, str(tmp_path), NoProcesses(), 64 << 20, Connected(loop), head.append
+        loop,
+        "n1",
+        {"CPU": 1.0},
+        str(tmp_path),
+        NoProcesses(),
+        64 << 20,
+        neighbours=Connected(loop),
+        head=head.append,
     )
     yield made
     made.close()

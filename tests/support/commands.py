@@ -16,7 +16,7 @@ def cluster(*more: Command) -> ClusterState:
     """Return the state of a cluster with job 1 and node n1 after these commands."""
     state = ClusterState()
     for command in (
-        commands.start_job(DRIVER, "job", "ns", b"info", {}, 1.0),
+        commands.start_job(DRIVER, "job", "ns", b"info", {}, time=1.0),
         commands.add_node("n1", "10.0.0.1:1", {"CPU": 10_000}, {"zone": "a"}),
         *more,
     ):
@@ -27,7 +27,7 @@ def cluster(*more: Command) -> ClusterState:
 
 def start(**more: Any) -> Command:
     return commands.start_job(
-        DRIVER, "job", more.pop("namespace", "ns"), b"info", more.pop("options", {}), 1.0, **more
+        DRIVER, "job", more.pop("namespace", "ns"), b"info", more.pop("options", {}), time=1.0, **more
     )
 
 

@@ -11,6 +11,7 @@ def commit_query(
     namespace: str = "",
     client: int = 0,
     snapshot: int = 0,
+    *,
     reads: Iterable[tuple[str, Selector, int]] = (),
     prefixes: Sequence[str] = (),
     puts: Iterable[tuple[str, int, Any]] = (),

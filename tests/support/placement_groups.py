@@ -82,6 +82,7 @@ class Env:
         group: str = "",
         bundle: int = -1,
         cpu: float = 1,
+        *,
         job: int = 1,
         pinned: bool = False,
     ) -> Counter[str]:

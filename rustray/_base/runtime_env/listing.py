@@ -38,6 +38,7 @@ def is_never_synced(path: str, is_folder: bool) -> bool:
 def walk(
     top: str,
     patterns: Sequence[str],
+    *,
     with_ignored: bool = False,
     limit: int | None = None,
     enter: Callable[[str], bool] = lambda _folder: True,

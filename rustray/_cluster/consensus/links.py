@@ -46,6 +46,7 @@ class PeerConnection:
         sock: socket.socket,
         link: SecureLink,
         now: float,
+        *,
         on_open: Callable[[PeerConnection], None],
         on_message: Callable[[PeerConnection, object], None],
         on_closed: Callable[[PeerConnection, str], None],

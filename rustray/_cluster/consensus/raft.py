@@ -92,6 +92,7 @@ class RaftThread:
         security: Security,
         bind: str,
         timing: Timing,
+        *,
         compact_entries: int,
         replica: Replica,
         post: Callable[[list[Event]], bool],

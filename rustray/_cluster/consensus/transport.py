@@ -81,6 +81,7 @@ class RaftTransport(Transport):  # type: ignore[misc]
         membership: Membership,
         journal: Journal,
         security: Security,
+        *,
         bind: str,
         on_broadcast: Callable[[bytes], None],
     ) -> None:

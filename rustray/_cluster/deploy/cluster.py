@@ -261,7 +261,7 @@ class Cluster:
         if minimum > maximum:
             raise OptionError(f"The minimum of {minimum} nodes is above the maximum of {maximum}.")
         self._check_heads()
-        launcher_process.scale(self.name, self._members(), on, minimum, maximum, arguments, idle_s)
+        launcher_process.scale(self.name, self._members(), on, minimum, maximum, arguments, node_idle=idle_s)
         return self
 
     def script(self, on: str, arguments: Sequence[str] = ()) -> str:

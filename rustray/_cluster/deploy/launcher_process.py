@@ -82,6 +82,7 @@ def scale(
     minimum: int,
     maximum: int,
     arguments: Sequence[str],
+    *,
     node_idle: float | None = None,
 ) -> None:
     """Keep between `minimum` and `maximum` nodes in a place. Returns when the first nodes are requested.

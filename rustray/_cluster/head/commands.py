@@ -126,6 +126,7 @@ def add_node(
     total: Mapping[str, int],
     labels: Mapping[str, str],
     number: NodeNumber = NO_NODE,
+    *,
     hostname: str = "",
     time: float = 0.0,
 ) -> AddNodeResult:
@@ -203,6 +204,7 @@ def start_job(
     namespace: str,
     driver_info: bytes,
     options: JobOptions,
+    *,
     time: float,
 ) -> StartJobResult:
     """A driver has connected. Submit the command with an id (`Command.once`), so that a repetition has no effect.

@@ -71,6 +71,7 @@ class NodeConnections:
         log: Log,
         epoch: int,
         heads: list[str],
+        *,
         history: History | None = None,
         probe: Callable[[str], Awaitable[bool]] = accepts_connections,
         idle_s: float = 0.0,

@@ -66,6 +66,7 @@ class Head:
         wall: Callable[[], float],
         log: Log,
         epoch: int = 1,
+        *,
         may_grow: bool = False,
         history: History | None = None,
         wake_at: Callable[[float], None] = lambda _time: None,

@@ -72,7 +72,7 @@ class Jobs(HeadPart):
             info.get("namespace") or "",
             disk_format.encode(dict(info["environment"])),
             options,
-            self._wall(),
+            time=self._wall(),
         )
         self._nodes.by_name[node].clients.add(client)
 

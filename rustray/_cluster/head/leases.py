@@ -37,6 +37,7 @@ class Leases(HeadPart):
         jobs: Jobs,
         starts: ActorStarts,
         actors: ActorRegistry,
+        *,
         may_grow: bool,
     ) -> None:
         super().__init__(shared)

@@ -64,6 +64,7 @@ class NodeMembership(HeadPart):
         leases: Leases,
         actors: ActorRegistry,
         starts: ActorStarts,
+        *,
         accepts_connections: Callable[[str], bool | None],
         disconnect: Callable[[str, str], None] | None,
     ) -> None:
@@ -166,7 +167,7 @@ class NodeMembership(HeadPart):
                 self._settle()
 
         command = commands.add_node(
-            name, address, dict(total), labels, number, info["hostname"], self._wall()
+            name, address, dict(total), labels, number, hostname=info["hostname"], time=self._wall()
         )
         self._commits.submit_own(command, added, retry_on=())
 

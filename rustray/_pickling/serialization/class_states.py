@@ -66,6 +66,24 @@ def take_snapshot(cls: type) -> StateKey | None:
     return items if _add_class(cls, items, set()) else None
 
 
+def _add_attribute(name: str, value: object, items: StateKey, seen: set[int]) -> bool:
+    if name in _DESCRIPTIONS:
+        items += id(value), len(value) if hasattr(value, "__len__") else 0
+    elif type(value) in ATOMS or type(value) in (tuple, frozenset):
+        return _add_constant(value, items)
+    elif type(value) is types.MemberDescriptorType:
+        pass
+    elif type(value) is property:
+        for function in (value.fget, value.fset, value.fdel):
+            if function is not None and not _add_function(function, items, seen):
+                return False
+    else:
+        if isinstance(value, (classmethod, staticmethod)):
+            value = value.__func__
+        return _add_function(value, items, seen)
+    return True
+
+
 def _add_class(cls: type, items: StateKey, seen: set[int]) -> bool:
     if id(cls) in seen:
         return True
@@ -80,22 +98,8 @@ def _add_class(cls: type, items: StateKey, seen: set[int]) -> bool:
         if name in GENERATED or name in CLASS_ANNOTATIONS:
             continue
         items.append(name)
-        if name in _DESCRIPTIONS:
-            items += id(value), len(value) if hasattr(value, "__len__") else 0
-        elif type(value) in ATOMS or type(value) in (tuple, frozenset):
-            if not _add_constant(value, items):
-                return False
-        elif type(value) is types.MemberDescriptorType:
-            pass
-        elif type(value) is property:
-            for function in (value.fget, value.fset, value.fdel):
-                if function is not None and not _add_function(function, items, seen):
-                    return False
-        else:
-            if isinstance(value, (classmethod, staticmethod)):
-                value = value.__func__
-            if not _add_function(value, items, seen):
-                return False
+        if not _add_attribute(name, value, items, seen):
+            return False
     return True
 
 

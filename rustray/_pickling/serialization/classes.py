@@ -293,6 +293,16 @@ def _find_or_make(identity: str, make: Callable[..., type], arguments: tuple[obj
     return cls
 
 
+def _resolve_inherited(cls: type, changed: dict[str, Any]) -> None:
+    """Replace each `_Inherited` in `changed` by the attribute of the base class."""
+    for name in [name for name, value in changed.items() if value is _Inherited]:
+        base = _base_with(cls, name)
+        if base is None:  # the attributes of the base arrive later in this pickle
+            del changed[name]
+        else:
+            changed[name] = vars(base)[name]
+
+
 @stable_name("update_class")
 def _update(cls: type, arrived: _Copy) -> None:
     revision, versions, state = arrived
@@ -329,12 +339,7 @@ def _update(cls: type, arrived: _Copy) -> None:
                 delattr(cls, name)
         for name, attributes in changed.pop(_MEMBERS, {}).items():
             cls.__members__[name].__dict__.update(attributes)  # type: ignore[attr-defined]
-        for name in [name for name, value in changed.items() if value is _Inherited]:
-            base = _base_with(cls, name)
-            if base is None:  # the attributes of the base arrive later in this pickle
-                del changed[name]
-            else:
-                changed[name] = vars(base)[name]
+        _resolve_inherited(cls, changed)
         set_class_attributes(cls, changed)
         applied.update({name: max(version, applied.get(name, 0)) for name, version in versions.items()})
         received.revision = max(revision, received.revision)
@@ -480,7 +485,7 @@ def _new_member(cls: type[Enum], data: int | float | str | bytes, value: object)
 
 
 @stable_name("make_enum")
-def _make_enum(
+def _make_enum(  # noqa: PLR0917 (pickle passes the arguments by position)
     bases: tuple[type, ...],
     name: str,
     qualname: str,

@@ -113,7 +113,7 @@ class _NotebookContext(Context):
         pass
 
 
-def init(
+def init(  # noqa: C901 (one branch for each argument and each kind of address)
     address: str | distributed.Client | distributed.deploy.cluster.Cluster | None = None,
     *,
     num_cpus: float | None = None,
@@ -222,16 +222,7 @@ def init(
     global _server
     arguments = locals().copy()
     is_bare = all(arguments[name] is default for name, default in _INIT_DEFAULTS.items())
-    for name in others:
-        if name not in IGNORED_INIT:
-            raise option_checks.unknown_name("argument of init()", name, _INIT_DEFAULTS)
-    if others.get("job_config") is not None:
-        raise OptionError("job_config is not supported. Pass namespace= and runtime_env= to init() instead.")
-    if others.get("local_mode"):
-        advise(
-            "local_mode=True has no effect. Tasks always run in worker processes. To debug a remote function f in this "
-            "process, call f._function(...)."
-        )
+    _check_ray_arguments(others)
     log_to_driver = log_to_driver is not False
     terms = job_options(qos, weight, priority, min_cpus, max_cpus)
     namespace = option_checks.text_or_none("namespace", namespace or None)
@@ -401,11 +392,26 @@ def init_again(
         return was_running
 
 
+def _check_ray_arguments(others: Mapping[str, object]) -> None:
+    """Check the arguments of `init` that are not in its signature. It accepts those in IGNORED_INIT."""
+    for name in others:
+        if name not in IGNORED_INIT:
+            raise option_checks.unknown_name("argument of init()", name, _INIT_DEFAULTS)
+    if others.get("job_config") is not None:
+        raise OptionError("job_config is not supported. Pass namespace= and runtime_env= to init() instead.")
+    if others.get("local_mode"):
+        advise(
+            "local_mode=True has no effect. Tasks always run in worker processes. To debug a remote function f in this "
+            "process, call f._function(...)."
+        )
+
+
 def _connect(
     path: str,
     namespace: str | None,
     runtime_env: runtime_envs.RuntimeEnv | None,
     name: str,
+    *,
     log_to_driver: bool,
     terms: dict[str, float],
     update_packages: Callable[[], int] | None = None,

@@ -47,7 +47,7 @@ Selector = int | str | None
 _DELETED = object()
 
 
-def put(
+def put(  # noqa: PLR0917 (programs may pass these arguments by position)
     value: object,
     name: str,
     namespace: str | None = None,

@@ -160,7 +160,7 @@ class ElementFiles:
             return 0
         return status.st_size if stat.S_ISREG(status.st_mode) else 0
 
-    def stamps(self, has_unseen_writes: bool) -> Stamps:
+    def stamps(self, has_unseen_writes: bool) -> Stamps:  # noqa: C901 (one rule for each use of a file)
         """Return the stamps of the finished element.
 
         With `has_unseen_writes`, compiled code or a program may have written files. A path that the element has only

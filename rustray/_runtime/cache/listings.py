@@ -17,6 +17,15 @@ Survey = dict[str, Stamp]
 """The stamps of the data files in a folder, by their paths."""
 
 
+def _element_folders(surveys: Mapping[Folder, Survey | None], common: Collection[Folder]) -> dict[str, str]:
+    """Return the folder of each file that is in the folder of a single element."""
+    folder_of: dict[str, str] = {}
+    for folder, survey in surveys.items():
+        if survey and folder.is_deep and folder not in common:
+            folder_of |= dict.fromkeys(survey, folder.path)
+    return folder_of
+
+
 def listings_of(
     surveys: Mapping[Folder, Survey | None],
     *,
@@ -60,10 +69,7 @@ def listings_of(
         return IGNORED if is_like_output else UNKNOWN
 
     # The folder of one element, such as data/subject_7, may be inside a folder that the code names.
-    folder_of: dict[str, str] = {}
-    for folder, survey in surveys.items():
-        if survey and folder.is_deep and folder not in common:
-            folder_of |= dict.fromkeys(survey, folder.path)
+    folder_of = _element_folders(surveys, common)
 
     listings: dict[Folder, Listing | None] = {}
     for folder, survey in surveys.items():

@@ -89,7 +89,7 @@ class Delivery:
         """Whether the server must save the results before it ends."""
         return self.is_in_memory and not self.is_released
 
-    def step(self, event: Event, now: float) -> list[Action]:
+    def step(self, event: Event, now: float) -> list[Action]:  # noqa: C901 (one case for each event)
         """Handle an event at the time `now`, in seconds. Return what the server must do, in this order."""
         if event in (Event.SAVED, Event.NOT_SAVED):
             self.has_tried_saving = True

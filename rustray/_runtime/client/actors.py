@@ -436,6 +436,7 @@ class Actors:
         sharing: Sharing,
         tasks: Tasks,
         reactor: Reactor,
+        *,
         on_output: Callable[..., None],
         hooks: WorkerHooks,
         new_target: Callable[[Entry, HandleSpec], ActorTarget],

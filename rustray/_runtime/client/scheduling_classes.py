@@ -35,6 +35,7 @@ def scheduling_class(
     name: str,
     options: TaskOptions,
     content: bytes | None = None,
+    *,
     environment: ClassEnvironment | None = None,
     changes: Changes | None = None,
     is_batch: bool = False,

@@ -33,6 +33,7 @@ class Stream(Waiters):
         link: NodeLink,
         objects: ObjectTable,
         sharing: Sharing,
+        *,
         waits: UserWaits,
         abandoned: deque[Stream],
     ) -> None:

@@ -108,6 +108,7 @@ class Tasks:
         objects: ObjectTable,
         sharing: Sharing,
         parts: RepeatedParts,
+        *,
         snapshots: Snapshots,
         waits: UserWaits,
         visit: Callable[[], None],

@@ -313,6 +313,7 @@ class Transcript:
         text: str,
         source: OutputSource | None,
         shown: Shown,
+        *,
         replaces: bool = False,
         whole: bool = True,
     ) -> None:

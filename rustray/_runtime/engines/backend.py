@@ -283,7 +283,7 @@ class EngineBackend:
             answer = client_node.Answer(request, error=error_packing.pack_system_error(error))
         self._session.requests.on_local_answer(answer)
 
-    def _query(self, query: queries.Query[object]) -> object:
+    def _query(self, query: queries.Query[object]) -> object:  # noqa: C901 (one case for each query)
         match query:
             case queries.ListNodes():
                 return node_rows(self.engine.nodes())

@@ -437,7 +437,7 @@ def _fields(value: Any, name: str) -> Mapping[object, object]:
 
 
 @stable_name("map_results")
-def _restore_results(
+def _restore_results(  # noqa: PLR0917 (pickle passes the arguments by position)
     layout: dict[str, Any],
     inputs: list[object],
     values: dict[int, object],

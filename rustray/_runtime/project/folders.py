@@ -142,6 +142,32 @@ def scan(roots: Iterable[Root], watch: FolderWatch) -> Listing:
     return listing
 
 
+class _File(NamedTuple):
+    stamp: Stamp
+    path: str
+    is_ignored: bool
+    names: list[str]
+
+
+def _with_notes(
+    root: Root, files: list[_File], included: list[str]
+) -> Iterator[tuple[str, tuple[Stamp, str]]]:
+    """Yield each file with the reason why it is not copied, or with "". Small files get the space first."""
+    largest, space = (MAX_BYTES, MAX_BYTES) if root.is_named else (MAX_FILE_BYTES, MAX_FOLDER_BYTES)
+    for stamp, path, is_ignored, names in sorted(files):
+        is_module = path.endswith(_MODULES)
+        note = ""
+        if not (root.is_named or is_module) and _is_secret(names, included):
+            note = SECRET
+        elif is_ignored:
+            note = IGNORED
+        elif stamp[0] > min(largest, space) and not is_module:
+            note = TOO_LARGE
+        else:
+            space -= stamp[0]
+        yield path, (stamp, note)
+
+
 def _entries(root: Root, watch: FolderWatch) -> Iterator[tuple[str, tuple[Stamp | None, str]]]:
     top = os.path.normpath(os.path.join(root.folder, root.name))
     if root.name:
@@ -202,21 +228,8 @@ def _entries(root: Root, watch: FolderWatch) -> Iterator[tuple[str, tuple[Stamp 
                 watch.add(folder)
                 watch.add_link(path, os.path.join(folder, name))
                 names.insert(0, name)  # a link does not hide a credential
-            files.append((stamp_of(status), path, is_ignored, names))
-    largest, space = (MAX_BYTES, MAX_BYTES) if root.is_named else (MAX_FILE_BYTES, MAX_FOLDER_BYTES)
-    included = included_names(project) + included_names(top)
-    for stamp, path, is_ignored, names in sorted(files):
-        is_module = path.endswith(_MODULES)
-        note = ""
-        if not (root.is_named or is_module) and _is_secret(names, included):
-            note = SECRET
-        elif is_ignored:
-            note = IGNORED
-        elif stamp[0] > min(largest, space) and not is_module:
-            note = TOO_LARGE
-        else:
-            space -= stamp[0]
-        yield path, (stamp, note)
+            files.append(_File(stamp_of(status), path, is_ignored, names))
+    yield from _with_notes(root, files, included_names(project) + included_names(top))
 
 
 @functools.lru_cache(1 << 16)

@@ -124,6 +124,7 @@ class ActorHost:
         send: Callable[..., None],
         executor: TaskExecutor,
         output: TaskOutput,
+        *,
         owner: OutputChannel,
         leave: Callable[[int], NoReturn],
         exit_soon: Callable[[int], None],

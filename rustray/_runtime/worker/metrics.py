@@ -134,6 +134,7 @@ class RunMetrics:
         cancelled: bool,
         client: int,
         number: int,
+        *,
         input: str = "",  # noqa: A002
         elements: int = 0,
         kept_errors: int = 0,

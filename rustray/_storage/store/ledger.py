@@ -136,7 +136,7 @@ class ObjectLedger:
 
     # Values
 
-    def seal(
+    def seal(  # noqa: PLR0917 (the simulations of the store queue each call as a tuple)
         self,
         client: ClientNumber,
         oid: bytes,

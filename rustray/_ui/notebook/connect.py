@@ -41,7 +41,7 @@ DEFAULT_NAME = "notebook"
 """The name of the cluster if the name of the notebook is unknown."""
 
 
-def init(
+def init(  # noqa: C901 (one branch for each way to find a cluster)
     address: str = "", name: str = "", new: bool = False, num_cpus: float | None = None, **ssh_options: object
 ) -> None:
     """Connect the notebook to a cluster, or start one, and print the result. See `%rustray init --help`."""
@@ -150,6 +150,7 @@ def running_cluster(
     new: bool,
     num_cpus: float | None,
     running: Sequence[str],
+    *,
     preferred: str = "",
     has_previous: bool = False,
 ) -> str:

@@ -37,8 +37,8 @@ async def alone(folder: Path, **settings: Any) -> AsyncIterator[Replica]:
         Security(""),
         Tape(),
         asyncio.get_running_loop(),
-        leads.set,
-        leads.clear,
+        on_leader=leads.set,
+        on_follower=leads.clear,
         **settings,
     )
     try:
@@ -183,9 +183,27 @@ def test_the_number_of_heads(tmp_path: Path) -> None:
         loop = asyncio.get_running_loop()
         for others in (["b:1"], ["b:1", "b:1"], ["a:1", "b:1"], ["b:1", "c:1", "d:1"]):
             with pytest.raises(OptionError, match="1, 3 or 5"):
-                Replica("a:1", others, tmp_path, Security("token"), Tape(), loop, lambda: None, lambda: None)
+                Replica(
+                    "a:1",
+                    others,
+                    tmp_path,
+                    Security("token"),
+                    Tape(),
+                    loop,
+                    on_leader=lambda: None,
+                    on_follower=lambda: None,
+                )
         with pytest.raises(OptionError, match="token"):
-            Replica("a:1", ["b:1", "c:1"], tmp_path, Security(""), Tape(), loop, lambda: None, lambda: None)
+            Replica(
+                "a:1",
+                ["b:1", "c:1"],
+                tmp_path,
+                Security(""),
+                Tape(),
+                loop,
+                on_leader=lambda: None,
+                on_follower=lambda: None,
+            )
 
     run(test())
 
@@ -223,7 +241,14 @@ def test_unauthenticated_connections_are_closed(tmp_path: Path) -> None:
         one, two, three = free_addresses(3)
         loop = asyncio.get_running_loop()
         replica = Replica(
-            one, [two, three], tmp_path / "one", Security("token"), Tape(), loop, lambda: None, lambda: None
+            one,
+            [two, three],
+            tmp_path / "one",
+            Security("token"),
+            Tape(),
+            loop,
+            on_leader=lambda: None,
+            on_follower=lambda: None,
         )
         try:
             host, port = one.split(":")
@@ -235,8 +260,8 @@ def test_unauthenticated_connections_are_closed(tmp_path: Path) -> None:
                     Security("token"),
                     Tape(),
                     loop,
-                    lambda: None,
-                    lambda: None,
+                    on_leader=lambda: None,
+                    on_follower=lambda: None,
                 )
             data = pickle.dumps(Bomb(tmp_path / "exploded"))
             for hello in (

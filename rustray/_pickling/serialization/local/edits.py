@@ -112,7 +112,7 @@ def target_of(edit: Edit) -> tuple[int, bool, object]:
     return id(edit.owner), isinstance(edit, AttributeEdit), edit.key
 
 
-def difference(
+def difference(  # noqa: C901 (one branch for each kind of container)
     owner: object, old: ObjectState, new: ObjectState, replaced: Collection[int] = ()
 ) -> list[Edit]:
     """Return the edits that lead from one state of `owner` to another.

@@ -161,7 +161,7 @@ def test_a_command_that_may_be_applied_is_never_reported_as_not_committed() -> N
 def test_a_new_leader_finishes_a_durable_commit(is_written: bool) -> None:
     log, received, acknowledged = RefusingLog(), list[tuple[Any, ...]](), list[int]()
     puts = [("a", 0, {**SMALL, "value": None, "object": b"o" * 16, "nodes": [1], "key": b"k" * 16})]
-    query = Ask(1, commit_query("", DRIVER, 0, [], [], puts, [], []), DRIVER)
+    query = Ask(1, commit_query("", DRIVER, puts=puts), DRIVER)
 
     def lead(epoch: int) -> Head:
         head = Head(lambda: 1.0, lambda: 1.0, log, epoch, may_grow=True)
@@ -188,7 +188,7 @@ def test_snapshots_are_read_while_a_commit_is_pending(bench: Bench) -> None:
     _number, commit, names = bench.received()[0].message.value
     assert names == []
     bench.log.held = True
-    bench.send(Ask(2, commit_query("", OTHER, 0, [], [], [("a", 0, SMALL)], [], []), OTHER))
+    bench.send(Ask(2, commit_query("", OTHER, puts=[("a", 0, SMALL)]), OTHER))
     bench.send(Ask(3, FindVersion("", "a", None), OTHER))  # it must contain the new version
     bench.send(Ask(4, FindInSnapshot("", "a", None, commit), DRIVER))
     assert bench.received() == [ToClient(DRIVER, Answer(4, []))]
@@ -200,8 +200,9 @@ def test_snapshots_are_read_while_a_commit_is_pending(bench: Bench) -> None:
 
 
 def commit_names(bench: Bench, namespace: str, puts: Sequence[str] = (), deletes: Sequence[str] = ()) -> None:
-    changes = [(name, 0, SMALL) for name in puts], [(name, 0) for name in deletes], []
-    bench.send(Ask(1, commit_query(namespace, OTHER, 0, [], [], *changes), OTHER))
+    put_rows = [(name, 0, SMALL) for name in puts]
+    delete_rows = [(name, 0) for name in deletes]
+    bench.send(Ask(1, commit_query(namespace, OTHER, puts=put_rows, deletes=delete_rows), OTHER))
     assert bench.received()[0].message.error is None
 
 

@@ -19,7 +19,7 @@ def cluster(*more: Command) -> ClusterState:
     """Return the state of a cluster with job 1 and nodes n1 and n2 after these commands."""
     state = ClusterState()
     for command in (
-        commands.start_job(1 << 28 | 1, "job", "ns", b"", {}, 1.0),
+        commands.start_job(1 << 28 | 1, "job", "ns", b"", {}, time=1.0),
         commands.add_node("n1", "", {"CPU": 10_000}, {}),
         commands.add_node("n2", "", {"CPU": 10_000}, {}),
         *more,

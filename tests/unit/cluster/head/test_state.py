@@ -115,7 +115,7 @@ def test_key_value_pairs() -> None:
 def test_key_value_pairs_in_the_default_namespace_of_a_job_are_deleted_at_its_end() -> None:
     state = ClusterState()
     for namespace in ("", "shared"):
-        job = state.apply(*commands.start_job(1, "", namespace, b"", {}, 1.0))
+        job = state.apply(*commands.start_job(1, "", namespace, b"", {}, time=1.0))
         state.apply(*commands.kv_put(job["namespace"], b"k", b"v"))
     assert set(state.kv) == {"job-1", "shared"}
     state.apply(*commands.end_job(1, 2.0))
@@ -126,7 +126,7 @@ def test_key_value_pairs_in_the_default_namespace_of_a_job_are_deleted_at_its_en
 def test_the_end_of_a_job_keeps_the_keys_of_a_notebook_that_has_connected_again() -> None:
     state = ClusterState()
     for namespace in ("", "job-1"):
-        state.apply(*commands.start_job(1, "", namespace, b"", {}, 1.0))
+        state.apply(*commands.start_job(1, "", namespace, b"", {}, time=1.0))
     state.apply(*commands.kv_put("job-1", b"k", b"v"))
     state.apply(*commands.end_job(1, 2.0))
     assert state.apply(*commands.kv_get("job-1", b"k"))["value"] == b"v"

@@ -13,7 +13,7 @@ from rustray._runtime.worker.channel import Inbox
 
 
 def a_stream() -> Stream:
-    return Stream(*(Mock() for _argument in range(7)))
+    return Stream(*(Mock() for _argument in range(5)), waits=Mock(), abandoned=Mock())
 
 
 @pytest.mark.parametrize("make", [Inbox, a_stream])

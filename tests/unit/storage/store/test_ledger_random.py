@@ -235,7 +235,7 @@ class Process:
             self.send("unread", oid)
 
 
-def step(node: Node) -> None:
+def step(node: Node) -> None:  # noqa: C901 (one case for each event)
     random = node.random
     client = random.choice(list(node.clients.values()))
     other = random.choice(list(node.clients.values()))

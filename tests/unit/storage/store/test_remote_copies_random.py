@@ -36,7 +36,7 @@ MESSAGES = {
 }
 
 
-def step(world: World, deaths: float, drains: float) -> None:
+def step(world: World, deaths: float, drains: float) -> None:  # noqa: C901 (one case for each event)
     random = world.random
     if world.leaving and random.random() < 0.05:
         world.evacuate_leaving()
