@@ -68,7 +68,7 @@ def actor_magic(shell: InteractiveShell, options: CellOptions, body: str) -> Non
     if "get_if_exists" not in options:
         old = find_blocking_actor(session, shell.user_ns.get(name), name, registered)
     cell_inputs.fetch_for_kernel(shell, f"{code.source}\n{code.classes[0]}({arguments})")
-    define(shell, code, number, {})
+    define(shell, code, number, {}, remote_names=code.classes)
     positional, by_name = shell.ev(f"(lambda *positional, **by_name: (positional, by_name))({arguments})")
     actor_class = shell.user_ns[code.classes[0]].options(**options, _variable=name)
     make_room = None
@@ -118,7 +118,7 @@ def remote_cell_magic(shell: InteractiveShell, options: CellOptions, body: str) 
     if code.only_defines and "workspace" not in options:
         # A default argument or a decorator may read a variable.
         fetch_needed(shell, waiting_table(shell.user_ns).needed_by(ast.parse(code.source).body))
-        define(shell, code, number, options)
+        define(shell, code, number, options, remote_names=code.made)
         return None
     if options.pop("profile", False):
         notebook_session()
@@ -258,13 +258,20 @@ def read_shell_cell(
 # -- a cell of definitions ---------------------------------------------------------------------------------
 
 
-def define(shell: InteractiveShell, code: CellCode, number: int, options: Mapping[str, Any]) -> None:
-    """Execute a cell of definitions, and make its functions and classes remote."""
+def define(
+    shell: InteractiveShell,
+    code: CellCode,
+    number: int,
+    options: Mapping[str, Any],
+    *,
+    remote_names: tuple[str, ...],
+) -> None:
+    """Execute a cell of definitions, and make the functions and classes in `remote_names` remote."""
     space = shell.user_ns
     # With IPython's own file name for the cell, `inspect` finds the source. The source is sent with the code.
     file = shell.compile.cache(code.source, number)
     exec(definitions(code.source, file), space)
-    for name in code.made:
+    for name in remote_names:
         made = space[name]
         if inspect.isclass(made) and issubclass(made, BaseException):
             continue

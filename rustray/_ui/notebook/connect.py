@@ -106,9 +106,8 @@ def init(  # noqa: C901 (one branch for each way to find a cluster)
     if is_previous:
         print("This is the cluster of the previous kernel. To get its results: %rustray attach")
     elif notebook and (chosen or name) and current().backend.is_native:
-        with contextlib.suppress(
-            RustRayError, OSError
-        ):  # this is only a hint, and `attach` reports the error
+        # This is only a hint, and `attach` reports the error.
+        with contextlib.suppress(RustRayError, OSError):
             _name_earlier_runs(current(), notebook, is_ssh=bool(chosen and discovery.ssh_address(chosen)))
     _link_dashboard()
 

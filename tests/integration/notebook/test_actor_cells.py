@@ -98,6 +98,15 @@ def test_a_restart_prints_one_line(notebook: Notebook) -> None:
     assert "Actor Trainer restarts with a new state" in line and "SIGKILL" in line
 
 
+def test_the_functions_of_the_cell_stay_plain(notebook: Notebook) -> None:
+    notebook.run(
+        "%%actor scaler\ndef double(x):\n    return 2 * x\nSIZE = double(2)\n"
+        "class Scaler:\n    def read(self):\n        return double(SIZE)"
+    )
+    shown = notebook.run("rustray.get(scaler.read.remote()), double(1)")
+    assert shown.value == "(8, 2)", shown.error
+
+
 MODEL = """%%actor model {}
 VERSION = {}
 class Model:
