@@ -297,19 +297,27 @@ def _leave(client: CellClient) -> None:
         _save_unfetched(client)
         cluster_stays = bool(session.info.get("on_gateway")) or not session.has_own_server
         continues = is_ending() and session.backend.is_native and cluster_stays
-        with contextlib.suppress(
-            RustRayError
-        ):  # `_save_unfetched` has reported that the server does not answer
-            running = [cell.name for cell in client.cells() if cell.status is Status.RUNNING]
+        # If the server does not answer, `_save_unfetched` has reported it.
+        with contextlib.suppress(RustRayError):
+            running = [cell for cell in client.cells() if cell.status is Status.RUNNING]
             if not running:
                 continues = False
             elif not continues:
-                print(f"rustray: These cells and maps end unfinished: {', '.join(running)}.", file=sys.stderr)
+                _stop_unfinished(client, running)
     for card in list(client.cards):
         if not card.state.has_ended:
             card.close(Status.LEFT if continues else Status.STOPPED)
     if not continues:
         client.server._channel.kill(no_restart=True)
+
+
+def _stop_unfinished(client: CellClient, running: list[CellState]) -> None:
+    """Stop cells before their server is killed. Otherwise the list of runs would show them as lost."""
+    names = ", ".join(cell.name for cell in running)
+    print(f"rustray: These cells and maps end unfinished: {names}.", file=sys.stderr)
+    stops = [client.server.stop.remote(cell.run_id) for cell in running]
+    core.wait(stops, num_returns=len(stops), timeout=ANSWER_S)
+    client.report_runs()
 
 
 def _save_unfetched(client: CellClient) -> None:

@@ -175,9 +175,8 @@ class SchedulingClass:
         manager = self._manager
         if needed > self.demand:
             self.demand = needed
-            if (
-                self._wanted < needed < self._max_demand
-            ):  # round up, so that not each new task needs a message
+            if self._wanted < needed < self._max_demand:
+                # Round up, so that not each new task needs a message.
                 self.demand = min(1 << (needed - 1).bit_length(), self._max_demand)
             manager.cache.add(self)
             logs.debug("requesting leases for %s(): %d", self.name, self.demand)

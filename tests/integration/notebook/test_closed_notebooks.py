@@ -37,12 +37,29 @@ def test_background_work_outlives_its_notebook(runtime_folder: Path, tmp_path: P
         assert "training (running), squares (running)" in notebook.run(NAMED).text["stdout"]
         notebook.run("%%remote -b --map 'n in [1]' --name later\ntime.sleep(3600)")
         assert "end unfinished: later." in notebook.run("%rustray shutdown").text["stderr"]
+        assert state_of("later") == "stopped"
         gate.open()
         eventually(lambda: not current().requests.query(ListActorNames(namespace)))
         printed = notebook.run(NAMED).text["stdout"]
         assert "training (done)" in printed and "squares (done)" in printed
         notebook.run("%rustray attach")
         assert notebook.run("%rustray get model\nmodel, list(squares)").value == "(42, [9])"
+
+
+def test_a_shutdown_stops_background_work(tmp_path: Path) -> None:
+    with closing(Notebook(RUSTRAY_DATA_DIR=str(tmp_path / "store"))) as notebook:
+        notebook.run(OPEN)
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run("%%remote -b --name training\ngate.wait()")
+        magic = "%%remote --map 'n in range(3)' -o sweep --resume"
+        shown = notebook.run(f"{magic} -b\nn and gate.wait()")
+        gate.wait_for_waiters(3)
+        notebook.wait_until(lambda: "1 of 3 done" in shown.card)
+        notebook.run("rustray.shutdown()")
+        runs = notebook.run("sorted((run.name, run.state, run.done, run.failed) for run in rustray.runs())")
+        assert runs.value == "[('sweep', 'stopped', 1, 0), ('training', 'stopped', 0, 0)]"
+        notebook.run(OPEN)
+        assert "ResumeError" in notebook.run(f"{magic}\n'new'").kind
 
 
 def test_a_restart_interrupts_no_actor(tmp_path: Path) -> None:
