@@ -22,11 +22,13 @@ def notebook() -> Iterator[Notebook]:
 
 
 def test_the_extension_defines_two_variables(notebook: Notebook) -> None:
+    assert not notebook.run("rustray_cells.clear()").error  # other tests use the same kernel
     assert notebook.run("rustray.__name__, rustray_cells").value == "('rustray', {})"
     assert notebook.run("%%remote\nrustray.__name__").value == "'rustray'"
 
 
 def test_results_of_named_cells(notebook: Notebook) -> None:
+    notebook.run("rustray_cells.clear()")
     notebook.run("%%remote --name one\n41 + 1")
     notebook.run("%%remote --name sweep --map 'n in range(3)'\nn * n")
     notebook.run("%%remote -b --name later\n'later'")
