@@ -21,8 +21,9 @@ in_server = cell_client(current()).in_store
 """
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def notebook() -> Iterator[Notebook]:
+    """Each test has its own kernel. A lowered hard limit stays, and its note would appear in later maps."""
     with closing(Notebook()) as notebook:
         assert not notebook.run(LOW_LIMIT + OPEN + IN_SERVER).error
         yield notebook
