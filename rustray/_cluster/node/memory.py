@@ -94,7 +94,11 @@ def choose_victim(candidates: Sequence[KillCandidate], limit: int, others: Other
     # While a notebook fills or frees its memory, the end of a small worker would help only for milliseconds.
     is_due_to_others = others.excess >= 0 or others.is_changing
     if is_due_to_others:
-        notable = [each for each in notable if each.size >= WORTH_KILLING or each.growth >= GROWTH_BYTES]
+        notable = [
+            candidate
+            for candidate in notable
+            if candidate.size >= WORTH_KILLING or candidate.growth >= GROWTH_BYTES
+        ]
     return max(notable, key=rank, default=None)
 
 

@@ -125,7 +125,9 @@ def _name_earlier_runs(session: Session, notebook: str, *, is_ssh: bool) -> None
     elif servers or is_ssh:  # on other clusters, a new cell server could start a node only for this hint
         server = servers[0] if servers else cell_client(session).server
         saved = core.get(server.in_store.remote(find_saved), timeout=ANSWER_S)
-    runs |= {each.run.id: f"{each.run.name} ({each.run.state})" for each in saved if not each.is_received}
+    for waiting in saved:
+        if not waiting.is_received:
+            runs[waiting.run.id] = f"{waiting.run.name} ({waiting.run.state})"
     if runs:
         print(
             f"Earlier cells and maps of this notebook: {', '.join(runs.values())}. To get them: %rustray attach"
