@@ -78,6 +78,15 @@ def limit(prefix: str, host: str, action: str) -> None:
         subprocess.run(f"{command} tbf rate 100mbit burst 128k latency 50ms".split(), check=True)
 
 
+def comparison(before: list[float], after: list[float]) -> str:
+    """Return the columns of a row: the pair with the median ratio, this ratio, and the range of all ratios."""
+    ratios = [old / new for old, new in zip(before, after, strict=True)]
+    median = statistics.median_low(ratios)
+    index = ratios.index(median)
+    times = f"{before[index]:.3g} s | {after[index]:.3g} s"
+    return f"{times} | {median:.2f}x | {min(ratios):.2f}x to {max(ratios):.2f}x"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--pairs", type=int, default=3)
@@ -108,9 +117,7 @@ def main() -> None:
             limit(hosts.variables["HOSTS_PREFIX"], limited, "del")
             for name in ("table", "random"):
                 before, after = ([run[name] for run in runs[version]] for version in runs)
-                ratio = statistics.median(old / new for old, new in zip(before, after, strict=True))
-                times = f"{statistics.median(before):.2f} s | {statistics.median(after):.2f} s"
-                print(f"| {link} | {name} | {times} | {ratio:.2f}x |", flush=True)
+                print(f"| {link} | {name} | {comparison(before, after)} |", flush=True)
     finally:
         hosts("down")
         shutil.rmtree(hosts.folder, ignore_errors=True)

@@ -20,7 +20,6 @@ def test_a_quiet_map_over_a_grid() -> None:
     assert rustray.map(lambda index: others(particles[index]), range(2)) == [10, 1]
 
 
-@pytest.mark.slow
 def test_the_edges_of_a_graph() -> None:
     nx = pytest.importorskip("networkx")
     graph = nx.karate_club_graph()
