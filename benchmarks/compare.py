@@ -176,6 +176,12 @@ def main() -> None:
     if options.rounds == 0:
         save(results)
         return
+    # PyArrow is not in the extra `bench`, because it changes how pandas stores the strings of all other rows.
+    if any(row.group == "text" for row in rows) and util.find_spec("pyarrow") is None:
+        print(
+            "The group text is left out. To measure it, install pyarrow and use --only text", file=sys.stderr
+        )
+        rows = [row for row in rows if row.group != "text"]
     for library in ("dask", "ray", "frisky"):
         if any(library in row.sides for row in rows) and util.find_spec(library) is None:
             parser.error(f'{library} is not installed. Run: pip install -e ".[bench]"')

@@ -49,46 +49,42 @@ SLOW_LINKS = """\
 ## Slow links
 
 [slow_link.py](slow_link.py) sends 100 MB between hosts in network namespaces, without and with compression. The table
-is a DataFrame with repeated values, which shrinks to a seventh. This table comes from a separate run.
+is a DataFrame with repeated values, which shrinks to a seventh. Each row is a single pair, so it has no range.
 
-| link | data | without | with | ratio | pairs |
-| --- | --- | ---: | ---: | ---: | ---: |
-| SSH, 100 Mbit/s | table | 8.7 s | 1.5 s | 5.7x | 3 |
-| SSH, 100 Mbit/s | random | 8.7 s | 8.7 s | 1.0x | 3 |
-| two nodes, 100 Mbit/s | table | 8.9 s | 2.0 s | 4.5x | 3 |
-| two nodes, 100 Mbit/s | random | 8.8 s | 8.7 s | 1.0x | 3 |
-| two nodes, no limit | table | 0.81 s | 0.93 s | 1.0x | 3 |
-| two nodes, no limit | random | 0.67 s | 0.65 s | 0.95x | 3 |
-| two nodes on one machine | table | 0.61 s | 0.63 s | 0.97x | 3 |
-| two nodes on one machine | random | 0.45 s | 0.52 s | 0.87x | 3 |
+| link | data | without | with | ratio |
+| --- | --- | ---: | ---: | ---: |
+| SSH, 100 Mbit/s | table | 8.68 s | 1.52 s | 5.7x |
+| SSH, 100 Mbit/s | random | 8.6 s | 8.72 s | 0.99x |
+| two nodes, 100 Mbit/s | table | 8.77 s | 1.87 s | 4.7x |
+| two nodes, 100 Mbit/s | random | 8.56 s | 8.61 s | 0.99x |
+| two nodes, no limit | table | 0.734 s | 0.517 s | 1.4x |
+| two nodes, no limit | random | 0.345 s | 0.284 s | 1.2x |
+| two nodes on one machine | table | 0.447 s | 0.429 s | 1x |
+| two nodes on one machine | random | 0.313 s | 0.313 s | 1x |
 
-On one machine, both versions run the same code, so these two rows show the noise of the measurement.
+On one machine, both versions run the same code. Random data does not shrink, so its 1.2x is noise.
 A fast link between overloaded machines can look slow, and then compression costs time.
 """
 PROJECT_COPY = """\
 ## A project on a shared file system
 
 [project_copy.py](project_copy.py) runs tasks on two nodes that share a copy of the project through FUSE mounts. Each
-of a map's 24 elements works for 0.1 s, writes a file and renames it. This table comes from a separate run of three
-pairs on a busy machine, where single times varied by a factor of up to five.
+of a map's 24 elements works for 0.1 s, writes a file and renames it. The times come from a single run.
 
-| files | work | version 0.4 | now | ratio |
-| ---: | --- | ---: | ---: | ---: |
-| 20 | the first task | 1.9 s | 1.1 s | 1.6x |
-| 20 | the first map | 7.0 s | 2.6 s | 2.7x |
-| 20 | the second map | 3.2 s | 1.8 s | 1.7x |
-| 1,500 | the first task | 26 s | 3.1 s | 8.5x |
-| 1,500 | the first map | 21 s | 3.8 s | 4.6x |
-| 1,500 | the second map | 8.0 s | 2.8 s | 2.8x |
+| work | 20 files | 1,500 files |
+| --- | ---: | ---: |
+| the first task | 0.61 s | 2.00 s |
+| the first map | 1.17 s | 2.19 s |
+| the second map | 0.99 s | 1.58 s |
 
-A large project is still slower: each new worker checks each file once, and so does the driver when a map starts.
+A large project is slower: each new worker checks each file once, and so does the driver when a map starts.
 """
 METHOD = """\
 ## Method
 
 ```
 pip install -e ".[bench]"
-python benchmarks/compare.py                        # all rows; the first round takes about 20 minutes
+python benchmarks/compare.py                        # all rows; the first round takes about 30 minutes
 python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
 ```
 
@@ -97,11 +93,12 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - RustRay and the first system under "others" run in turns. With an even number of rounds, the worse of the two middle
   ratios counts. Further systems run once, except in the rows of the README, where their values are medians.
   Short work is repeated for 0.6 s in each process.
-- Compare values only within a row. The rows come from different runs, on machines whose speed differs by a factor of
-  about two. [results.json](results.json) has the date and the versions of each row.
+- Compare values only within a row. The machine is virtual, and its speed varies by a factor of up to two.
+  [results.json](results.json) has all samples, and the date and the versions of each row.
 - The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
   [delays each process of Ray](../findings/ray-starts-slowly-beside-jupyter-server.sh).
-- The environment does not have PyArrow, so pandas keeps each string as a Python object.
+- The environment does not have PyArrow, so pandas keeps each string as a Python object. Only the four rows of
+  [cached_table.py](cached_table.py) are measured with it: install it last, and use `--only text`.
 - "joblib" is its default backend, loky. For the look-ups, it has `batch_size=100`, which is faster than its default.
   `Pool` is `multiprocessing.Pool` with forks, in a script.
 - [shapes.py](shapes.py) has the maps. `Pool` has started before the clock runs, and has inherited the global data. Rows
