@@ -159,7 +159,9 @@ class Session:
         source = f"got = rustray.map(lambda x: f(x), {inputs}, resume=True, {options})"
         if event == "nothing":
             source += (
-                "\nassert 'kept from before the code changed' in got._state.summary(), got._state.sentences()"
+                "\nfrom rustray._runtime.maps import progress"
+                "\nassert 'kept from before the code changed' in progress.summary(got._state), "
+                "progress.sentences(got._state)"
             )
         self._compare(source, f"[f(x) for x in {inputs}]")
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from rustray._runtime.maps import progress
 from rustray._runtime.maps.driver.reuse import UNSEEN
 
 
 def notes_of(results: Any) -> list[str]:
     """Return the notes, except the note about unseen files. A thread that an earlier test has left could cause it."""
-    return [note for note in results._state.sentences() if note != UNSEEN.format("depends_on")]
+    return [note for note in progress.sentences(results._state) if note != UNSEEN.format("depends_on")]

@@ -21,6 +21,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import RecentOutput, TaskLog
 from rustray._runtime.maps.history.loading import load_run
 from rustray._runtime.maps.job.interface import RunJob
+from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import Item, Layout, Report, Status
 from rustray._runtime.worker.channel import ResultSender, running
 from rustray._storage.durable.runs import RECEIVED, RELEASED, RunFolder, StoredRun
@@ -44,6 +45,13 @@ def in_thread(function: Callable[..., T], *arguments: object) -> asyncio.Future[
 def is_connected(channel: object) -> bool:
     """Return whether this is the channel of a kernel that still runs."""
     return isinstance(channel, ResultSender) and not channel.connection.closed
+
+
+class CellEnd(NamedTuple):
+    """The last report of a cell, and its results if its task has ended."""
+
+    report: Report
+    results: CellResults[Item | ObjectRef] | None = None
 
 
 class CellState(NamedTuple):

@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray._integrations.random_numbers import (
     Seed,
@@ -25,10 +25,29 @@ from rustray._pickling.serialization.snapshot import PackedSnapshot
 
 
 class SeededSnapshot(NamedTuple):
-    """A pickled snapshot for a worker. `seeds` contains the number and the seed of each random generator in it."""
+    """A pickled snapshot for a worker. `seeds` contains the number and the seed of each random generator in it.
+
+    The first element gets the random numbers of the index `first_index`. That is 0, except in a `RepeatedElement`.
+    """
 
     packed: Packed
     seeds: Sequence[tuple[int, Seed]]
+    first_index: int = 0
+
+
+class RepeatedElement(NamedTuple):
+    """An element that a debugger runs again, as a map with one input.
+
+    Such a map would draw new seeds, and its element would have the index 0. With other random numbers, a rare failure
+    usually does not happen again. So the repeat gets the `seeds` of the first map's generators, and the old index.
+    """
+
+    input: Any
+    index_in_map: int
+    seeds: Sequence[Seed]
+
+
+Repeat = Callable[[RepeatedElement], object]
 
 
 @dataclass
@@ -83,9 +102,13 @@ class Splitter:
     continues
         Whether the run is a cell without `--map` that uses the generators themselves, as a local cell would. Then the
         worker gets their whole states instead of seeds, and `continue_from` brings the new states back.
+    repeated
+        The element whose seeds this map uses again, or None.
     """
 
-    def __init__(self, block: bool, continues: bool) -> None:
+    def __init__(self, block: bool, continues: bool, repeated: RepeatedElement | None = None) -> None:
+        self._first_index = repeated.index_in_map if repeated else 0
+        self._given_seeds = repeated.seeds if repeated else ()
         self._continues = continues
         self._block = block
         self._splits: dict[int, _Split] = {}
@@ -101,6 +124,8 @@ class Splitter:
             next_seed = None
             if self._continues:
                 seed: Seed = dump_state(generator)
+            elif len(self._splits) < len(self._given_seeds):
+                seed = self._given_seeds[len(self._splits)]
             else:
                 seed = take_seed(generator)
                 next_seed = _peek_seed(generator)
@@ -115,7 +140,17 @@ class Splitter:
         for generator in taken.generators:
             self.seed_of(generator)
         splits = [self._splits[id(generator)] for generator in taken.generators]
-        return SeededSnapshot(taken.packed, [(split.number, split.seed) for split in splits])
+        return SeededSnapshot(
+            taken.packed, [(split.number, split.seed) for split in splits], self._first_index
+        )
+
+    def with_same_streams(self, repeat: Repeat) -> Callable[[Any, int], object]:
+        """Return a function that repeats an input of this map, with the random numbers of its index."""
+
+        def repeat_element(given: Any, index: int) -> object:
+            return repeat(RepeatedElement(given, self._first_index + index, list(self.seeds.values())))
+
+        return repeat_element
 
     def saved_seeds(self) -> dict[str, str]:
         """Return each seed of this map, by the seed that its generator would give next.

@@ -17,8 +17,9 @@ from rustray._runtime.client.records import Sink, Task
 from rustray._runtime.client.session import Session
 from rustray._runtime.console.output import plain_text
 from rustray._runtime.maps.failures import MAX_MESSAGE, MAX_NAMED, describe, traceback_text
+from rustray._runtime.maps.progress import MAX_NOTES, failure_rows, sentences
 from rustray._runtime.maps.records import MapRequest, Status
-from rustray._runtime.maps.state import MAX_NOTES, MapState
+from rustray._runtime.maps.state import MapState
 
 OUTPUT_CHARS = 8000
 LINE_CHARS = 1000
@@ -53,7 +54,7 @@ class Conclusion(NamedTuple):
             text = with_cell_names("".join(traceback.format_exception(problem)))
             failures.append(Failure("", line[:MAX_MESSAGE], short_traceback(text)))
         patterns = []
-        for row in state.failure_rows():
+        for row in failure_rows(state):
             if row.is_pattern:
                 patterns.append(f"Failed: {row.inputs}.")
             for index in row.failed:
@@ -62,7 +63,7 @@ class Conclusion(NamedTuple):
                 failures.append(
                     Failure(state.name_of(index), describe(error), traceback_text(error), printed)
                 )
-        return cls(state.done, len(state.errors), failures[:MAX_FAILURES], [*patterns, *state.sentences()])
+        return cls(state.done, len(state.errors), failures[:MAX_FAILURES], [*patterns, *sentences(state)])
 
 
 class RunTracker:

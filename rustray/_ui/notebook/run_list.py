@@ -20,7 +20,7 @@ from rustray._runtime.client.session import current_or_none
 from rustray._runtime.maps.history.loading import LoadedRun, load_run
 from rustray._runtime.maps.history.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.kinds import CellResults
-from rustray._runtime.maps.records import Item, Report, Status, decode
+from rustray._runtime.maps.records import Item, Status, decode
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
@@ -316,6 +316,5 @@ def ended_elements(loaded: LoadedRun) -> MapState:
             errors={positions[index]: error for index, error in piece.errors.items()},
         )
         state.add_piece(moved, decode(piece.outcome))
-    state.report = Report(Status.DONE)
-    state.end()
+    state.end(Status.DONE)
     return state

@@ -21,6 +21,7 @@ from rustray._base.model.ids import FILE_SERVER_PREFIX
 from rustray._base.wire.messages.queries import ListActorNames
 from rustray._cluster.deploy import registry
 from rustray._runtime.client.session import current
+from rustray._runtime.maps import progress
 from rustray._runtime.project import folders
 from rustray.errors import RuntimeEnvSetupError
 from rustray.testing import Cluster, Host
@@ -342,7 +343,9 @@ def test_the_cache_sees_edits_in_a_working_dir(cluster: Cluster, project: Path) 
     assert rustray.map(read, [0], cache=True) == ["1"]
     Path("data/x.csv").write_text("2")
     assert rustray.map(read, [0], cache=True) == ["2"]
-    assert rustray.map(read, [0], cache=True)._state.summary().startswith("1 of 1 done, 1 from the cache")
+    assert progress.summary(rustray.map(read, [0], cache=True)._state).startswith(
+        "1 of 1 done, 1 from the cache"
+    )
 
 
 def test_versions_of_a_node_that_joins_later(

@@ -13,6 +13,7 @@ import pytest
 import rustray
 from rustray._base.system.files import devices_with_access_times
 from rustray._runtime.cache.stamps import FINE_TICK_S
+from rustray._runtime.maps import progress
 from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.driver.inputs import READ_S
 from rustray._runtime.maps.driver.reuse import UNSEEN
@@ -131,7 +132,7 @@ def test_only_the_readers_of_a_changed_file_run_again() -> None:
     for x in range(3):
         write_number(f"data/{x}", x)
     first = sweep(source)
-    assert "3 files watched" in first._state.timing() and not notes_of(first)
+    assert "3 files watched" in progress.timing(first._state) and not notes_of(first)
     for name in ("data/0", "data/new", "analysis.ipynb"):
         write_number(name, 5)
     second = sweep(source)
@@ -145,7 +146,7 @@ def test_a_table_from_pandas_needs_no_note_and_no_whole_folder() -> None:
         write_number(f"data/{x}.csv", x)
     first = sweep(source)
     write_number("data/new.csv", 0)
-    assert sweep(source) == first and not first._state.sentences()
+    assert sweep(source) == first and not progress.sentences(first._state)
 
 
 def test_a_resolved_link_with_a_new_target() -> None:
@@ -239,14 +240,14 @@ def test_depends_on_names_what_the_note_asks_for() -> None:
     write_number("ax", 1)
     write_number("bx", 1)
     for _miss_and_hit in range(2):
-        assert sweep(HIDDEN, ["a", "b"])._state.sentences() == [UNSEEN.format("depends_on")]
+        assert progress.sentences(sweep(HIDDEN, ["a", "b"])._state) == [UNSEEN.format("depends_on")]
     for number, option in enumerate(["?x", [Path("ax"), "bx"], ".", lambda x: x + "x"], 2):
         first = sweep(HIDDEN, ["a", "b"], depends_on=option)
         assert sweep(HIDDEN, ["a", "b"], depends_on=option) == first
         write_number("ax", number)
         second = sweep(HIDDEN, ["a", "b"], depends_on=option)
         assert second[0][0] == number and (second[1] == first[1]) == callable(option)
-        assert len(second._state.sentences()) == 1
+        assert len(progress.sentences(second._state)) == 1
     with pytest.raises(rustray.errors.OptionError, match="depends_on needs paths"):
         sweep(HIDDEN, ["a"], depends_on=len)
 
@@ -259,7 +260,7 @@ def test_a_file_beside_the_one_that_a_program_gets() -> None:
     declared = sweep(source, ["data/main"], depends_on=[])
     write_number("data/part", 2)
     inferred = sweep(source, ["data/main"])
-    (note,) = inferred._state.sentences()
+    (note,) = progress.sentences(inferred._state)
     assert inferred[0][0] == 2 and "data/part has changed" in note and "depends_on" in note
     assert "data/main\ndata/part</pre>" in MapCard(inferred._state, "id")._repr_html_()
     assert sweep(source, ["data/main"], depends_on=[]) == declared
@@ -388,14 +389,14 @@ def test_a_tiny_output_of_compiled_code() -> None:
 
 def test_the_data_of_an_installed_package_causes_no_note() -> None:
     """scikit-learn reads the entry points of all packages in its first fit."""
-    assert not sweep("def f(x): return len(open(os.__file__).read())")._state.sentences()
+    assert not progress.sentences(sweep("def f(x): return len(open(os.__file__).read())")._state)
 
 
 def test_the_files_of_a_loading_cause_no_note() -> None:
     source = "import rustray\nmodel = rustray.per_worker(lambda: len(open('weights').read()))\ndef f(x): return model()"
     for size in range(10_000, 10_004):  # the first loading in each worker also imports modules
         Path("weights").write_text("1" * size)
-        assert UNSEEN.format("depends_on") not in sweep(source, [0])._state.sentences()
+        assert UNSEEN.format("depends_on") not in progress.sentences(sweep(source, [0])._state)
 
 
 def test_network_traffic_causes_no_note() -> None:
@@ -408,7 +409,7 @@ def f(x):
             peer.sendall(bytes(9000))
             return len(os.read(client.fileno(), 9000))"""
     for x in range(4):  # the first call in each worker also imports modules
-        assert not sweep(source, [x])._state.sentences()
+        assert not progress.sentences(sweep(source, [x])._state)
 
 
 def test_a_new_figure_in_the_project_is_no_input() -> None:
@@ -438,7 +439,8 @@ def f(x):
 rustray.init("local", num_cpus=1)
 rustray.map(f, range(3), cache=True)
 hit = rustray.map(f, range(3), cache=True)._state
-assert "3 from the cache" in hit.summary() and "depends_on" in str(hit.sentences())
+from rustray._runtime.maps import progress
+assert "3 from the cache" in progress.summary(hit) and "depends_on" in str(progress.sentences(hit))
 """
 
 

@@ -25,6 +25,7 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray._runtime.maps import progress
 from rustray.errors import (
     GetTimeoutError,
     OptionError,
@@ -69,7 +70,7 @@ class Reader:
 def test_each_input_is_pickled_before_the_next_is_read(claimed: int | None, block: bool) -> None:
     results = rustray.map(lambda row: row.data[0], Reader(claimed), block=block)
     assert [(row.data[0], value) for row, value in results.items()] == [(1, 1), (2, 2), (3, 3)]
-    assert results._state.summary().startswith("3 of 3 done")
+    assert progress.summary(results._state).startswith("3 of 3 done")
 
 
 def test_refilled_inputs_in_pairs_grids_and_failures() -> None:
@@ -174,7 +175,7 @@ def test_failures_name_their_inputs_and_can_be_resumed(tmp_path: Path) -> None:
     assert isinstance(raised.value.__cause__, ValueError)
     fixed = rustray.map(lambda path: "new", ["other", *reversed(files)], resume=True, name="fit")
     assert collections.Counter(fixed) == {"old": 397, "new": 4} and fixed[400 - 77] == "new"
-    assert fixed._state.summary().startswith(
+    assert progress.summary(fixed._state).startswith(
         "401 of 401 done, 397 kept from before the code changed, 4 computed"
     )
     assert rustray.map(lambda path: "newer", files[:1], resume=True, name="fit") == ["newer"]
@@ -234,7 +235,7 @@ def test_each_element_has_its_own_time_limit(hang: Any) -> None:
     results = rustray.map(lambda x: hang() if x == 500 else x, range(1000), errors="keep", timeout=2)
     ((failed, error),) = results.failed
     assert failed == 500 and isinstance(error, TaskTimeoutError) and results[499:502:2] == [499, 501]
-    assert "timed out after 2" in results._state.rows()[0][1]
+    assert "timed out after 2" in progress.rows(results._state)[0][1]
 
 
 @pytest.mark.slow

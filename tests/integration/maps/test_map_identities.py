@@ -14,6 +14,7 @@ import pytest
 
 import rustray
 from rustray._base.text.code import line_of
+from rustray._runtime.maps import progress
 from rustray._runtime.maps.records import Origin
 from tests.support import Gate
 from tests.unit.runtime.cache.programs import run
@@ -65,7 +66,7 @@ def test_resume_recognises_instances_of_a_fixed_class() -> None:
 def test_instances_as_inputs_are_not_changes() -> None:
     program = run(FIXED + "def f(model): return Model(model.k).k")
     results = rustray.map(program["f"], [*map(program["Model"], range(9))])
-    assert results == [*range(9)] and not results._state.sentences()
+    assert results == [*range(9)] and not progress.sentences(results._state)
 
 
 @pytest.mark.parametrize("kind", [dict, types.SimpleNamespace, argparse.Namespace])
@@ -105,9 +106,9 @@ def test_a_generator_in_several_inputs_is_reported() -> None:
         return rng.random()
 
     rng = np.random.default_rng(1)
-    (note,) = rustray.map(draw, range(3), itertools.repeat(rng))._state.sentences()
+    (note,) = progress.sentences(rustray.map(draw, range(3), itertools.repeat(rng))._state)
     assert "draw the same numbers" in note
-    assert not rustray.map(draw, range(3), rng.spawn(3))._state.sentences()
+    assert not progress.sentences(rustray.map(draw, range(3), rng.spawn(3))._state)
 
 
 def test_methods_of_inputs_get_their_own_random_numbers_or_a_warning() -> None:
@@ -117,7 +118,7 @@ def test_methods_of_inputs_get_their_own_random_numbers_or_a_warning() -> None:
     )
     walks = [program["Walk"]() for _ in range(5)]
     assert len(set(rustray.map(program["known"], walks))) == 5
-    assert "draw the same numbers" in rustray.map(program["unknown"], walks)._state.sentences()[0]
+    assert "draw the same numbers" in progress.sentences(rustray.map(program["unknown"], walks)._state)[0]
 
 
 def test_a_failure_in_compiled_code_names_the_line_of_the_user() -> None:

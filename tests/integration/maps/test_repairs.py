@@ -13,6 +13,7 @@ import pytest
 
 import rustray
 from rustray._runtime.client.session import current
+from rustray._runtime.maps import progress
 from rustray._runtime.maps.driver.run import MapRun
 from rustray.errors import ResumeError
 from tests.unit.runtime.cache.programs import run
@@ -31,11 +32,11 @@ def sweep(body: str, inputs: Any = (1, 2, 0), setup: str = "", **options: Any) -
 
 
 def notes(results: Any) -> str:
-    return "\n".join(results._state.sentences())
+    return "\n".join(progress.sentences(results._state))
 
 
 def test_a_new_formula_is_refused_before_anything_runs() -> None:
-    assert "edit the code" not in sweep("6 // x")._state.resume_hint
+    assert "edit the code" not in str(sweep("6 // x")._state.resume_hint)
     for _start in range(2):
         with pytest.raises(ResumeError, match=r'code has changed \(`f`\).*"force".*without resume'):
             sweep("open('ran', 'w').close()")

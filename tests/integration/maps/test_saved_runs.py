@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 import rustray
+from rustray._runtime.maps import progress
 from rustray._runtime.maps.history import saver
 from rustray._storage.durable import record_file
 from rustray._storage.durable.runs import RunStore, read_all
@@ -101,7 +102,7 @@ def test_the_disk_never_fails_a_map(monkeypatch: pytest.MonkeyPatch, is_full: bo
     assert (
         failed[:2] == [2, 1]
         and "cannot be written" in note
-        and "resume=True" not in failed._state.resume_hint
+        and "resume=True" not in str(failed._state.resume_hint)
     )
 
 
@@ -149,9 +150,11 @@ def test_cache_with_resume_keeps_its_run_while_the_code_is_the_same() -> None:
 
 def test_only_an_edit_makes_code_earlier_code() -> None:
     sweep("6 // x")
-    assert "2 from the earlier run" in sweep("6 // x", resume=True, cache=True)._state.summary()
+    assert "2 from the earlier run" in progress.summary(sweep("6 // x", resume=True, cache=True)._state)
     for resume in "force", True:
-        assert "2 kept from before the code changed" in sweep("7 // x", resume=resume)._state.summary()
+        assert "2 kept from before the code changed" in progress.summary(
+            sweep("7 // x", resume=resume)._state
+        )
 
 
 def test_equal_inputs_never_get_a_value_and_its_copy() -> None:

@@ -18,6 +18,7 @@ import pytest
 
 import rustray
 from rustray._base.system.files import devices_with_access_times
+from rustray._runtime.maps import progress
 from rustray._runtime.maps.job import overwrites
 from tests.support.data_files import read_number, write_number
 from tests.unit.runtime.cache.programs import run
@@ -269,7 +270,7 @@ class Project:
         except rustray.MapError as error:
             results = error.results
         assert results._state.errors.keys() == {failing} - {None}
-        self.notes = results._state.sentences()
+        self.notes = progress.sentences(results._state)
 
         shutil.rmtree("../loop", ignore_errors=True)
         shutil.copytree(".", "../loop", ignore=shutil.ignore_patterns("summary.csv", "__pycache__"))

@@ -37,11 +37,12 @@ assert rustray.get([task.remote(i) for i in range(3)]) == first
 """
 CHECK_CACHE = """
 import json, re, rustray, sys
+from rustray._runtime.maps import progress
 
 def cached(ignore):
     results = rustray.map(f, range(3), cache=True, ignore=ignore)
-    advice = re.search(r"ignore=(\\[.*\\])", " ".join(results._state.sentences()))
-    return results, "3 from the cache" in results._state.summary(), advice and json.loads(advice[1])
+    advice = re.search(r"ignore=(\\[.*\\])", " ".join(progress.sentences(results._state)))
+    return results, "3 from the cache" in progress.summary(results._state), advice and json.loads(advice[1])
 
 rustray.init("local", num_cpus=1)
 ignore = json.loads(sys.argv[1])

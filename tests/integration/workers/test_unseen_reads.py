@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import rustray
+from rustray._runtime.maps import progress
 from rustray._runtime.maps.driver.reuse import UNSEEN
 from tests.support import WAIT_S
 from tests.support.fixtures import cluster_fixture
@@ -60,7 +61,7 @@ def has_note(name: str, count: int = 1, **options: Any) -> bool:
     # The first call in a worker imports modules, which explains any read.
     rustray.map(function, [-1], cache=True, **options)
     results = rustray.map(function, range(count), cache=True, **options)
-    return UNSEEN.format("depends_on") in results._state.sentences()
+    return UNSEEN.format("depends_on") in progress.sentences(results._state)
 
 
 @pytest.mark.parametrize("name", ["sleep", "sleep_unobserved"])

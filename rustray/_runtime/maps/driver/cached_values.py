@@ -107,7 +107,7 @@ def open_cache(lookup: Lookup) -> CachedValues | None:
         lookup.note(f"The cache is not used: {fingerprint.doubt}.{advice}")
         return None
     if before and before != fingerprint.parts:
-        lookup.note(f"Not from the cache: {_reason_for_miss(lookup, before)}")
+        lookup.note_not_from("the cache", _reason_for_miss(lookup, before))
     return CachedValues(lookup, cache)
 
 

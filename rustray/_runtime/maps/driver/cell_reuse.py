@@ -31,8 +31,9 @@ from rustray._runtime.maps.history.cell_results import CellHit, CellSummary
 from rustray._runtime.maps.history.messages import Identity
 from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece
 
-HIT = "From the cache"
-MISS = "Not from the cache"
+
+class HitNote(str):
+    """The note that the results of a cell come from the cache. Unlike the other notes, it is not a warning."""
 
 
 class CachedCell(NamedTuple):
@@ -69,7 +70,7 @@ class CellReuse(Reuse):
         cache = cached.cache
         chunk = Chunk(read.labels, [], inputs.indices, read.items, read.is_plain)
         key = cached.new_keys[0] = sha256(cache.digest + ascii(self._seeds()).encode()).digest()[:KEY_BYTES]
-        with noting(self._lookup.state.notes, "The cache is not used"):
+        with noting(self._lookup.note, "The cache is not used"):
             record = in_store(self._lookup.store, cache.load, {0: key}).get(0)
             if record is not None and self._is_valid(cached, record, inputs.keys_of(inputs.indices)):
                 chunk.hit = self._hit(cached, key, record)
@@ -100,11 +101,11 @@ class CellReuse(Reuse):
             advice = self._lookup.ignore_advice(
                 "If any random numbers will do, or the cell sets its own seed", changed
             )
-            note = (
-                f"{MISS}: the cell uses the global generator of {names}, which is in another state now. "
+            reason = (
+                f"the cell uses the global generator of {names}, which is in another state now. "
                 f"To get the same state, set its seed in an earlier cell.{advice}"
             )
-            self._lookup.note(note)
+            self._lookup.note_not_from("the cache", reason)
             return False
         (verdict,) = self._lookup.verdicts(cached.manifests, keys, [record.files], with_code=True)
         if verdict is not SAME:
@@ -122,12 +123,11 @@ class CellReuse(Reuse):
         assert isinstance(summary, CellSummary)
         # Remove an earlier note about a miss. The last run of this cell may have had other code, while another cell has
         # saved results for the present code.
-        for note in [note for note in self._lookup.state.notes if note.startswith(MISS)]:
-            del self._lookup.state.notes[note]
-        line = f"{HIT}: computed on {clock(summary.ended)}, in {short_duration(record.seconds)}."
+        self._lookup.withdraw_misses()
+        line = f"From the cache: computed on {clock(summary.ended)}, in {short_duration(record.seconds)}."
         if ignored := self.subject.ignore.names:
             line += f" Not compared: {', '.join(f'`{name}`' for name in ignored)}."
-        self._notes_of_hit = [line]
+        self._notes_of_hit = [HitNote(line)]
         if any(earlier.manifest.may_miss_files for earlier in cached.manifests.continued.values()):
             self._notes_of_hit.append(UNSEEN.format(self._lookup.depends_on_option))
         self._lookup.note_lost_rows(cached.manifests, record)
@@ -146,4 +146,5 @@ class CellReuse(Reuse):
     def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
         """Show the notes about the hit, once the cell server has really taken the results from the cache."""
         if any(piece.origin is Origin.CACHE for piece, _outcome in pieces):
-            self._lookup.state.notes |= dict.fromkeys(self._notes_of_hit)
+            for note in self._notes_of_hit:
+                self._lookup.note(note)

@@ -59,7 +59,7 @@ class EarlierValues:
     def prepare(self) -> None:
         """Check that no attempt still runs, and choose the random streams. Raises ResumeError."""
         is_running = False
-        with noting(self._lookup.state.notes, NOT_RESUMED):
+        with noting(self._lookup.note, NOT_RESUMED):
             is_running = self._is_still_running()
             if not is_running:
                 self._refusal = self._continue_generators()
@@ -124,7 +124,7 @@ class EarlierValues:
         """Read the earlier runs."""
         if uses_cache:
             self._cache_key = self._lookup.fingerprint().digest
-        with noting(self._lookup.state.notes, NOT_RESUMED):
+        with noting(self._lookup.note, NOT_RESUMED):
             self._refusal = self._open_runs(self._refusal)
 
     def _open_runs(self, generator_refusal: Verdict) -> Verdict:
@@ -159,7 +159,7 @@ class EarlierValues:
                 f"{self._lookup.state.layout.name} was not resumed, and its saved values are kept: {reason} "
                 "To compute all values again, run the cell without --resume."
             )
-        self._lookup.note(f"Not from the earlier run: {reason}")
+        self._lookup.note_not_from("the earlier run", reason)
 
     def take(
         self, addresses: dict[int, bytes], keys: dict[int, Key], streams: bytes
@@ -175,7 +175,7 @@ class EarlierValues:
                 kept[index] = candidate
             else:
                 self._lookup.note_miss("the earlier run", verdict)
-        with noting(self._lookup.state.notes, NOT_RESUMED):
+        with noting(self._lookup.note, NOT_RESUMED):
             if (reason := runs.reason_for_miss(addresses, keys, streams)) is not SAME:
                 self._lookup.note_miss("the earlier run", reason)
         self._require_force(kept, keys)
@@ -200,10 +200,10 @@ class EarlierValues:
             return
         if self._is_forced:
             self._resumed.overridden |= dict.fromkeys(objections)
-            with noting(self._lookup.state.notes, NOT_RECORDED):
+            with noting(self._lookup.note, NOT_RECORDED):
                 self.runs.accept_edits(kept, keys)
             return
-        with noting(self._lookup.state.notes, NOT_RECORDED):
+        with noting(self._lookup.note, NOT_RECORDED):
             self.runs.refuse(sources, keys.values())
         option, force = (
             ("--resume", "--resume force") if self._lookup.is_cell else ("resume", 'resume="force"')

@@ -64,6 +64,7 @@ class Lookup:
         self.fingerprint = functools.cache(lambda: Fingerprint(subject, options, splitter.seeds))
         self._access = access
         self._explained: set[str] = set()
+        self._misses: list[str] = []
 
     def verdicts(
         self, manifests: Manifests, keys: list[Key], evidence: list[Evidence], *, with_code: bool = False
@@ -82,18 +83,27 @@ class Lookup:
         return {short(string) for key in keys for string in each_string(key.strings)}
 
     def note(self, text: str) -> None:
-        self.state.notes[text] = None
+        self.state.note(text)
+
+    def note_not_from(self, source: str, reason: str) -> None:
+        """Show why values do not come from a source, such as "the cache"."""
+        self._misses.append(f"Not from {source}: {reason}")
+        self.note(self._misses[-1])
+
+    def withdraw_misses(self) -> None:
+        while self._misses:
+            self.state.withdraw_note(self._misses.pop())
 
     def note_miss(self, source: str, verdict: Verdict, files_advice: str | None = None) -> None:
         """Tell the user why a value does not come from this source. Only the first reason is shown."""
         if source in self._explained:
             return
         self._explained.add(source)
-        note = f"Not from {source}: {verdict.cause}."
+        reason = f"{verdict.cause}."
         if verdict.is_inferred:
             advice = files_advice or f"To say which files count, use {self.depends_on_option}."
-            note += f" {advice}"
-        self.note(note)
+            reason += f" {advice}"
+        self.note_not_from(source, reason)
 
     def note_lost_rows(self, manifests: Manifests, cached: SavedElement) -> None:
         if (

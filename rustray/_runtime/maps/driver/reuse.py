@@ -100,7 +100,7 @@ class Reuse:
         if self._earlier.is_requested:
             self._earlier.prepare()  # this may change the seeds, on which the keys of the cache depend
         if uses_cache:
-            with noting(lookup.state.notes, "The cache is not used"):
+            with noting(lookup.note, "The cache is not used"):
                 self._cached = open_cache(lookup)
         if isinstance(resume, MapState):
             given = GivenValues(lookup, resume, self._resumed)
@@ -162,7 +162,7 @@ class Reuse:
         )
         cached: dict[int, SavedElement] = {}
         if self._cached is not None:
-            with noting(self._lookup.state.notes, "The cache is not used"):
+            with noting(self._lookup.note, "The cache is not used"):
                 cached = self._cached.take(inputs, keys, addresses)
         known = self._pieces(Origin.CACHE, cached, inputs)
         earlier: dict[int, SavedElement] = {}
@@ -263,7 +263,7 @@ class Reuse:
         send = self._completing(send)
         is_left = state.report.status is Status.LEFT
         if not self._describes_at_once and state.report.status is not Status.RUNNING:
-            with noting(state.notes, "Not saved for resume"):
+            with noting(state.note, "Not saved for resume"):
                 if is_left:
                     self._describer.send(send)
                 elif state.is_success:
@@ -323,7 +323,7 @@ class Reuse:
 
     def show_files(self, files: WatchedFiles) -> None:
         """Take the files that the owner has recorded for the values."""
-        self._lookup.state.watched = files.paths
+        self._lookup.state.set_watched(files.paths)
         self._pass_to_outer(files.shared)
         if files.may_miss_files:
             self._lookup.note(UNSEEN.format(self._lookup.depends_on_option))

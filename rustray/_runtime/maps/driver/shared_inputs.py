@@ -11,6 +11,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from time import thread_time
 from types import CodeType, FunctionType, MethodType
 
@@ -91,7 +92,9 @@ def _unpacked(inputs: Iterable[object]) -> list[object]:
         if type(value) is Point:
             values += value.values()
         elif isinstance(value, tuple):
-            values += value[:NEAR_PARTS]
+            # A slice would call the `__getitem__` of a subclass. Named tuples often redefine it, to accept the names
+            # of their fields, and then fail for a slice. This search only prints a note, so it runs no user's code.
+            values += islice(tuple.__iter__(value), NEAR_PARTS)
     return [value for value in values if type(value) not in ATOMS]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import pickle
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from rustray._base.errors import RustRayError
 from rustray._base.text import byte_size
@@ -23,12 +23,12 @@ NOT_SAVED = "Not saved in the cache"
 
 
 @contextlib.contextmanager
-def noting(notes: dict[str, None], what: str) -> Iterator[None]:
-    """Add an error of a store to `notes`, after the words `what`. The map continues, and shows the note to the user."""
+def noting(note: Callable[[str], None], what: str) -> Iterator[None]:
+    """Pass an error of a store to `note`, after the words `what`. The map continues, and the user sees the note."""
     try:
         yield
     except (RustRayError, OSError) as error:
-        notes[f"{what}: {str(error).rstrip('.')}."] = None
+        note(f"{what}: {str(error).rstrip('.')}.")
 
 
 class CacheSink:
@@ -59,19 +59,22 @@ class CacheSink:
         self._table = ResultTable(cache.folder)
         self._identities = identities
 
+    def _note(self, text: str) -> None:
+        self.notes[text] = None
+
     def save(self, changed: Mapping[bytes, Manifest], ready: Sequence[Stamped]) -> None:
         """Save the `changed` manifests, and then the values that depend on them."""
         cache = self._cache
-        with noting(self.notes, NOT_SAVED):
+        with noting(self._note, NOT_SAVED):
             manifests.save(self._table, changed, cache.limit.total)
         for stamped in ready:
-            with noting(self.notes, NOT_SAVED):
+            with noting(self._note, NOT_SAVED):
                 if entries := self._entries(stamped):
                     self._table.save(cache.name, cache.digest, cache.parts, entries, cache.limit.total)
 
     def flush(self) -> None:
         """Return when the values are on the disk, where other processes see them."""
-        with noting(self.notes, NOT_SAVED):
+        with noting(self._note, NOT_SAVED):
             self._table.flush()
 
     def _entries(self, stamped: Stamped) -> list[CacheEntry]:
@@ -87,7 +90,7 @@ class CacheSink:
             position = piece.offset + at
             value = outcome.values[position]
             if reason := self._refusal(value) or report.refused.get(position):
-                self.notes[f"{NOT_SAVED}: {reason}."] = None
+                self._note(f"{NOT_SAVED}: {reason}.")
                 continue
             if self._recorder is not None:
                 try:
@@ -95,7 +98,7 @@ class CacheSink:
                         key, outcome, self._identities, self._cache.limit.entry
                     )
                 except Uncacheable as refusal:
-                    self.notes[f"{NOT_SAVED}: {refusal}."] = None
+                    self._note(f"{NOT_SAVED}: {refusal}.")
                     continue
                 entries.append(content)
             elif type(value) is Item:

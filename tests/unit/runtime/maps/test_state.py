@@ -14,6 +14,7 @@ import rustray
 from rustray._base.errors.error_packing import pack_system_error
 from rustray._base.model.runs import Run
 from rustray._base.wire.messages.tasks import Printed
+from rustray._runtime.maps import progress
 from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.failures import label
 from rustray._runtime.maps.records import Item, Layout, Origin, Outcome, Piece, Report, Status, items_text
@@ -42,11 +43,6 @@ def finish(
     state.add_piece(Piece(list(indices), outcome, 0, errors, origin), outcome)
 
 
-def end(state: MapState, status: Status = Status.DONE) -> None:
-    state.report = Report(status)
-    state.end()
-
-
 @pytest.mark.parametrize(
     ("inputs", "failed", "expected"),
     [
@@ -61,17 +57,17 @@ def end(state: MapState, status: Status = Status.DONE) -> None:
 def test_a_pattern_has_exactly_the_failed_inputs(inputs, failed, expected):
     state = new_state(inputs)
     finish(state, failed, WorkerCrashedError("crash"))
-    assert not state.rows()[0].is_pattern  # later elements may contradict it
-    end(state)
-    assert [row.inputs for row in state.rows()] == [expected]
+    assert not progress.rows(state)[0].is_pattern  # later elements may contradict it
+    state.end(Status.DONE)
+    assert [row.inputs for row in progress.rows(state)] == [expected]
 
 
 def test_different_errors_can_share_a_pattern():
     state = new_state(GRID)
     finish(state, [4, 5], WorkerCrashedError("crash"))
     finish(state, [6, 7], OutOfMemoryError("full"))
-    end(state)
-    assert state.sentences() == ["Failed: all 4 with dim=80."]
+    state.end(Status.DONE)
+    assert progress.sentences(state) == ["Failed: all 4 with dim=80."]
 
 
 @pytest.mark.parametrize(
@@ -95,22 +91,22 @@ def test_the_driver_and_the_owner_show_numbers_as_people_write_them(value, expec
 def test_the_first_line_has_only_counts():
     state = new_state(GRID)
     finish(state, range(5), origin=Origin.RESUMED)
-    state.report = Report(batches=2)
-    assert state.summary() == "5 of 8 done, 5 from the earlier run"
-    assert state.timing() == "running for 12 s, 2 at a time"
+    state.add_report(Report(batches=2))
+    assert progress.summary(state) == "5 of 8 done, 5 from the earlier run"
+    assert progress.timing(state) == "running for 12 s, 2 at a time"
     finish(state, range(5, 8))
-    end(state)
-    assert state.summary() == "8 of 8 done, 5 from the earlier run, 3 computed"
-    assert state.timing() == "done after 12 s, 15/min, saved 5.0 s"
+    state.end(Status.DONE)
+    assert progress.summary(state) == "8 of 8 done, 5 from the earlier run, 3 computed"
+    assert progress.timing(state) == "done after 12 s, 15/min, saved 5.0 s"
 
 
 @pytest.mark.parametrize(("status", "word"), [(Status.STOPPED, "stopped"), (Status.LOST, "lost")])
 def test_the_card_and_the_list_use_the_same_words(status, word):
     state = new_state(GRID)
     finish(state, range(5))
-    end(state, status)
+    state.end(status)
     run = Run("a", "map", "fit", "a.ipynb", word, started=0.0, seconds=12.0, total=8, done=5)
-    assert state.summary() == summary(run) and state.timing().startswith(state_text(run))
+    assert progress.summary(state) == summary(run) and progress.timing(state).startswith(state_text(run))
 
 
 def test_missing_prints_are_mentioned_only_if_elements_print():
