@@ -179,7 +179,7 @@ class Session:
             client_node.ActorConnected,
             lambda new: actors.on_channel(new.actor, new.worker, self.fd(), self.fd()),
         )
-        on(client_node.ActorRestarting, lambda message: actors.on_restarting(message.actor, message.reason))
+        on(client_node.ActorRestarting, actors.on_restarting)
         on(client_node.ActorDead, actors.on_dead)
         for kind in (client_node.HeadLost, client_node.HeadFound, client_node.ActorLog):
             on(kind, lambda _message: None)  # they only change the output for the user

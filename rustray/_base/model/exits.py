@@ -1,6 +1,7 @@
 """Why the process of a worker has ended. Its node reports this to the owners of its tasks, and to the head."""
 
 from enum import StrEnum
+from typing import NamedTuple
 
 
 class ExitKind(StrEnum):
@@ -31,3 +32,15 @@ class ExitKind(StrEnum):
     """The head has asked the node to stop the actor."""
     ACTOR_UNSTARTED = "unstarted"
     """The actor's constructor did not start, because one of its arguments must first be created again."""
+
+
+class WorkerExit(NamedTuple):
+    """Why a worker has ended. `cause` completes the sentence "the worker ...". `details` are further sentences."""
+
+    kind: ExitKind
+    cause: str
+    details: str = ""
+
+    @property
+    def text(self) -> str:
+        return f"{self.cause}. {self.details}" if self.details else self.cause

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from rustray._base.errors import ClusterStartError, VersionMismatchError
 from rustray._base.model.launches import LABEL
@@ -27,14 +27,25 @@ def dead_processes(group: Iterable[Process]) -> list[Process]:
     ]
 
 
-def settings_of(process: Process, kind: type[S]) -> S:
-    """Return the settings for the successor of a process. Raises ClusterStartError."""
+def _read_start(process: Process) -> dict[str, Any]:
     try:
-        saved = json.loads(Path(process.folder, SETTINGS_FILE).read_bytes())
+        saved: dict[str, Any] = json.loads(Path(process.folder, SETTINGS_FILE).read_bytes())
     except (OSError, ValueError) as error:
         raise ClusterStartError(
             f"Cannot read the settings of {process.name}: {error}. Stop the cluster, and start it again."
         ) from error
+    return saved
+
+
+def versions_of(process: Process) -> tuple[str, str]:
+    """Return the build and the version of Python with which a process has started. Raises ClusterStartError."""
+    saved = _read_start(process)
+    return saved["build"], saved["python"]
+
+
+def settings_of(process: Process, kind: type[S]) -> S:
+    """Return the settings for the successor of a process. Raises ClusterStartError."""
+    saved = _read_start(process)
     # A head of another build would refuse all nodes as soon as it leads.
     if (saved["build"], saved["python"]) != (BUILD, PYTHON):
         raise VersionMismatchError(

@@ -6,7 +6,7 @@ import logging
 
 from rustray._base.errors import ActorAlreadyExistsError, InfeasibleError, RustRayError, error_packing
 from rustray._base.model import ids
-from rustray._base.model.exits import ExitKind
+from rustray._base.model.exits import ExitKind, WorkerExit
 from rustray._base.model.ids import ClientNumber, JobNumber
 from rustray._base.wire import disk_format
 from rustray._base.wire.codec import from_plain, to_plain
@@ -203,7 +203,6 @@ class ActorRegistry(HeadPart):
     def on_actor_exited(self, message: node_head.ActorExited, _node: str) -> None:
         actor, worker, incarnation = message.process
         kind = message.kind
-        text = message.reason
         self._starts.on_exit(actor)
         if kind == ExitKind.ACTOR_UNSTARTED:
             self._starts.pause(actor)
@@ -213,8 +212,11 @@ class ActorRegistry(HeadPart):
             return  # the actor has another process
         if record is not None and record.incarnation == incarnation:
             self._starts.backoff.on_death(actor, self._now())
-        cause = text if kind == ExitKind.ACTOR_KILLED else f"its worker {text}"
-        self.fail(actor, cause, restart=kind != ExitKind.JOB_ENDED, incarnation=incarnation)
+        cause = message.cause if kind == ExitKind.ACTOR_KILLED else f"its worker {message.cause}"
+        ending = WorkerExit(kind, cause, message.details)
+        if record is not None and record.state != records.DEAD:
+            self._callers.last_exits[actor] = ending
+        self.fail(actor, ending.text, restart=kind != ExitKind.JOB_ENDED, incarnation=incarnation)
 
     def on_kill_actor(self, message: client_node.KillActor, _node: str) -> None:
         self.kill(message.actor, "it was killed by rustray.kill()", message.no_restart)
@@ -385,6 +387,8 @@ class ActorCallers(HeadPart):
         self._unknown: dict[bytes, tuple[float, set[ClientNumber]]] = {}
         """By unregistered actor: the time of the first call, and the waiting clients."""
         self._errors: dict[bytes, client_node.ActorDead] = {}
+        self.last_exits: dict[bytes, WorkerExit] = {}
+        """By actor, how its last process has ended. The replicated state has only the whole text."""
 
     def add(self, actor: bytes) -> None:
         """Add a living actor. Clients that have already called it wait for it."""
@@ -449,6 +453,7 @@ class ActorCallers(HeadPart):
 
     def on_dead(self, actor: bytes, *, is_intended: bool) -> None:
         """Notify the creator and the callers of a dead actor."""
+        self.last_exits.pop(actor, None)
         clients = self._connected.pop(actor, set()) | self._waiting.pop(actor, set())
         for client in {ids.owner_of(actor), *clients}:
             self._send_dead(client, actor, is_intended=is_intended)
@@ -466,7 +471,10 @@ class ActorCallers(HeadPart):
             del self._errors[next(iter(self._errors))]
 
     def _send_restarting(self, client: ClientNumber, record: records.ActorRecord) -> None:
-        self._nodes.to_client(client, client_node.ActorRestarting(record.id, record.cause))
+        summary = record.cause
+        if (ending := self.last_exits.get(record.id)) is not None and ending.text == record.cause:
+            summary = ending.cause
+        self._nodes.to_client(client, client_node.ActorRestarting(record.id, record.cause, summary))
 
     def _send_dead(self, client: ClientNumber, actor: bytes, *, is_intended: bool = False) -> None:
         record = self._state.actors.get(actor)

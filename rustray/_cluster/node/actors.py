@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from rustray._base.errors import RustRayError
 from rustray._base.errors.error_packing import pack_system_error
-from rustray._base.model.exits import ExitKind
+from rustray._base.model.exits import ExitKind, WorkerExit
 from rustray._base.model.ids import NO_CLIENT, ClientNumber, is_internal_code, owner_of
 from rustray._base.wire.messages import client_node, node_head
 from rustray._base.wire.messages.directions import NodeToHead
@@ -127,7 +127,7 @@ class HostedActors:
     def on_unstarted(self, message: client_node.ActorUnstarted, client: ClientNumber) -> None:
         worker = self._worker_of(client, message.actor)
         if worker is not None and worker.termination is None:
-            worker.termination = (
+            worker.termination = WorkerExit(
                 ExitKind.ACTOR_UNSTARTED,
                 "ended before its constructor started, because an argument is lost",
             )
@@ -139,7 +139,7 @@ class HostedActors:
             return None
         return worker
 
-    def on_exited(self, worker: WorkerProcess, kind: ExitKind, text: str) -> None:
+    def on_exited(self, worker: WorkerProcess, ending: WorkerExit) -> None:
         assert worker.actor is not None
         if self.hosted.get(worker.actor) is worker:
             del self.hosted[worker.actor]
@@ -147,7 +147,7 @@ class HostedActors:
             self._head(client_node.ActorEnded(worker.actor, worker.actor_end))
         self._head(
             node_head.ActorExited(
-                node_head.ActorProcess(worker.actor, worker.client, worker.incarnation), kind, text
+                node_head.ActorProcess(worker.actor, worker.client, worker.incarnation), *ending
             )
         )
 

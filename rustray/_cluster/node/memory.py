@@ -18,7 +18,7 @@ from math import inf
 from typing import NamedTuple
 
 from rustray._base import config
-from rustray._base.model.exits import ExitKind
+from rustray._base.model.exits import ExitKind, WorkerExit
 from rustray._base.model.ids import ClientNumber, LeaseNumber
 from rustray._base.system.limits import memory, oom_kills
 from rustray._base.system.processes import descendants, private_memory, proportional_memory
@@ -282,10 +282,10 @@ class MemoryGuard:
 
     def _verdict(
         self, worker: WorkerProcess, victim: KillCandidate, candidates: list[KillCandidate]
-    ) -> tuple[ExitKind, str]:
-        """Return the kind and the text of the termination. Also report that the task needs more space next time."""
+    ) -> WorkerExit:
+        """Return the reason of the termination. Also report that the task needs more space next time."""
         rivals = rivals_of(victim, candidates)
-        text = "was killed because the memory is full. "
+        text = ""
         if "SLURM_JOB_ID" in os.environ:  # a card shows only the start of an error
             text += f"Its Slurm job has {byte_size(self.limit)}: raise --mem of sbatch. "
         text += (
@@ -304,7 +304,8 @@ class MemoryGuard:
             text += "No other task used notable memory. Use less memory, end actors, or use a larger machine"
         else:
             text += "It may fit alone: allow retries with max_retries=, or reserve its memory with memory="
-        log.warning("worker %s %s", worker.pid, text)
+        cause = "was killed because the memory is full"
+        log.warning("worker %s %s. %s", worker.pid, cause, text)
         cls = self._classes.by_key.get(victim.demand[0]) if victim.demand else None
         self._head(KilledForMemory(cls.spec["name"] if cls else "", worker.size))
         if victim.demand is not None:
@@ -328,7 +329,8 @@ class MemoryGuard:
             self._kills[key] = now, factor
             size = WorkerSize(key, int(factor * more * (worker.size - worker.leftover)), growing=False)
             self._report(now, dict.fromkeys(worker.leases, size))
-        return ExitKind.REQUEUE if victim.retriable and rivals else ExitKind.OUT_OF_MEMORY, text
+        kind = ExitKind.REQUEUE if victim.retriable and rivals else ExitKind.OUT_OF_MEMORY
+        return WorkerExit(kind, cause, text)
 
 
 def _measure_families(families: dict[WorkerProcess, list[int]]) -> None:

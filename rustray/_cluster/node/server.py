@@ -25,7 +25,7 @@ from rustray._base.errors import (
     SessionError,
     VersionMismatchError,
 )
-from rustray._base.model.exits import ExitKind
+from rustray._base.model.exits import ExitKind, WorkerExit
 from rustray._base.model.ids import ClientNumber, NodeNumber, new_node_name
 from rustray._base.model.launches import LABEL
 from rustray._base.runtime_env.versions import installed
@@ -389,9 +389,10 @@ def _has_undelivered_results() -> bool:
 
 ACCEPT_PAUSE_S = 0.5
 """Seconds until the next attempt if a connection could not be accepted."""
-ZYGOTE_DIED = (
-    "was stopped because the zygote of its node, the process that starts workers, has ended. The node has started a "
-    "new zygote. The node's log shows how the old one ended"
+ZYGOTE_DIED = WorkerExit(
+    ExitKind.SIGNAL,
+    "was stopped because the zygote of its node, the process that starts workers, has ended",
+    "The node has started a new zygote. The node's log shows how the old one ended",
 )
 
 
@@ -490,7 +491,7 @@ class NodeHost:
 
     def on_lost(self, worker: ClientNumber) -> None:
         if self.agent is not None and (process := self.agent.pool.workers.get(worker)) is not None:
-            self.agent.pool.kill(process, ExitKind.SIGNAL, ZYGOTE_DIED)
+            self.agent.pool.kill(process, *ZYGOTE_DIED)
 
     def on_setup_failed(self, worker: ClientNumber, reason: str) -> None:
         if self.agent is not None:

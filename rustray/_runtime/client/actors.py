@@ -16,6 +16,7 @@ from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages import FieldError, Invalid
 from rustray._base.wire.messages.client_node import (
     ActorDead,
+    ActorRestarting,
     ActorUnreferenced,
     CallOverdue,
     ConnectActor,
@@ -545,16 +546,15 @@ class Actors:
         connection.close()  # the last handle was released meanwhile
         page.close()
 
-    def on_restarting(self, actor: bytes, text: str) -> None:
-        channel = self._channels.get(actor)
+    def on_restarting(self, message: ActorRestarting) -> None:
+        channel = self._channels.get(message.actor)
         if isinstance(channel, ActorChannel):
             if channel.is_counted and channel.reported_worker != channel.worker:  # the head may repeat itself
                 channel.reported_worker = channel.worker
-                cause = text.partition("\n")[0].partition(". ")[0]  # the other sentences are advice for tasks
                 self.show_restart(
-                    f"rustray: Actor {channel.name} restarts with a new state, because {cause}."
+                    f"rustray: Actor {channel.name} restarts with a new state, because {message.summary}."
                 )
-            channel.on_restarting(text)
+            channel.on_restarting(message.reason)
 
     def on_overdue(self, message: CallOverdue) -> None:
         if isinstance(channel := self._channels.get(message.actor), ActorChannel):

@@ -125,6 +125,7 @@ class ListRow(NamedTuple):
     text: str = ""
     target: str = ""
     code: str = ""  # appears beside the name
+    duration: str = ""  # the part of `time` for which the plain view has room
 
 
 def list_sources(rows: Sequence[ListRow]) -> PanelTable:

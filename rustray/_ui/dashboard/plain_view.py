@@ -53,8 +53,7 @@ def _runs(table: PanelTable) -> str:
         progress = _two_lines(run["details"], error)
         if run["state"] == "running":
             progress += _bar([part for part in parts if part["y"] == run["y"]])
-        duration = run["time"].partition(" · ")[0]
-        rows.append((_two_lines(run["name"], run["code"]), _state(run), progress, duration))
+        rows.append((_two_lines(run["name"], run["code"]), _state(run), progress, run["duration"]))
     if not rows:
         return _note(table)
     return _table(("Run", "State", "Progress", "Time"), rows, command="runs")

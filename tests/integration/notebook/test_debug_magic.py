@@ -63,6 +63,17 @@ def test_debug_opens_an_element_of_a_map(notebook: Notebook) -> None:
     assert "(7,)" in debugged(notebook, "p x,")
 
 
+def test_a_repeated_element_of_a_cell_draws_the_same_numbers(notebook: Notebook) -> None:
+    notebook.run("import random\ngenerator = random.Random(7)")
+    notebook.run(
+        "%%remote --map 'x in range(5)' --seed 1\ndrawn = random.random(), generator.random()\n1 / (x - 3)"
+    )
+    show = "print('drew', drawn)"
+    lines = debugged(notebook, show, "again", show).splitlines()
+    first, repeated = [line.partition("drew (")[2] for line in lines if "drew (" in line]
+    assert first == repeated
+
+
 def test_debug_opens_a_background_cell(notebook: Notebook) -> None:
     shown = notebook.run("%%remote -b\nsecret_sum = 40 + 2\n1 / 0")
     notebook.wait_until(lambda: "failed" in shown.card)

@@ -293,11 +293,12 @@ class ActorReady(Acknowledged):
 
 
 class ActorExited(Acknowledged):
-    """The process of an actor has ended, or was not started."""
+    """The process of an actor has ended, or was not started. The other fields are a `WorkerExit`."""
 
     process: ActorProcess
     kind: ExitKind
-    reason: str
+    cause: str
+    details: str = ""
 
 
 class StopActor(HeadToNode):

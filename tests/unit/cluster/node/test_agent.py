@@ -143,7 +143,7 @@ def test_messages_about_clients_of_another_node_are_ignored(
     assert set(agent.leases.here) == {70, 71} and worker.termination is None and lent.termination is None
     assert "ignored a message from node 3 about client" in caplog.text
     neighbours.receive(2, client_node.KillWorker(lent.client, "its own worker", remote))
-    assert lent.termination == ("cancelled", "its own worker")
+    assert lent.termination == ("cancelled", "its own worker", "")
     neighbours.receive(2, client_node.ReturnLease(71, remote))
     assert set(agent.leases.here) == {70}
 

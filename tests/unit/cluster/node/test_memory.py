@@ -121,4 +121,4 @@ def test_a_small_task_outlasts_a_full_notebook_until_it_grows(monkeypatch: pytes
     pool.kill.assert_not_called()
     measure(13.0, notebook_mib=955, worker_mib=60)
     guard._kill_one(13.0)
-    assert "The notebook and other programs on its machine use 955" in pool.kill.call_args.args[2]
+    assert "The notebook and other programs on its machine use 955" in pool.kill.call_args.args[3]

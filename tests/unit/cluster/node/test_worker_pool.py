@@ -105,7 +105,7 @@ def test_node_waits_for_its_workers(workers: Workers) -> None:
 
     with contextlib.closing(ManualLoop()) as loop:
         loop.run_until_complete(end_all())
-    assert {worker.termination for worker in processes} == {("node", "its node is shutting down")}
+    assert {worker.termination for worker in processes} == {("node", "its node is shutting down", "")}
 
 
 def test_workers_have_the_variables_of_their_node_and_their_driver() -> None:

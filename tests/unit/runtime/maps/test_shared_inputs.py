@@ -142,3 +142,13 @@ def test_the_search_keeps_nothing_alive(program: Program) -> None:
 def test_a_grid_is_pickled_as_a_list() -> None:
     copy = pickle.loads(pickle.dumps(grid(part=iter([[1]]))))
     assert type(copy) is list and copy == [{"part": [1]}]
+
+
+def test_the_search_does_not_index_a_named_tuple(program: Program) -> None:
+    exec(
+        "import collections\n"
+        "class Row(collections.namedtuple('Row', 'part size')):\n"
+        "    def __getitem__(self, name): return getattr(self, name)",
+        program.space,
+    )
+    assert program.named(inputs="[Row(part, 1) for part in model.parts]") == {"model"}
