@@ -97,6 +97,9 @@ def variables_at_start() -> dict[str, str]:
         return dict(psutil.Process().environ() or _VARIABLES_AT_IMPORT)
     with open("/proc/self/environ", "rb") as file:
         text = os.fsdecode(file.read())
+    # `os.environ` is not a safe substitute for overwritten variables. Callers compare it with this result, to find the
+    # variables that the program has set before `init`. They would find none, and tasks on other machines would silently
+    # run without these variables.
     is_overwritten = "\0\0" in text
     if is_overwritten:
         return dict(_VARIABLES_AT_IMPORT)

@@ -143,7 +143,9 @@ class ActorStarts(HeadPart):
             self._step(events.LeaseReturned(grant.lease))
             return True
         if self._must_wait_for_tasks(actor):
-            # The scheduler does not see tasks that wait in a worker, until their lease is revoked for this actor.
+            # `demand` has made the same check, but that is not enough. The scheduler does not see tasks that wait in a
+            # worker. They return to their queue only when their lease is revoked for this actor. If the actor then took
+            # the slot, it could keep it forever, and these tasks would never get a CPU.
             self._step(events.DemandChanged(actor, HEAD_CLIENT, 0))
             self._declined.append(grant.lease)
             self._wake_at(self._now())

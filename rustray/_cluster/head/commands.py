@@ -273,7 +273,9 @@ def _finish_job(state: ClusterState, job: JobRecord) -> None:
     """The driver has ended and no detached actor is left. Delete the data that only this job used."""
     job.driver_info = b""
     namespace = _own_namespace(job.id)
-    # A notebook that has lost its node continues as a new job with the same namespace, perhaps before the old job ends.
+    # The namespace does not always belong to this job alone. A notebook that has lost its node connects again as a new
+    # job with the same namespace. The head may notice the end of the old job only later. If that end removed the
+    # namespace without this check, it would delete the keys that the notebook has written since.
     if not any(other.namespace == namespace and other.end is None for other in state.jobs.values()):
         state.kv.pop(namespace, None)
     _mark_finished(state.jobs, state.ended_jobs, job.id, ENDED_JOBS_KEPT)

@@ -351,6 +351,9 @@ class Commits:
         done
             Called when all commands of the message are committed.
         """
+        # The order of the log does not protect a query, because Raft answers a read without waiting for uncommitted
+        # commands. A node may just have reported a change that another cluster has made in the durable store. A query
+        # about names would overtake that report, and `names`, `get` and `watch` would miss the change.
         if isinstance(message, Acknowledged) and message.is_ordered:
             must_wait = link.open_reports > 0 and _reads_names(message)
         else:

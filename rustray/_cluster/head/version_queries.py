@@ -301,7 +301,9 @@ class NamedObjectPlacement(HeadPart):
         for node in nodes[:replicas]:
             if node != owner_node_of(oid) and oid not in self._backups.get(node, ()):
                 self._nodes.to_node_of(node_client(node), node_head.CopyObject(oid, keep=False))
-        # A node reports a new copy to the head and to the owner node. The second report may still be on its way.
+        # `nodes` comes from the owner node, and may lack a copy that exists. A node reports a new copy to the head and
+        # to the owner node, and the second report may still be on its way. If only `nodes` counted, the object would
+        # get more copies than `replicas` asks for.
         reported = [node for node, oids in self._backups.items() if oid in oids and node not in nodes]
         self._copy(oid, nodes + reported, replicas, lambda _nodes: None, keep=False)
 

@@ -93,6 +93,9 @@ class Inspector:
         async with self._continued(worker):
             await asyncio.wait([answer], timeout=ANSWER_S)
             self._clients.receive_all(worker.client)  # this process may have been too busy to read the answer
+            # `_continued` has looked at the worker before the wait, but the scheduler may have suspended it since. Its
+            # silence then does not mean that compiled code holds the GIL. A stopped process cannot answer the signal of
+            # `request_stacks` either, so it gets none.
             if worker.suspended and not is_continued:
                 worker.inspection = None  # it was suspended just now, so the next request must ask again
             elif not answer.done() and not worker.exited:

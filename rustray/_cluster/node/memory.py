@@ -91,7 +91,10 @@ def choose_victim(candidates: Sequence[KillCandidate], limit: int, others: Other
         )
 
     notable = [candidate for candidate in candidates if candidate.size >= min(WORTH_KILLING, limit // 50)]
-    # While a notebook fills or frees its memory, the end of a small worker would help only for milliseconds.
+    # The simple rule kills a worker whenever the memory is full. But if a notebook has filled it, the end of a small
+    # worker helps only for milliseconds, and an actor loses its state for nothing. `excess` alone does not show this.
+    # It is negative while the notebook grows towards the limit or frees its memory again, and small workers were killed
+    # in these moments.
     is_due_to_others = others.excess >= 0 or others.is_changing
     if is_due_to_others:
         notable = [

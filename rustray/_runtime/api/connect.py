@@ -505,7 +505,9 @@ def _connect_engine(address: object, options: dict[str, Any], log_to_driver: boo
     engines = importlib.import_module("rustray._runtime.engines.connect")
     output = Output(terminal.take if log_to_driver else None, has_logs=True)
     session: Session = engines.open_session(address, options, output)
-    # Register it again, so that it runs before Ray's own function. Ray ends the process if a thread uses it later.
+    # `_at_exit` is registered already, but Python runs exit functions in reverse order, and Ray has just registered its
+    # own. Ray would shut down first, while our thread still asks it for events. Ray ends the process with an error
+    # message if a thread uses it after its shutdown.
     atexit.register(_at_exit)
     _attach(session, log_to_driver)
     return session
@@ -570,8 +572,9 @@ def shutdown(_exiting_interpreter: bool = False) -> None:
             if session is not None:
                 session.close()
         finally:
-            # The session is current until it has ended. Otherwise the thread that follows a background cell would fail
-            # while it can still send, and would stop a cell that must survive the restart of the kernel.
+            # It would be simpler to unset the session before it closes. But then the thread that follows a background
+            # cell fails while the session can still send. That thread stops its cell after any error. So a restart of
+            # the kernel would sometimes stop a cell that must survive it.
             if session is not None:
                 set_current(None)
                 serialization.on_ref_pickled_outside(None)

@@ -171,7 +171,9 @@ class ActorChannel:
 
     def _fail_queue(self) -> None:
         """Fail the calls that must not wait for the restarted actor. The caller has the lock."""
-        # A failure also fails the calls that wait for this result, and calls `dispatch` again. So iterate over a copy.
+        # Iterate over a copy, and check the state of each call when its turn comes. A failure also fails the calls that
+        # wait for its result, and calls `dispatch` again, which changes the queue. A loop that popped `len(queue)`
+        # calls found the queue shorter than expected, and its error ended the whole session.
         for task in tuple(self.queue):
             if task.state is QUEUED and not task.retries and task.number not in self._retried:
                 self.queue.remove(task)

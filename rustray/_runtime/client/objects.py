@@ -336,8 +336,11 @@ class ObjectTable:
                 if entry is not None:
                     entry.asked = False
                 return
+            # The node counts each delivered block as being read, and does not spill it until this process gives it
+            # back. `fresh` has the blocks that no code may ever read: `wait` only checks them, and `settle` asks again
+            # for a lost result only to repair it. Without `was_lost`, such a result could never be spilled.
             if state == BLOCK and (entry.state == PENDING or was_lost):
-                self.fresh.append(entry)  # the caller of `wait` may never read it, and `settle` never does
+                self.fresh.append(entry)
             entry.asked = False
             entry.reading = state == BLOCK
             entry.settle(state, payload)

@@ -38,7 +38,11 @@ _SPIN_S = 0.0001
 """Seconds for which a thread polls without sleeping, if its last wait was short."""
 _SHORT_WAIT_S = 0.0003
 _WAITS_AFTER_MISS = 6
-"""Waits without such polling after it was in vain. The other process may need the same processor for its answer."""
+"""The number of waits without such polling, after it was in vain.
+
+Polling after each short wait seems harmless. But the worker may run on the same processor, and then cannot answer until
+this thread sleeps. That wait still counts as short, so the thread would delay each further answer by `_SPIN_S`.
+"""
 
 
 class Awaited(Protocol):

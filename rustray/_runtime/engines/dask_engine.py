@@ -329,6 +329,9 @@ class DaskEngine:
                 return
             pool._threads.remove(found)
             pool._adjust_thread_count()
+        # Dask's own `secede` posts its event from the thread of the task, so that task is still running. This method
+        # runs in another thread, and the task may end before the loop handles the callback. So `_secede` must check the
+        # task in the loop. Posting the event directly has closed the whole Dask worker.
         worker.loop.add_callback(self._secede, key)
 
     def _secede(self, key: str) -> None:

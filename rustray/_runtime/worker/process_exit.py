@@ -46,7 +46,9 @@ def finish_pool_process() -> None:
     if multiprocessing.active_children():
         _end_executors()  # the finalizers would close their queues, and then wait for their processes forever
     run_finalizers()  # one of them may stop a thread
-    # Before it joins the threads, this marks the main thread as ended. Some threads run until then.
+    # A loop that joins all threads would avoid this private name, but it can hang. Some threads of users run until
+    # `main_thread().is_alive()` is False. `_shutdown` marks the main thread as ended before it joins the others, as at
+    # the end of a real process. With the loop, a closed pool never ended.
     threading._shutdown()  # type: ignore[attr-defined]
     atexit._run_exitfuncs()
 
