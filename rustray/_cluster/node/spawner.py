@@ -12,6 +12,7 @@ then the node starts a new zygote.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import logging
 import os
@@ -35,6 +36,7 @@ log = logging.getLogger(__name__)
 
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 2.0
+REAP_PAUSE_S = 0.1
 _LIMIT = "this user or container has reached its limit of processes and threads, see ulimit -u"
 SHORTAGES = {errno.EAGAIN: _LIMIT, errno.ENOMEM: "there is not enough memory"}
 
@@ -89,6 +91,7 @@ class Spawner:
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
         self._zygote: Peer | None = None
+        self._inherited_files: dict[str, str] = {}
 
     def connect(self, pid: int, sock: socket.socket) -> None:
         """Use this zygote: see `zygote.start`."""
@@ -96,6 +99,15 @@ class Spawner:
         self._zygote = Peer(
             self._loop, Connection(sock, node_zygote.ZygoteToNode), self._on_messages, self._on_zygote_ended
         )
+
+    def ensure_zygote(self) -> None:
+        """Start the zygote, unless it is running or the next attempt is already planned."""
+        if self._zygote is None and self._timer is None:
+            self._start_zygote()
+
+    def is_outdated(self) -> bool:
+        """Return whether a package that the zygote has imported has been replaced on the disk."""
+        return zygote.have_changed(self._inherited_files)
 
     # -- requests from the node ------------------------------------------------------------------------
 
@@ -129,6 +141,20 @@ class Spawner:
             self._zygote.send(node_zygote.KillLeftovers(job))
 
     def close(self) -> None:
+        """End the zygote, and wait for it. It kills its children and exits within `children.END_S`."""
+        self._disconnect()
+        if self._zygote is not None:
+            os.waitpid(self._zygote_pid, 0)
+
+    def close_soon(self) -> None:
+        """Like `close`, but do not wait, because the node continues to serve other jobs."""
+        self._disconnect()
+        if self._zygote is not None:
+            self._reap_zygote()
+        if self._reason:
+            self._recover()
+
+    def _disconnect(self) -> None:
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -136,16 +162,20 @@ class Spawner:
             self._drop(worker)
         if self._zygote is not None:
             self._zygote.close()
-            self._reap_zygote()
 
     def _reap_zygote(self) -> None:
-        os.waitpid(self._zygote_pid, 0)  # the zygote kills its children and exits within `children.END_S`
+        with contextlib.suppress(ChildProcessError):  # `end_children` has reaped it
+            pid, _status = os.waitpid(self._zygote_pid, os.WNOHANG)
+            if not pid:
+                self._loop.call_later(REAP_PAUSE_S, self._reap_zygote)
 
     # -- messages from the zygote ----------------------------------------------------------------------
 
     def _on_messages(self, messages: list[Message]) -> None:
         for message in messages:
             match message:
+                case node_zygote.ZygoteReady(files):
+                    self._inherited_files = files
                 case node_zygote.Forked(worker, pid):
                     self._pids[worker] = pid
                     self._events.on_forked(worker, pid)
@@ -242,6 +272,7 @@ class Spawner:
     def _on_zygote_ended(self) -> None:
         """All workers end with the zygote. Only workers that have not started get a new process."""
         self._zygote = None
+        self._inherited_files = {}
         _pid, status = os.waitpid(self._zygote_pid, 0)
         end = exit_text(os.waitstatus_to_exitcode(status))
         log.error("the zygote, the process that starts workers, %s. All its workers end with it", end)
