@@ -16,6 +16,7 @@ from urllib.parse import unquote
 
 from rustray._base.errors import VersionMismatchError
 from rustray._base.system.files import module_path
+from rustray._base.system.modules import lazy_import_of
 from rustray._base.text.table import Column, Table
 
 PYTHON = "Python"
@@ -57,6 +58,15 @@ def modules_of(package: Package) -> set[str]:
     )
 
 
+def provides(package: Package, module: str) -> bool:
+    """Return whether a package has this module. Several packages may share the first part of its name."""
+    top, dot, _rest = module.partition(".")
+    if top not in modules_of(package):
+        return False
+    path = re.escape(module.replace(".", "/"))
+    return not dot or re.search(rf"^{path}[/.]", _read(package, "RECORD"), re.M) is not None
+
+
 @functools.cache
 def is_local(package: Package) -> bool:
     """Return whether a package was installed from a local folder. No index offers it, so its files are synced."""
@@ -90,6 +100,7 @@ def used() -> dict[str, str]:
     ]
     modules = {namespace.get("__name__", "") for namespace in namespaces}
     modules |= {str(value.__module__) for value in values if type(value) in (type, FunctionType)}
+    modules |= {lazy.module for lazy in map(lazy_import_of, values) if lazy is not None}
     tops = {name.partition(".")[0] for name in modules} - {"rustray", "IPython"}
     names = {name for name, package in packages().items() if tops & modules_of(package)}
     names = {*names, *PACKAGES} - {name for name, package in packages().items() if is_local(package)}

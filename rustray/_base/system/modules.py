@@ -6,10 +6,12 @@ work yet. Any thread may be importing at any time, so code that uses a library o
 
 from __future__ import annotations
 
+import gc
 import sys
+import types
 from itertools import islice
 from types import ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 _complete: dict[str, ModuleType] = {}
 
@@ -29,6 +31,40 @@ def imported(name: str) -> ModuleType | None:
         return None
     _complete[name] = module
     return module
+
+
+class LazyImport(NamedTuple):
+    """The statement behind a variable whose lazy import has not run yet (PEP 810, Python 3.15).
+
+    `members` has the name after `from ... import`, or is empty. `is_package` is True for a plain `import a.b`, whose
+    variable is the package `a`.
+    """
+
+    module: str
+    members: tuple[str, ...]
+    is_package: bool
+
+
+LAZY_IMPORT: type | None = getattr(types, "LazyImportType", None)
+
+
+def lazy_import_of(value: object) -> LazyImport | None:
+    """Return what the value of a variable will import at its first use, or None for an ordinary value.
+
+    Both the keyword `lazy` and `__lazy_modules__` create such values. A search that follows the modules among variables
+    must ask this too, or it misses the module until some code has used the variable.
+    """
+    if type(value) is not LAZY_IMPORT:
+        return None
+    # The object has no attributes. It refers to the name of a module, or to another lazy import and a name in it.
+    kinds = str, tuple, LAZY_IMPORT
+    source, *names = [part for part in gc.get_referents(value) if type(part) in kinds]
+    if type(source) is str:
+        return LazyImport(source, (), is_package=True)
+    from_list: list[object] = []
+    while type(source) is not str:
+        source, *from_list = [part for part in gc.get_referents(source) if type(part) in kinds]
+    return LazyImport(source, (names[0],) if from_list else (), is_package=False)
 
 
 def modules_after(count: int) -> set[str]:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import copy
 import functools
-import gc
 import inspect
 import sys
 import types
@@ -22,6 +21,7 @@ from collections.abc import Callable, Iterable, Mapping
 from keyword import iskeyword
 from typing import Any, NamedTuple
 
+from rustray._base.system.modules import lazy_import_of
 from rustray._integrations import Reduced, Reducer
 from rustray._integrations.cloudpickle import SUBMODULES, identity_of, is_importable, track
 from rustray.stable import stable_name
@@ -171,18 +171,16 @@ if sys.version_info >= (3, 15):
 
     def _reduce_lazy_import(value: types.LazyImportType) -> Reduced:
         """Reduce a lazy import to its statement. Neither side imports anything until code uses the name."""
-        # The object has no attributes. It refers to the name of a module, or to another lazy import and a name in it.
-        kinds = str, tuple, types.LazyImportType
-        source, *names = [part for part in gc.get_referents(value) if type(part) in kinds]
-        if type(source) is str:
-            package = source.partition(".")[0]
+        lazy = lazy_import_of(value)
+        assert lazy is not None
+        statement = f"import {lazy.module}"
+        if lazy.is_package:
+            package = lazy.module.partition(".")[0]
             # The variable also leads to the submodules that other statements have named.
             others = _below(package, {*sys.lazy_modules, *sys.modules.copy()})
-            return _lazy_import, (f"import {source}", package, others)
-        from_list: list[object] = []
-        while type(source) is not str:
-            source, *from_list = [part for part in gc.get_referents(source) if type(part) in kinds]
-        statement = f"from {source} import {names[0]}" if from_list else f"import {source}"
+            return _lazy_import, (statement, package, others)
+        if lazy.members:
+            statement = f"from {lazy.module} import {lazy.members[0]}"
         return _lazy_import, (f"{statement} as value", "value", [])
 
     @stable_name("lazy_import")
@@ -201,6 +199,8 @@ _parts: dict[tuple[str, str], _Outcome] = {}
 _by_identity: dict[str, object] = {}
 _identities: dict[object, str] = {}
 """The aliases and sentinels that were sent or received. They stay here, because they allow no weak references."""
+_of_main: set[str] = set()
+"""The identities of the sentinels that were variables of a script or notebook, under their own names."""
 
 _STARS = {typing.TypeVar: "", typing.TypeVarTuple: "*", typing.ParamSpec: "**"}
 
@@ -209,6 +209,13 @@ def _identity(value: object) -> str:
     identity = _identities.setdefault(value, uuid.uuid4().hex)
     _by_identity[identity] = value
     return identity
+
+
+def random_identity(value: Any) -> str | None:
+    """Return the identity in the pickle of a type parameter, an alias or a sentinel. None if it is pickled by name."""
+    if is_importable(value, value.__name__):
+        return None
+    return identity_of(value) if type(value) in _STARS else _identity(value)
 
 
 def _intern(identity: str, value: object) -> Any:
@@ -322,10 +329,25 @@ if sys.version_info >= (3, 15):
     def _reduce_sentinel(value: sentinel) -> Reduced:  # noqa: F821
         if is_importable(value, value.__name__):
             return value.__name__
-        return _sentinel, (_identity(value), value.__name__, value.__module__, repr(value))
+        identity = _identity(value)
+        if _sentinel_of_main(value.__name__) is value:
+            _of_main.add(identity)
+        return _sentinel, (identity, value.__name__, value.__module__, repr(value), identity in _of_main)
+
+    def _sentinel_of_main(name: str) -> object:
+        """Return the sentinel that the script or notebook has under its own name, or None."""
+        value = vars(sys.modules["__main__"]).get(name)
+        return value if type(value) is sentinel and value.__name__ == name else None  # noqa: F821
 
     @stable_name("sentinel")
-    def _sentinel(identity: str, name: str, module: str | None, text: str) -> object:
+    def _sentinel(
+        identity: str, name: str, module: str | None, text: str, is_of_main: bool = False
+    ) -> object:
+        if is_of_main and identity not in _by_identity:
+            # It may come from a saved run of an earlier process. Plain pickle would also find it by its name.
+            if (own := _sentinel_of_main(name)) is not None:
+                return own
+            _of_main.add(identity)
         made = sentinel(name, repr=text)  # noqa: F821
         made.__module__ = module
         return _intern(identity, made)

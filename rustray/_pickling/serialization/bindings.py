@@ -19,6 +19,7 @@ from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
 from rustray._base.model.atoms import ATOMS
+from rustray._base.system.modules import LAZY_IMPORT, lazy_import_of
 from rustray._integrations import class_name
 from rustray._integrations.cloudpickle import is_pickled_by_name
 from rustray._pickling.serialization import modules
@@ -108,7 +109,7 @@ def is_code(value: object) -> bool:
     kind = type(value)
     if kind is FunctionType:
         return value.__code__ is not modules.DISPATCHER or id(value) in origins.nodes  # type: ignore[attr-defined]
-    if kind in (classmethod, staticmethod, property) or class_name(kind) in _WRAPPERS:
+    if kind in (classmethod, staticmethod, property, LAZY_IMPORT) or class_name(kind) in _WRAPPERS:
         return True
     return issubclass(kind, type | ModuleType) or origins.origin_of(value) is not None
 
@@ -205,7 +206,9 @@ class Bindings:
     def _visit(self, value: Any) -> None:
         origin = origins.origin_of(value)
         is_module = issubclass(type(value), ModuleType)
-        if origin is not None and not self._enters(origin):
+        if (lazy := lazy_import_of(value)) is not None:  # it acts like an import inside a function
+            self._visit_import(lazy.module, lazy.members)
+        elif origin is not None and not self._enters(origin):
             if is_module:
                 self._waiting += _children(value)
         elif is_module:

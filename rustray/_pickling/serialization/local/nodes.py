@@ -26,6 +26,7 @@ from types import (
 from typing import Any, Generic, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
+from rustray._base.system.modules import LAZY_IMPORT
 from rustray._integrations import class_name
 from rustray._integrations.cloudpickle import is_importable
 from rustray._pickling.serialization import modules
@@ -228,7 +229,7 @@ def dict_of(value: object) -> dict[str, Any]:
 def kind_of(value: Any) -> Kind | None:
     """Return the kind of an object, or None if it needs no node, as for a number or a library's function."""
     cls = type(value)
-    if cls in _LEAVES or value is UNKNOWN:
+    if cls in _LEAVES or cls is LAZY_IMPORT or value is UNKNOWN:
         return None
     if cls is FunctionType:
         return _kind_of_function(value)

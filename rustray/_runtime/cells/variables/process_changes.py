@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from types import ModuleType
 from typing import Any
 
+from rustray._base.system.modules import LAZY_IMPORT
 from rustray._integrations import class_name
 from rustray._pickling.serialization.local.baseline import changed_states
 from rustray._pickling.serialization.local.edits import difference
@@ -58,8 +59,10 @@ def _variables(node: ObjectNode, old: ObjectState, new: ObjectState) -> Iterator
     if node.kind is Kind.MODULE:
         for edit in edits:
             name = str(edit.key)
-            # An import adds a submodule to its package.
-            if not is_internal(name) and not issubclass(type(new.attributes.get(name)), ModuleType):
+            # An import adds a submodule to its package, and the first use of a lazy import replaces its variable.
+            is_module = issubclass(type(new.attributes.get(name)), ModuleType)
+            was_lazy = type(old.attributes.get(name)) is LAZY_IMPORT
+            if not (is_internal(name) or is_module or was_lazy):
                 yield f"{node.value.__name__}.{name}"
     elif node.module in sys.modules:
         # Most private containers are caches.

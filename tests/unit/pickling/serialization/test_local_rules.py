@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import pickle
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -104,6 +105,16 @@ def test_the_edits_of_a_module_that_the_code_may_import_are_sent(load: Load, fol
     assert run(task) == 2
 
 
+LAZY_STATEMENTS = [
+    pytest.param(statement, marks=pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python 3.15"))
+    for statement in (
+        "lazy import first.inner as other, second",
+        "lazy from .first import second",
+        "if can_import: lazy import first; lazy  from second import third",
+    )
+]
+
+
 @pytest.mark.parametrize(
     "statement",
     [
@@ -117,6 +128,8 @@ def test_the_edits_of_a_module_that_the_code_may_import_are_sent(load: Load, fol
         "from first \\\n import second",
         "from first \\\r\n import second",
         "from .... import too_high",
+        "__lazy_modules__ = ['first']\nimport first",
+        *LAZY_STATEMENTS,
     ],
 )
 def test_the_search_in_source_finds_the_same_imports_as_the_compiler(statement: str) -> None:
