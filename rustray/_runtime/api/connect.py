@@ -48,6 +48,7 @@ from rustray._runtime.client.session import (
     set_current,
 )
 from rustray._runtime.client.setup_steps import HOOK
+from rustray._runtime.client.upgrades import imported_versions
 from rustray._runtime.console import cells, wait_warnings
 from rustray._runtime.console.cells import program_name
 from rustray._runtime.console.output import Output, is_output_data, terminal
@@ -450,6 +451,7 @@ def _connect(
     session.has_own_server = _server is not None
     session.code.modules.update_packages = update_packages
     session.on_tick.append(ImportReporter(session.send, process_context).tick)
+    imported_versions.install()
     if reconnects:
         connect = partial(
             _connect,
