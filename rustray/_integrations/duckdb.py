@@ -1,4 +1,9 @@
-"""DuckDB: plans for the CPUs of the task, unless the user chooses a number of threads."""
+"""DuckDB: plans for the CPUs of the task, unless the user chooses a number of threads.
+
+The tables of `duckdb.sql` stay in a worker after a cell, and the cache cannot see them. So a cached cell that uses
+DuckDB gets new workers. A new connection would not do: it would lack the tables of setup cells. Nor would it do to drop
+the other tables, because a cell may have inserted rows into a table of a setup cell.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +13,19 @@ import os
 import sys
 
 from rustray._base import patches
+from rustray._integrations import package_of
+
+MODULES = frozenset({"duckdb", "_duckdb"})
+
+
+def explain_missing_table(error: BaseException) -> None:
+    """Add the way out to the error of a cell, if DuckDB has not found a table, a view or a macro."""
+    kind = type(error)
+    if package_of(kind) in MODULES and kind.__name__ == "CatalogException" and "does not exist" in str(error):
+        error.add_note(
+            "A remote cell does not see what the notebook has created in DuckDB. With --cache, it does not see the "
+            "tables of other remote cells either. Create them in a cell with %%remote --setup."
+        )
 
 
 def set_up_worker() -> None:

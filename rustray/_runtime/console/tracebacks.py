@@ -139,10 +139,9 @@ def _render(error: TaskError) -> list[str]:
 def rendered(error: TaskError, shell: InteractiveShell) -> list[str]:
     """Return the traceback of `error` as lines, in the colours of `shell`."""
     failed = plain_error(error)
-    return [
-        *_rendered(failed, _name_of(failed), local_frames(error), shell),
-        *getattr(error, "__notes__", ()),
-    ]
+    # The worker's text already has the notes that the error has got there.
+    notes = [note for note in getattr(error, "__notes__", ()) if note not in failed.traceback_str]
+    return [*_rendered(failed, _name_of(failed), local_frames(error), shell), *notes]
 
 
 def _name_of(failed: TaskError) -> str:

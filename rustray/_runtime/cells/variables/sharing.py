@@ -7,7 +7,6 @@ receiver checks that these places still have one object.
 
 from __future__ import annotations
 
-import sys
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from types import FunctionType
@@ -21,6 +20,8 @@ from rustray._pickling.serialization.parts import (
     holds_data,
     parts_of,
     place_of,
+    print_separation,
+    with_possible_owners,
 )
 
 MAX_PER_PAIR = 10
@@ -59,8 +60,10 @@ def shared_parts(variables: Mapping[str, object], sent: Collection[str]) -> list
     first_uses: dict[int, Part] = {}
     counts: Counter[tuple[str, str]] = Counter()
     shared = []
+    all_parts: dict[int, Part] = {}
     for name in sorted(variables, key=lambda name: (name not in sent, name)):
         for key, part in parts_of({name: variables[name]}, NEAR_PARTS).items():
+            all_parts.setdefault(key, part)
             first = first_uses.get(key)
             if first is None:
                 if name in sent:
@@ -73,6 +76,10 @@ def shared_parts(variables: Mapping[str, object], sent: Collection[str]) -> list
             if first_place is not None and place is not None:
                 counts[pair] += 1
                 shared.append((first_place, place))
+    for owned, owner in with_possible_owners(all_parts.values()):
+        first_place, place = place_of(owned), place_of(owner)
+        if first_place is not None and place is not None and (owned.path[0] in sent or owner.path[0] in sent):
+            shared.append((first_place, place))
     return shared
 
 
@@ -92,12 +99,5 @@ def report_separation(shared: Iterable[SharedPart], variables: Mapping[str, obje
         except LookupError:
             # The variable has not arrived, or its pickle leaves this part out, such as a cache.
             continue
-    if not names:
-        return
-    *others, last = (f"`{name}`" for name in sorted(names))
-    # Not a warning: many notebooks turn all warnings off, and would then continue with an untrained model.
-    print(
-        f"rustray: {', '.join(others)} and {last} shared an object, but have arrived with separate copies of it. "
-        "To keep them connected, create and use them in a workspace: %%remote -w NAME",
-        file=sys.stderr,
-    )
+    if names:
+        print_separation(names)

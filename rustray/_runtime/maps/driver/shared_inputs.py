@@ -2,6 +2,8 @@
 
 Inputs are pickled apart from the variables. So in a map over `model.parts`, a change of the part does not reach
 `model`. They must stay copies: an element that fails would leave its part changed for all later elements.
+
+Two variables also arrive apart if C++ has the only link between them: see `note_owned_parts`.
 """
 
 from __future__ import annotations
@@ -17,9 +19,16 @@ from types import CodeType, FunctionType, MethodType
 
 from rustray._base.advice import advise
 from rustray._base.model.atoms import ATOMS
+from rustray._integrations import swig
 from rustray._pickling.serialization.bindings import Bindings, Variable, is_code
 from rustray._pickling.serialization.local.reach import MAX_FUNCTIONS
-from rustray._pickling.serialization.parts import NEAR_PARTS, is_mutable, parts_of
+from rustray._pickling.serialization.parts import (
+    NEAR_PARTS,
+    is_mutable,
+    parts_of,
+    print_separation,
+    with_possible_owners,
+)
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client import clock
 from rustray._runtime.maps.records import Point
@@ -40,6 +49,7 @@ class _History:
     """The variables that notes about one function or cell have named, and when it may be searched again."""
 
     named: set[str] = field(default_factory=set)
+    separated: set[str] = field(default_factory=set)
     next_search: float = -math.inf
 
 
@@ -51,19 +61,16 @@ def note_shared_inputs(inputs: Iterable[object], *, subject: Subject, cell: Code
     values = _unpacked(inputs)
     if not values:
         return
-    history = _histories[cell or _code_of(subject.code) or subject.name]
+    history = _history_of(subject, cell)
     if clock.now() < history.next_search:
         return
     mutable = {id(value) for value in values if is_mutable(value)}
     if not mutable:
         return
     began = thread_time()
-    variables = (
-        _function_variables(subject.code) if cell is None else _cell_variables(cell, subject.variables)
-    )
     names = {
         name
-        for name, value in variables
+        for name, value in _variables(subject, cell)
         if name not in history.named and not parts_of({name: value}).keys().isdisjoint(mutable)
     }
     history.named |= names
@@ -72,6 +79,31 @@ def note_shared_inputs(inputs: Iterable[object], *, subject: Subject, cell: Code
     if names:
         listed = ", ".join(f"`{name}`" for name in sorted(names))
         advise(COPIES.format(listed, "function" if cell is None else "cell"))
+
+
+def note_owned_parts(*, subject: Subject, cell: CodeType | None) -> None:
+    """Name the variables that are parts of others in C++, as a force of OpenMM is a part of its system.
+
+    The driver reports this, because each worker would repeat the line. A function gets it only once, because its maps
+    may be in a loop. A cell gets it each time, because a run replaces the cell's output.
+    """
+    if not swig.is_used():
+        return
+    variables = _variables(subject, cell)
+    parts = (part for name, value in variables for part in parts_of({name: value}, NEAR_PARTS).values())
+    names = {part.path[0] for pair in with_possible_owners(parts) for part in pair}
+    history = _history_of(subject, cell)
+    if names and (cell is not None or names != history.separated):
+        history.separated = names
+        print_separation(names)
+
+
+def _history_of(subject: Subject, cell: CodeType | None) -> _History:
+    return _histories[cell or _code_of(subject.code) or subject.name]
+
+
+def _variables(subject: Subject, cell: CodeType | None) -> Iterator[tuple[str, object]]:
+    return _function_variables(subject.code) if cell is None else _cell_variables(cell, subject.variables)
 
 
 def _code_of(function: object) -> CodeType | None:

@@ -6,6 +6,7 @@ import dataclasses
 import functools
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import chain
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
@@ -23,7 +24,7 @@ from rustray._base.system import limits
 from rustray._base.text import byte_size
 from rustray._integrations.settings.cell_settings import receive_changes
 from rustray._pickling.serialization import classes
-from rustray._pickling.serialization.parts import MAX_PARTS, NEAR_PARTS, Path, parts_of
+from rustray._pickling.serialization.parts import MAX_PARTS, NEAR_PARTS, Path, parts_of, with_possible_owners
 from rustray._runtime.api import core
 from rustray._runtime.cells.variables import pickles
 from rustray._runtime.cells.variables.buffers import Sources
@@ -319,7 +320,7 @@ def _holder_sentences(
         for name, value in variables.items()
         if type(value) not in ATOMS and name not in values and name != CELLS and not name.startswith("__")
     }
-    parts = {name: parts_of({name: value}, NEAR_PARTS).keys() for name, value in others.items()}
+    parts = {name: parts_of({name: value}, NEAR_PARTS) for name, value in others.items()}
     still_used = parts_of(values, MAX_PARTS).keys()
     separated = separated_views(replaced, {name: values[name] for name in replaced}, others, kept_arrays)
     sentences = []
@@ -327,7 +328,14 @@ def _holder_sentences(
     for name, old in replaced.items():
         old_parts = parts_of({name: old}, MAX_PARTS, have_changed=True)
         outdated = {key for key, part in old_parts.items() if not is_inner_view(part)} - still_used
-        if holders := [other for other, ids in parts.items() if not ids.isdisjoint(outdated)]:
+        all_parts = chain(old_parts.values(), *(found.values() for found in parts.values()))
+        owners = {
+            owner.path[0] for owned, owner in with_possible_owners(all_parts) if id(owned.value) in outdated
+        }
+        holders = [
+            other for other, found in parts.items() if other in owners or not outdated.isdisjoint(found)
+        ]
+        if holders:
             sentences.append(
                 f"`{name}` is now a copy. The old object, or a part of it, is still in {_listed(holders)}."
             )

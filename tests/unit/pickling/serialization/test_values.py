@@ -324,6 +324,29 @@ def test_the_path_to_the_part_that_cannot_be_pickled(connection: sqlite3.Connect
     assert find_unpicklable({"a": 1})[:2] == ("", "")
 
 
+def test_an_object_of_a_library_needs_a_setup_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    interpreter, own = threading.Lock(), threading.Lock()
+    monkeypatch.setattr(pytest, "interpreter", interpreter, raising=False)
+    with pytest.raises(SerializationError, match=r"belongs to pytest.*%%remote --setup"):
+        serialize(lambda: interpreter)
+    for of_user in (own, LOCK):
+        with pytest.raises(SerializationError, match="Create this object in the task"):
+            serialize([of_user])
+
+
+def test_sql_in_a_function_names_only_tables() -> None:
+    names: dict[str, Any] = {"__name__": "__main__", "sales": "not loaded yet", "data": [1], "year": 2026}
+    exec("def query(): return 'select * from sales, data, arrow where year > 0'", names)
+
+    def sent() -> set[str]:
+        return there_and_back(names["query"]).__globals__.keys() & {"sales", "data", "arrow", "year"}
+
+    assert sent() == set()
+    names["sales"] = pytest.importorskip("pandas").DataFrame({"amount": [1]})
+    names["arrow"] = pytest.importorskip("pyarrow").table({"amount": [1]})
+    assert sent() == {"sales", "arrow"}
+
+
 def test_the_search_ends_for_cycles_and_long_lists(connection: sqlite3.Connection) -> None:
     cycle: list[Any] = []
     cycle.append(cycle)

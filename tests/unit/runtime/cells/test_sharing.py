@@ -5,7 +5,10 @@ from __future__ import annotations
 import contextlib
 import io
 import pickle
-from types import SimpleNamespace
+import sys
+from types import ModuleType, SimpleNamespace
+
+import pytest
 
 from rustray._pickling.serialization.parts import parts_of
 from rustray._runtime.cells.variables.sharing import report_separation, shared_parts, with_globals
@@ -92,3 +95,23 @@ def test_the_search_enters_a_mutable_object_with_its_own_hash() -> None:
     assert id(model.variables) in parts_of({"model": model})
     assert id(named.variables) not in parts_of({"named": named})
     assert id(named.variables) in parts_of({"named": named}, have_changed=True)
+
+
+class Wrapped:
+    """Like a class that SWIG has made. Its copy always owns itself."""
+
+    def __init__(self, owns_itself: bool = True) -> None:
+        self._owns_itself = owns_itself
+
+    thisown = property(lambda self: self._owns_itself)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Wrapped, ()
+
+
+def test_an_object_that_cpp_owns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "swig_runtime_data5", ModuleType("swig_runtime_data5"))
+    bond, angle, system = Wrapped(owns_itself=False), Wrapped(owns_itself=False), Wrapped()
+    assert note(bond=bond, system=system, other=[1]).startswith("`bond` and `system` shared")
+    assert note(forces=[bond, angle], system=system).startswith("`forces` and `system` shared")
+    assert note(bond=bond, angle=angle) == note(system=system, integrator=Wrapped()) == ""
