@@ -1,6 +1,6 @@
 """DuckDB: plans for the CPUs of the task, unless the user chooses a number of threads.
 
-The tables of `duckdb.sql` stay in a worker after a cell, and the cache cannot see them. So a cached cell that uses
+The tables of `duckdb.sql` stay in a worker after a cell, and the cache cannot see them. So a cached run that uses
 DuckDB gets new workers. A new connection would not do: it would lack the tables of setup cells. Nor would it do to drop
 the other tables, because a cell may have inserted rows into a table of a setup cell.
 """

@@ -16,7 +16,9 @@ import pytest
 import rustray
 from rustray import errors
 from rustray._runtime.cache.stamps import Paths
+from rustray._runtime.client.session import current
 from tests.support import Gate, eventually
+from tests.support.notes import notes_of
 from tests.support.streams import streams_of
 
 pytestmark = pytest.mark.timeout(300)
@@ -114,6 +116,19 @@ def test_saved_values_follow_the_files_of_the_workers(
         path.write_text(text)
         first = rustray.map(read, [str(path)], cache=True)
         assert first[0][0] == text and rustray.map(read, [str(path)], cache=True) == first
+
+
+def test_duckdb_is_not_cached_on_dask(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    duckdb = pytest.importorskip("duckdb")
+
+    def total(amount: int) -> object:
+        return duckdb.sql(f"select {amount}").fetchall()[0][0]
+
+    monkeypatch.setenv("RUSTRAY_DATA_DIR", str(tmp_path))
+    totals = rustray.map(total, [1], cache=True)
+    assert totals == [1]
+    is_on_dask = current().info["node"] == "Dask"
+    assert ("The cache is not used: the workers of Dask" in " ".join(notes_of(totals))) == is_on_dask
 
 
 LAB = """
