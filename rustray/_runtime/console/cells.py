@@ -15,6 +15,7 @@ from __future__ import annotations
 import bisect
 import ctypes
 import json
+import re
 import select
 import sys
 import threading
@@ -27,7 +28,8 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from rustray._base.errors import SessionError
 from rustray._base.model.ids import is_internal_code
 from rustray._base.wire.messages.tasks import Notice, Printed
-from rustray._integrations.ipykernel import is_ending, is_restart, kernel_shell
+from rustray._integrations.ipykernel import is_ending, is_restart, kernel_shell, send_output
+from rustray._integrations.vscode_displays import after_display, guard_displays
 from rustray._runtime.client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray._runtime.client.error_reports import NO_CELL
 from rustray._runtime.client.notebook_identity import this_notebook
@@ -57,6 +59,8 @@ MAX_CELLS_OF_THREAD = 8
 """Maximum number of remembered cells per thread. The thread of a subshell runs many cells."""
 SPARE = 100
 """How many cells are forgotten at once."""
+_CELL_ID = re.compile(r"[a-zA-Z0-9_-]+")
+"""The id of a cell in the notebook format. VS Code sends a URI instead, which no file contains."""
 
 Write = Callable[[str, str], None]
 """Called with kind and text: see `Printed`."""
@@ -202,6 +206,7 @@ def attach(session: Session) -> None:
         session.on_tick.append(output.terminal.tick)
         session.on_end.append(output.terminal.end)
         return
+    guard_displays(shell)
     table = CellTable[CellOutput]()
     running: dict[int, CellOutput] = {}  # by thread, because each subshell runs its own cells
 
@@ -285,15 +290,13 @@ def writer() -> Write:
 def publish(shell: ZMQInteractiveShell, cell: Mapping[str, object], kind: str, text: str) -> None:
     for stream in STREAMS if kind not in STREAMS else (kind,):
         getattr(sys, stream).flush()  # keep the order with the cell's own output
-    kernel = shell.kernel
-    content = {"name": kind, "text": text} if kind in STREAMS else json.loads(text)
-    kernel.session.send(
-        kernel.iopub_socket,  # this socket is safe for all threads
-        "stream" if kind in STREAMS else kind,
-        content,
-        parent=cell,
-        ident=(f"stream.{kind}" if kind in STREAMS else kind).encode(),
-    )
+    if kind in STREAMS:
+        send_output(shell, cell, "stream", {"name": kind, "text": text})
+        return
+    content = json.loads(text)
+    send_output(shell, cell, kind, content)
+    if "display_id" in (content.get("transient") or {}):
+        after_display(cell, is_update=kind == "update_display_data")
 
 
 _readers: dict[str, int] = {}
@@ -350,7 +353,8 @@ def running_cell() -> str | None:
 def notebook_cell_id() -> str | None:
     """Return the id that the running cell has in its notebook's file, if the front end has sent it."""
     shell = kernel_shell()
-    return None if shell is None else shell.get_parent().get("metadata", {}).get("cellId")
+    id = "" if shell is None else str(shell.get_parent().get("metadata", {}).get("cellId") or "")
+    return id if _CELL_ID.fullmatch(id) else None
 
 
 def is_redirected(kind: str) -> bool:
