@@ -43,14 +43,14 @@ def dashboard_path(connection_file: Path, cluster: str) -> str:
         return ""
 
 
-def serves_anywidget(connection_file: Path) -> bool:
-    """Return whether the kernel's server is known to give its pages the extension of anywidget."""
+def anywidget_version(connection_file: Path) -> str:
+    """Return the version of anywidget that the kernel's server gives to its pages, or "" if none is known."""
     try:
         server = _server(connection_file)
-        _get(f"{server['url']}lab/extensions/anywidget/package.json", server["token"])
+        package = _get(f"{server['url']}lab/extensions/anywidget/package.json", server["token"])
+        return str(json.loads(package)["version"])
     except (OSError, ValueError, KeyError, TypeError):
-        return False
-    return True
+        return ""
 
 
 def _server(connection_file: Path) -> dict[str, str]:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import anywidget
 import pytest
 
 from rustray._base.text import clock
@@ -88,5 +89,29 @@ def test_a_picture_from_the_page_has_the_time_of_its_data(notebook: Notebook) ->
     notebook.announce_page(shown, picture="older plots", time=data_time - 1)
     notebook.wait_until(lambda: "anywidget" not in picture(shown))
     assert "newer plots" in picture(shown)
-    assert f"Not live: a picture from {clock(data_time)}" in picture(shown)
+    assert f"As of {clock(data_time)}" in picture(shown)
     assert notebook.run("bool(board.widget.bokehjs_gz)").value == "True"
+
+
+@pytest.mark.parametrize("served", ["0.8.1", anywidget.__version__])
+def test_the_view_is_renewed_until_a_page_answers(notebook: Notebook, tmp_path: Path, served: str) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    shown = notebook.run(
+        "import rustray.dashboard\nfrom unittest.mock import patch\n"
+        f"with patch('rustray._ui.dashboard.widget.anywidget_version', return_value={served!r}):\n"
+        "    board = rustray.dashboard.show()\n"
+        "    display(board)"
+    )
+    assert not shown.error
+    if served == anywidget.__version__:  # "Run All" gets the plots without an answer
+        notebook.wait_until(lambda: notebook.run("bool(board.widget.bokehjs_gz)").value == "True")
+        assert "anywidget" not in picture(shown)
+    else:
+        assert f"server has anywidget 0.8.1, but this kernel has {anywidget.__version__}" in picture(shown)
+    cell = notebook.start("rustray.map(lambda _: gate.wait(), [1, 2, 3])")
+    notebook.read(lambda _message: "0 of 3 done" in picture(shown))
+    gate.open()
+    notebook.finish(cell)
+    notebook.announce_page(shown)
+    notebook.wait_until(lambda: "renewed" not in picture(shown))
+    assert "anywidget" not in picture(shown)
