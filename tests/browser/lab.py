@@ -53,13 +53,18 @@ class Lab:
 
 @contextmanager
 def running_lab(
-    folder: Path, installed: Path | None = None, command: Sequence[str] = ("jupyterlab",)
+    folder: Path,
+    installed: Path | None = None,
+    command: Sequence[str] = ("jupyterlab",),
+    *,
+    is_shared: bool = False,
 ) -> Iterator[Lab]:
     """Run JupyterLab with all its files in `folder`. At the end, stop it and all clusters.
 
     JUPYTER_RUNTIME_DIR and RUSTRAY_RUNTIME_DIR must be set to a separate runtime folder.
     `installed` is the Python of an environment with RustRay. JupyterLab must then find the extensions there.
     `command` is the module that starts JupyterLab, and its first arguments.
+    `is_shared` lets its pages share their notebooks, which needs jupyter-collaboration.
     """
     runtime, notebooks, log = (
         Path(os.environ["JUPYTER_RUNTIME_DIR"]),
@@ -75,7 +80,7 @@ def running_lab(
         f"--ServerApp.root_dir={notebooks}",
         "--LabApp.expose_app_in_browser=True",  # as `jupyterapp`, so that tests can run commands
     ]
-    environment = _environment(folder)
+    environment = _environment(folder, is_shared=is_shared)
     if installed is None:
         arguments.append("--ServerApp.jpserver_extensions={'rustray_jupyter': True}")
         environment |= _use_source_tree(Path(environment["JUPYTER_DATA_DIR"]))
@@ -104,7 +109,7 @@ def running_lab(
             cluster.stop()
 
 
-def _environment(folder: Path) -> dict[str, str]:
+def _environment(folder: Path, *, is_shared: bool) -> dict[str, str]:
     own = {
         "JUPYTER_CONFIG_DIR": folder / "config",
         "JUPYTER_DATA_DIR": folder / "data",
@@ -115,9 +120,10 @@ def _environment(folder: Path) -> dict[str, str]:
     # Without this, a dialog about news would cover the page, and each page would start Node.js to check the extensions.
     page_config = own["JUPYTER_CONFIG_DIR"] / "labconfig" / "page_config.json"
     page_config.parent.mkdir(parents=True)
-    page_config.write_text(
-        '{"buildCheck": false, "disabledExtensions": {"@jupyterlab/apputils-extension:announcements": true}}'
-    )
+    disabled = {"@jupyterlab/apputils-extension:announcements": True}
+    if not is_shared:  # jupyter-collaboration is active as soon as it is installed
+        disabled |= {"@jupyter/collaboration-extension": True, "@jupyter/docprovider-extension": True}
+    page_config.write_text(json.dumps({"buildCheck": False, "disabledExtensions": disabled}))
     return {**os.environ, **{name: str(value) for name, value in own.items()}}
 
 

@@ -4,16 +4,14 @@ import { ICodeCellModel } from '@jupyterlab/cells';
 import { NotebookPanel } from '@jupyterlab/notebook';
 import { KernelMessage } from '@jupyterlab/services';
 import { Poll } from '@lumino/polling';
-import { ICardPlace, KEY, placeOf, withOutputLink } from './cards';
+import { ICardPlace, KEY, placeOf, replaceCard, SILENT_MS, withOutputLink } from './cards';
 import { ICardState, RustRayServer } from './server';
 
 const INTERVAL_MS = 2000;
-/** A kernel updates an unfinished card much more often than this. */
-const SILENT_MS = 6000;
 const OUTDATED = 'This card is out of date. Its kernel no longer updates it, and no running cluster knows this run.';
 
 interface ICardOutput {
-  outputs: ICodeCellModel['outputs'];
+  cell: ICodeCellModel;
   index: number;
   place: ICardPlace;
 }
@@ -56,7 +54,7 @@ export async function completeSilentCards(panel: NotebookPanel, server: RustRayS
     }
     // The outputs may have changed during the request.
     for (const output of unfinishedCards(panel).filter(({ place }) => place.card === card)) {
-      show(output, state);
+      show(panel, output, state);
     }
   };
 
@@ -77,20 +75,20 @@ function unfinishedCards(panel: NotebookPanel): ICardOutput[] {
     for (let index = 0; index < outputs.length; index++) {
       const place = placeOf(outputs.get(index).metadata);
       if (place?.unfinished) {
-        cards.push({ outputs, index, place });
+        cards.push({ cell: cell as ICodeCellModel, index, place });
       }
     }
   }
   return cards;
 }
 
-function show({ outputs, index, place }: ICardOutput, state: ICardState): void {
+function show(panel: NotebookPanel, { cell, index, place }: ICardOutput, state: ICardState): void {
   let { data } = state;
   if (data === null) {
     if (place.outdated) {
       return;
     }
-    const old = outputs.get(index).data;
+    const old = cell.outputs.get(index).data;
     data = {
       'text/plain': `${OUTDATED}\n${old['text/plain']}`,
       'text/html': `<div><b>${OUTDATED}</b></div><div style="opacity:0.5">${old['text/html']}</div>`
@@ -99,5 +97,5 @@ function show({ outputs, index, place }: ICardOutput, state: ICardState): void {
     data = withOutputLink(data, place);
   }
   const metadata = { [KEY]: { ...place, unfinished: !state.has_ended, outdated: state.data === null } };
-  outputs.set(index, { output_type: 'display_data', data, metadata });
+  replaceCard(panel, cell, index, { data, metadata });
 }
