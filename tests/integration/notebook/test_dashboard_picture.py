@@ -90,7 +90,7 @@ def test_a_picture_from_the_page_has_the_time_of_its_data(notebook: Notebook) ->
     notebook.wait_until(lambda: "anywidget" not in picture(shown))
     assert "newer plots" in picture(shown)
     assert f"As of {clock(data_time)}" in picture(shown)
-    assert notebook.run("bool(board.widget.bokehjs_gz)").value == "True"
+    notebook.wait_until(lambda: notebook.run("bool(board.widget.bokehjs_gz)").value == "True")
 
 
 @pytest.mark.parametrize("served", ["0.8.1", anywidget.__version__])

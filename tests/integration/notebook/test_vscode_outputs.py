@@ -14,14 +14,20 @@ from tests.support.notebook import Notebook, is_idle
 Message = dict[str, Any]
 
 
-@pytest.fixture(scope="module")
-def notebook(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Notebook]:
-    file = tmp_path_factory.mktemp("editor") / "cards.ipynb"
+@contextlib.contextmanager
+def editor(folder: Path) -> Iterator[Notebook]:
+    file = folder / "cards.ipynb"
     with contextlib.closing(Notebook()) as opened:
         opened.run(f"__vsc_ipynb_file__ = {str(file)!r}")
         assert not opened.run("%load_ext rustray\n%rustray init --num-cpus 1").error
         # The decoy must still be active when a slow machine sends its updates.
         opened.run("import rustray._integrations.vscode_displays as displays\ndisplays.DECOY_S = 1e6")
+        yield opened
+
+
+@pytest.fixture(scope="module")
+def notebook(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Notebook]:
+    with editor(tmp_path_factory.mktemp("editor")) as opened:
         yield opened
 
 
@@ -75,35 +81,38 @@ def test_a_decoy_follows_each_message_of_a_new_card(notebook: Notebook) -> None:
 def test_the_cell_after_an_update_is_cleared_once(notebook: Notebook) -> None:
     run_cell(notebook, "%%remote --map 'n in range(3)'\nn")
     assert "clear_output" not in notebook.run("'hidden code of VS Code'").order
-    nested = "rustray.map(abs, [1], block=False).wait()\nget_ipython().run_cell('1')"
+    nested = "rustray.map(abs, [1])\nget_ipython().run_cell('1')"
     messages = run_cell(notebook, nested)
     kinds = [message["msg_type"] for message in messages]
     assert count_clearings(messages) == 1
     assert kinds.index("clear_output") < kinds.index("display_data")
     run_cell(notebook, "1")
-    run_cell(notebook, "1")
     assert count_clearings(run_cell(notebook, "1")) == 0
 
 
-@pytest.mark.parametrize("code", ["%%remote -b --map 'n in [1]'\ngate.wait()", "%rustray dashboard"])
-def test_updates_belong_to_the_cell_of_their_display(notebook: Notebook, tmp_path: Path, code: str) -> None:
-    gate = notebook.make_gate(tmp_path / "gate")
-    try:
-        shown = displays(run_cell(notebook, code))
-        (*_, display) = (
-            message
-            for message in shown
-            if message["msg_type"] == "display_data" and "decoy" not in display_id(message)
-        )
-        later = displays(run_cell(notebook, "1"), display_id(display))
+def update_with(notebook: Notebook, messages: list[Message], text: str) -> Message:
+    """Return an update that has this text. Wait for it, unless it is among the messages."""
 
-        def is_update(message: Message) -> bool:
-            later.append(message)
-            return display_id(message) == display_id(display)
+    def has_text(message: Message) -> bool:
+        return message["msg_type"] == "update_display_data" and text in str(message["content"])
 
-        gate.open()
-        if not later:
-            notebook.read(is_update)
-        assert {cell_of(message) for message in displays(later, display_id(display))} == {cell_of(display)}
-    finally:
-        gate.open()
+    def is_last(message: Message) -> bool:
+        messages.append(message)
+        return has_text(message)
+
+    if not any(map(has_text, messages)):
+        notebook.read(is_last)
+    return next(filter(has_text, messages))
+
+
+def test_updates_belong_to_the_cell_of_their_display(tmp_path: Path) -> None:
+    # It has its own kernel, because a dashboard sends updates after each later cell.
+    with editor(tmp_path) as notebook:
+        notebook.make_gate(tmp_path / "gate")
+        background = run_cell(notebook, "%%remote -b --map 'n in [1]' -o held\ngate.wait()")
+        update = update_with(notebook, run_cell(notebook, "gate.open()"), "held: 1 of 1 done")
+        assert cell_of(update) == cell_of(background[-1])
+
+        dashboard = run_cell(notebook, "%rustray dashboard")
+        later = run_cell(notebook, "rustray.map(abs, range(11))")
+        assert cell_of(update_with(notebook, later, ">11 of 11 done")) == cell_of(dashboard[-1])
