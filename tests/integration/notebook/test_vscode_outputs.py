@@ -81,11 +81,14 @@ def test_a_decoy_follows_each_message_of_a_new_card(notebook: Notebook) -> None:
 def test_the_cell_after_an_update_is_cleared_once(notebook: Notebook) -> None:
     run_cell(notebook, "%%remote --map 'n in range(3)'\nn")
     assert "clear_output" not in notebook.run("'hidden code of VS Code'").order
-    nested = "rustray.map(abs, [1])\nget_ipython().run_cell('1')"
+    nested = """
+print("kept", flush=True)
+get_ipython().run_cell("%%remote --map 'n in range(3)'\\nn")
+get_ipython().run_cell("1")"""
     messages = run_cell(notebook, nested)
     kinds = [message["msg_type"] for message in messages]
     assert count_clearings(messages) == 1
-    assert kinds.index("clear_output") < kinds.index("display_data")
+    assert kinds.index("clear_output") < kinds.index("stream")
     run_cell(notebook, "1")
     assert count_clearings(run_cell(notebook, "1")) == 0
 

@@ -33,6 +33,7 @@ def test_a_kernel_has_the_name_of_its_notebook(monkeypatch: pytest.MonkeyPatch) 
     shell = SimpleNamespace(user_ns={}, config={})
     monkeypatch.setattr(cells, "kernel_shell", lambda: shell)
     monkeypatch.setattr(notebook_identity, "kernel_shell", lambda: shell)
+    monkeypatch.setattr("rustray._integrations.ipykernel.kernel_shell", lambda: shell)
     monkeypatch.setattr(cells, "this_notebook", notebook_identity._identify)  # as in a new kernel each time
     monkeypatch.delenv("JPY_SESSION_NAME", raising=False)
     assert cells.program_name() == "notebook"
