@@ -111,7 +111,7 @@ def _candidates(worker: int, are_all: bool) -> list[int]:
 
 
 def kill_family(leader: int) -> None:
-    """Kill a child that leads a process group, and the members of this group.
+    """Kill a process that leads a process group, and the members of this group.
 
     The helper of `multiprocessing` stays. It removes the semaphores of the others from /dev/shm, and then ends.
     """

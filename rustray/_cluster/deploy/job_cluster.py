@@ -25,6 +25,7 @@ from rustray._cluster.deploy import certificates, discovery, processes, registry
 from rustray._cluster.deploy.connection import reach
 from rustray._cluster.deploy.launchers import ClusterAccess, LaunchTarget
 from rustray._cluster.deploy.slurm import SRUN
+from rustray._integrations.vscode import start_lasting_process
 
 JOIN_TIMEOUT_S = 180.0  # many machines may load Python from one shared disk
 POLL_S = 0.5
@@ -69,14 +70,11 @@ class JobCluster:
             )
             self._log = Path(head.folder, "logs", "nodes.log")
             with self._log.open("wb") as log:
-                # Its own session keeps Ctrl-C away from the command.
-                self._command = subprocess.Popen(
-                    f"exec {command} {node} --block",
-                    shell=True,
+                self._command = start_lasting_process(
+                    ["/bin/sh", "-c", f"exec {command} {node} --block"],
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
-                    start_new_session=True,
                 )
             stack.callback(self._command.terminate)
             deadline = time.monotonic() + JOIN_TIMEOUT_S

@@ -50,6 +50,7 @@ from rustray._cluster.deploy.connection import Contact, reach
 from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, Ssh
 from rustray._cluster.deploy.registry import Process
 from rustray._cluster.deploy.slurm import Slurm
+from rustray._integrations.vscode import start_lasting_process
 
 T = TypeVar("T")
 _Joined = Callable[[Launcher], Mapping[str, NodeRow]]
@@ -285,13 +286,12 @@ def _locked(name: str) -> contextlib.AbstractContextManager[None]:
 def _start_process(name: str, folder: str, group: Sequence[Process]) -> None:
     """Start the launcher process, if it is not running. It receives `group`, because the cluster may stop at once."""
     with open(os.path.join(folder, LOG), "ab") as output:
-        process = subprocess.Popen(
+        process = start_lasting_process(
             processes.command(__name__),
             stdin=subprocess.PIPE,
             stdout=output,
             stderr=output,
             cwd="/",
-            start_new_session=True,
         )
     assert process.stdin is not None
     process.stdin.write(json.dumps([name, folder, group]).encode())

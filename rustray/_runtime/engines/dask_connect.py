@@ -17,6 +17,7 @@ from rustray._base import errors
 from rustray._base.advice import advise
 from rustray._base.runtime_env.versions import PYTHON, differences, installed
 from rustray._base.system.programs import kill_family
+from rustray._integrations.vscode import start_lasting_process
 from rustray._runtime.engines import package, unsupported
 from rustray._runtime.engines.dask_engine import DaskEngine
 
@@ -112,16 +113,17 @@ def _local_cluster(workers: int) -> Iterator[str]:
     with (
         tempfile.TemporaryDirectory(prefix="rustray-dask-", ignore_cleanup_errors=True) as folder,
         distributed.LocalCluster(n_workers=0, host="127.0.0.1", dashboard_address="127.0.0.1:0") as cluster,
-        subprocess.Popen(
+    ):
+        process = start_lasting_process(
             [*command, f"--nworkers={workers}", f"--local-directory={folder}", cluster.scheduler_address],
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
-            start_new_session=True,  # the stop button of a notebook interrupts the whole session of the kernel
-        ) as process,
-    ):
+        )
         try:
             with contextlib.closing(_new_client(cluster)) as client:
                 client.wait_for_workers(workers, timeout=START_S)
             yield cluster.scheduler_address
         finally:
-            kill_family(process.pid)
+            if process.poll() is None:  # otherwise its workers have ended with it, and its pid is free
+                kill_family(process.pid)
+            process.wait()
