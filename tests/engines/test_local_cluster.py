@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -13,7 +14,8 @@ import psutil
 import pytest
 
 from tests.engines.conftest import RAY_SETTINGS, START_S
-from tests.support import eventually
+from tests.support import eventually, is_running
+from tests.support.vscode import VsCodeNotebook
 
 PROGRAM = """
 import sys
@@ -131,3 +133,23 @@ def test_lost_events_are_reported_unless_ray_has_disconnected(
     engine.listen(print)
     engine._event_reader.join()
     assert ("RuntimeError: the actor has died" in caplog.text) == stays_connected
+
+
+def test_the_workers_of_dask_survive_the_stop_button_of_vs_code(tmp_path: Path) -> None:
+    pytest.importorskip("distributed")
+    with closing(VsCodeNotebook(tmp_path / "study.ipynb")) as notebook:
+        notebook.cell_s = START_S
+        assert not notebook.run("%load_ext rustray\nimport os\nrustray.init('dask', num_cpus=1)").error
+        gate = notebook.make_gate(tmp_path / "gate")
+        notebook.run("%%remote -b --name training\ngate.wait()\nworker = os.getpid()")
+        gate.wait_for_waiters(timeout=START_S)
+        never = notebook.make_gate(tmp_path / "never")
+        cell = notebook.start("gate.wait()")
+        never.wait_for_waiters()
+        notebook.interrupt()
+        assert notebook.finish(cell).kind == "KeyboardInterrupt"
+        gate.open()
+        worker = psutil.Process(int(notebook.run("%rustray get training\nworker").value))
+        assert gate.waiters == 1
+        nanny = worker.parent()
+    eventually(lambda: not is_running(worker.pid) and not is_running(nanny.pid), START_S)

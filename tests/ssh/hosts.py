@@ -11,6 +11,7 @@ import json
 import os
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import uuid
@@ -18,10 +19,12 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 from jupyter_client import BlockingKernelClient
 
 from tests.support import ROOT, WAIT_S, eventually
 from tests.support.notebook import Notebook
+from tests.support.vscode import CONNECTION_FILE_PREFIX, signal_with_descendants
 
 SCRIPT = Path(__file__).with_name("hosts.sh")
 WHEELS = Path(sys.prefix, "ssh-wheels")
@@ -140,10 +143,13 @@ class Hosts:
 class LaptopNotebook(Notebook):
     """A notebook in the folder ~/NAME of the laptop, with a real kernel."""
 
+    _host = "laptop"
+    _file_prefix = ""
+
     def __init__(self, hosts: Hosts, name: str, **environment: str) -> None:
         self._hosts, self._name = hosts, name
         self._variables = {"JPY_SESSION_NAME": f"/home/ann/{name}/work.ipynb", **environment}
-        self.folder = hosts.home("laptop") / name
+        self.folder = hosts.home(self._host) / name
         self.shown = {}
         self.cell_s = 2 * WAIT_S
         self._connect()
@@ -152,14 +158,14 @@ class LaptopNotebook(Notebook):
         name = uuid.uuid4().hex[:8]
         ports = {f"{one}_port": at for at, one in enumerate(("shell", "iopub", "stdin", "control", "hb"), 1)}
         connection = {"transport": "ipc", "key": name, "signature_scheme": "hmac-sha256", **ports}
-        file = self._hosts.shared / f"kernels/{name}.json"
+        file = self._hosts.shared / f"kernels/{self._file_prefix}{name}.json"
         self._hosts.write(file, json.dumps({**connection, "ip": f"/mnt/kernels/{name}"}))
         variables = shlex.join(f"{key}={value}" for key, value in self._variables.items())
         kernel = (
             f"env {variables} {PYTHON} -m ipykernel_launcher -f /mnt/kernels/{file.name} --log-level=ERROR"
         )
         command = f"mkdir -p {self._name} && cd {self._name} && echo $$ >/mnt/kernels/{self._name}.pid && exec {kernel}"
-        self._kernel = self._hosts.start("run", "laptop", command, stdout=subprocess.DEVNULL)
+        self._kernel = self._hosts.start("run", self._host, command, stdout=subprocess.DEVNULL)
         self.client = BlockingKernelClient()
         self.client.load_connection_info({**connection, "ip": str(file.with_suffix(""))})
         self.client.start_channels(hb=False)  # without heartbeats, the client waits for a slow start
@@ -185,6 +191,36 @@ class LaptopNotebook(Notebook):
     def restart(self, crash: bool = False) -> None:
         if not crash:
             self.client.shutdown(restart=True)
+            self._kernel.wait(self.cell_s)
+        self.close()
+        self._connect()
+
+
+class VsCodeLaptopNotebook(LaptopNotebook):
+    """The same with the buttons of VS Code: see `tests.support.vscode`. With Remote SSH, its kernel is on a `host`."""
+
+    _file_prefix = CONNECTION_FILE_PREFIX
+
+    def __init__(self, hosts: Hosts, name: str, host: str = "laptop", **environment: str) -> None:
+        self._host = host
+        super().__init__(hosts, name, **environment)
+
+    def _process(self) -> psutil.Process:
+        (kernel,) = psutil.Process(self._kernel.pid).children()  # of nsenter
+        return kernel
+
+    def interrupt(self) -> None:
+        signal_with_descendants(self._process().pid, signal.SIGINT)
+
+    def close(self) -> None:
+        if self._kernel.poll() is None:
+            signal_with_descendants(self._process().pid, signal.SIGTERM)
+        self._kernel.wait(self.cell_s)
+        self.client.stop_channels()
+
+    def restart(self, crash: bool = False) -> None:
+        if crash:
+            self._process().kill()
             self._kernel.wait(self.cell_s)
         self.close()
         self._connect()

@@ -60,7 +60,7 @@ class Shown:
 
 
 class Notebook:
-    """A running kernel.
+    """A running kernel, whose buttons work as in JupyterLab. For VS Code, see `tests.support.vscode`.
 
     Parameters
     ----------
@@ -72,15 +72,20 @@ class Notebook:
     """
 
     def __init__(self, **environment: str) -> None:
+        self.shown: dict[str, Shown] = {}
+        self.cell_s = CELL_S
+        self._start_kernel(environment)
+
+    def _start_kernel(self, environment: dict[str, str], connection_file: str = "") -> None:
         # With TCP, another test could take a port between Jupyter's choice and the start of the kernel.
         sockets = os.path.join(os.environ["IPYTHONDIR"], uuid.uuid4().hex[:8])
-        self.manager = KernelManager(kernel_name="python3", transport="ipc", ip=sockets)
+        self.manager = KernelManager(
+            kernel_name="python3", transport="ipc", ip=sockets, connection_file=connection_file
+        )
         self.manager.shutdown_wait_time = CELL_S  # a kernel that is killed earlier looks like a crash
         self.manager.start_kernel(
             extra_arguments=["--log-level=ERROR"], cwd=str(ROOT), env={**os.environ, **environment}
         )
-        self.shown: dict[str, Shown] = {}
-        self.cell_s = CELL_S
         self._connect()
 
     def _connect(self) -> None:

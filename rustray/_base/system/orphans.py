@@ -1,7 +1,7 @@
 """Starts a process that is not a descendant of this one, and controls it like a child.
 
 The usual double fork is not enough, because only a parent can read an exit status. So a small process, the *shim*,
-stays as the parent. The shim itself is the orphan, and reports the status through a pipe.
+stays as the parent. The shim itself is the orphan, and reports the status through a socket.
 
 `sh -c 'COMMAND &'` cannot replace the shim. A shell starts such a command with SIGINT ignored, which all workers and
 their programs would inherit. It also reports signal 9 and exit status 137 with the same number.
@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -58,28 +59,35 @@ class Orphan:
         self._command = command
         self._status: int | None = None
         self._has_ended = threading.Event()
-        reading, writing = os.pipe()
+        self._socket, theirs = socket.socketpair()
+        self._socket.settimeout(None)  # the program may have called `socket.setdefaulttimeout`
+        theirs.settimeout(None)
         with contextlib.ExitStack() as on_failure:
-            self._reports = on_failure.enter_context(open(reading, "rb", buffering=0))
-            try:
+            on_failure.enter_context(self._socket)
+            with theirs:
                 starter = subprocess.Popen(
-                    [sys.executable, "-I", "-S", _SHIM, str(writing), *command],
-                    pass_fds=[writing],
+                    [sys.executable, "-I", "-S", _SHIM, str(theirs.fileno()), *command],
+                    pass_fds=[theirs.fileno()],
                     start_new_session=True,
                     **options,
                 )
-            finally:
-                os.close(writing)
             on_failure.enter_context(starter)
             starter.wait()  # it has forked the shim, which is an orphan from now on
             self.pid = self._read_pid()
             self.stdin, self.stdout = starter.stdin, starter.stdout
             self._created = create_time(self.pid)
+            self._socket.sendall(b"\n")
             threading.Thread(target=self._watch, name="rustray-orphan", daemon=True).start()
             on_failure.pop_all()
 
+    def _read_line(self) -> bytes:
+        """Return the next report of the shim, or b"" if it has ended."""
+        with contextlib.suppress(ConnectionError), self._socket.makefile("rb", buffering=0) as reports:
+            return reports.readline()
+        return b""
+
     def _read_pid(self) -> int:
-        line = self._reports.readline()
+        line = self._read_line()
         if not line:
             raise ChildProcessError(0, f"{_SHIM} ended before it started the command", self._command[0])
         number = int(line)
@@ -88,8 +96,8 @@ class Orphan:
         return number
 
     def _watch(self) -> None:
-        with self._reports:
-            line = self._reports.readline()
+        with self._socket:
+            line = self._read_line()
         # Without its shim, the process may continue. In a container, nobody may reap it, so a zombie counts as ended.
         while not line and self._is_running():
             time.sleep(POLL_S)

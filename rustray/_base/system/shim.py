@@ -1,7 +1,9 @@
 """The parent of a process that `orphans` starts: `python shim.py DESCRIPTOR COMMAND...`.
 
-It writes two lines to the descriptor: the pid of the command, and later its exit status. If the command cannot be run,
-it writes only the negative error number. This program imports nothing from RustRay, so that it starts quickly.
+The descriptor is a socket. This program sends a line with the pid of the command, and waits for one byte as the
+confirmation. Later it sends the exit status. If the command cannot be run, it sends only the negative error number.
+
+This program imports nothing from RustRay, so that it starts quickly.
 """
 
 import contextlib
@@ -24,12 +26,14 @@ def main(report: int, command: list[str]) -> None:
     null = os.open(os.devnull, os.O_RDWR)
     for stream in (0, 1, 2):
         os.dup2(null, stream)
-    try:
+    is_confirmed = False
+    with contextlib.suppress(ConnectionError):
         os.write(report, b"%d\n" % process.pid)
-    except BrokenPipeError:
+        is_confirmed = bool(os.read(report, 1))
+    if not is_confirmed:
         process.kill()  # the start was interrupted, so no program knows this process
     status = process.wait()
-    with contextlib.suppress(BrokenPipeError):  # the starting program has ended
+    with contextlib.suppress(ConnectionError):  # the starting program has ended
         os.write(report, b"%d\n" % status)
 
 
