@@ -16,7 +16,7 @@ from rustray._runtime.workspaces.rank import recorded_names
 ANSWER_S = 1.0
 """The Tab key waits this long, in seconds. The workspace may be busy, or the cluster may be out of reach."""
 
-_WORKSPACE = re.compile(r"\s*%%remote\b.*? (?:-w|--workspace)[ =]*['\"]?([\w.-]+)")
+_WORKSPACE = re.compile(r"(?:\s|#.*\n)*%%remote\b.*? (?:-w|--workspace)[ =]*['\"]?([\w.-]+)")
 _DOTTED_NAME = re.compile(r"(?<![\w.%])[^\W\d][\w.]*$")
 
 

@@ -256,10 +256,10 @@ def test_completion_of_cell_magics(typed: str, found: list[str]) -> None:
 
 
 def test_lines_of_magics_are_recognised() -> None:
-    assert magic_at("%%remote -o", 0) == (REMOTE, "-o")
-    assert magic_at("x = %rustray ti", 1) == (RUSTRAY, "ti")
-    for text, line in (("%%remote -o", 1), ("%%time ", 0), ("%%remote", 0), ("x = 1", 0)):
-        assert magic_at(text, line) is None
+    assert magic_at("%%remote -o") == (REMOTE, "-o")
+    assert magic_at("x = %rustray ti") == (RUSTRAY, "ti")
+    for text in ("%%time ", "%%remote", "x = 1"):
+        assert magic_at(text) is None
 
 
 @pytest.fixture
