@@ -167,7 +167,7 @@ class LaptopNotebook(Notebook):
         command = f"mkdir -p {self._name} && cd {self._name} && echo $$ >/mnt/kernels/{self._name}.pid && exec {kernel}"
         self._kernel = self._hosts.start("run", self._host, command, stdout=subprocess.DEVNULL)
         self.client = BlockingKernelClient()
-        self.client.load_connection_info({**connection, "ip": str(file.with_suffix(""))})
+        self.client.load_connection_info({**connection, "ip": str(file.with_name(name))})
         self.client.start_channels(hb=False)  # without heartbeats, the client waits for a slow start
         self.client.is_alive = lambda: self._kernel.poll() is None
         self.client.wait_for_ready(timeout=self.cell_s)

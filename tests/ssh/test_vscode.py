@@ -85,10 +85,16 @@ def test_a_cell_on_a_server_continues(hosts: Hosts, server: str, options: str) -
 
 @pytest.mark.usefixtures("slurm")
 def test_a_job_of_the_launcher_continues(hosts: Hosts) -> None:
+    command = f"{PYTHON} -m rustray"
+    head = (
+        "--head --name launching --num-cpus 0 --host $(hostname -I | cut -d' ' -f1) --tls-dir launching-tls"
+    )
+    hosts("run", "login", f"{command} certs launching-tls && {command} start {head}")
     with closing(VsCodeLaptopNotebook(hosts, "launching", host="login")) as notebook:
         try:
             notebook.ok(BEGINNING)
-            notebook.ok("%rustray init --name launching --on slurm --max 1")
+            notebook.ok("%rustray init launching")
+            notebook.ok("rustray.clusters.find('launching').scale(1, on='slurm')")
             gate = start_training(hosts, notebook, "launching")
             job = hosts("run", "login", "squeue -h -o %i")
             (launcher,) = pids(hosts, "login", "rustray-launcher")
@@ -99,7 +105,7 @@ def test_a_job_of_the_launcher_continues(hosts: Hosts) -> None:
             assert pids(hosts, "login", "rustray-launcher") == [launcher]
             assert place_of_training(notebook, gate) in ("c1", "c2")
         finally:
-            hosts("run", "login", f"{PYTHON} -m rustray stop launching", status=None)
+            hosts("run", "login", f"{command} stop launching", status=None)
     eventually(lambda: not hosts("run", "login", "squeue -h"), pause=0.5)
 
 
