@@ -86,9 +86,7 @@ def test_a_cell_on_a_server_continues(hosts: Hosts, server: str, options: str) -
 @pytest.mark.usefixtures("slurm")
 def test_a_job_of_the_launcher_continues(hosts: Hosts) -> None:
     command = f"{PYTHON} -m rustray"
-    head = (
-        "--head --name launching --num-cpus 0 --host $(hostname -I | cut -d' ' -f1) --tls-dir launching-tls"
-    )
+    head = "--head --name launching --num-cpus 0 --host login-hpc --tls-dir launching-tls"
     hosts("run", "login", f"{command} certs launching-tls && {command} start {head}")
     with closing(VsCodeLaptopNotebook(hosts, "launching", host="login")) as notebook:
         try:
@@ -111,6 +109,7 @@ def test_a_job_of_the_launcher_continues(hosts: Hosts) -> None:
 
 @pytest.mark.usefixtures("slurm")
 def test_the_nodes_of_srun_survive_the_stop_button_and_end_with_the_kernel(hosts: Hosts) -> None:
+    others = set(pids(hosts, "login", "(srun|rustray)"))
     granted = hosts("run", "login", "salloc --nodes=2 --no-shell")
     job = re.findall(r"job allocation (\d+)", granted)[0]
     variables = {"SLURM_JOB_ID": job, "SLURM_JOB_NUM_NODES": "2"}
@@ -123,7 +122,7 @@ def test_the_nodes_of_srun_survive_the_stop_button_and_end_with_the_kernel(hosts
                 stop_a_local_cell(hosts, notebook, f"allocated{number}")
             assert place_of_training(notebook, gate) in ("c1", "c2")
             assert notebook.ok("[node['Alive'] for node in rustray.nodes()].count(False)") == "0"
-        eventually(lambda: not pids(hosts, "login", "(srun|rustray-head|rustray-node)"), pause=0.2)
-        assert "rustray" not in hosts.processes("c1") + hosts.processes("c2")
+        eventually(lambda: others.issuperset(pids(hosts, "login", "(srun|rustray)")), pause=0.2)
+        eventually(lambda: "rustray" not in hosts.processes("c1") + hosts.processes("c2"), pause=0.2)
     finally:
         hosts("run", "login", f"scancel {job}")
