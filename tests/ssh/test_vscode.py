@@ -61,7 +61,7 @@ def slurm(hosts: Hosts) -> None:
         subprocess.run(["cp", "-a", hosts.home("laptop") / "env", hosts.home("login")], check=True)
 
 
-@pytest.mark.parametrize(("server", "options"), [("srv2", "--num-cpus 1"), ("login", "--on slurm --max 1")])
+@pytest.mark.parametrize(("server", "options"), [("srv1", ""), ("login", "--on slurm --max 1")])
 @pytest.mark.usefixtures("slurm")
 def test_a_cell_on_a_server_continues(hosts: Hosts, server: str, options: str) -> None:
     name = f"vscode-{server}"
@@ -78,7 +78,7 @@ def test_a_cell_on_a_server_continues(hosts: Hosts, server: str, options: str) -
         notebook.restart()
         eventually(lambda: client not in pids(hosts, "laptop", "ssh "), pause=0.2)
         notebook.ok("%load_ext rustray\n%rustray attach")
-        assert place_of_training(notebook, gate) in (["srv2"] if server == "srv2" else ["c1", "c2"])
+        assert place_of_training(notebook, gate) in (["srv1"] if server == "srv1" else ["c1", "c2"])
         notebook.ok("%rustray stop")
     eventually(lambda: not hosts("run", "login", "squeue -h"), pause=0.5)
 
