@@ -181,7 +181,12 @@ class Session:
         )
         on(client_node.ActorRestarting, actors.on_restarting)
         on(client_node.ActorDead, actors.on_dead)
-        for kind in (client_node.HeadLost, client_node.HeadFound, client_node.ActorLog):
+        for kind in (
+            client_node.HeadLost,
+            client_node.HeadFound,
+            client_node.NodeJoined,
+            client_node.ActorLog,
+        ):
             on(kind, lambda _message: None)  # they only change the output for the user
         self.on_welcome: Callable[[], None] = lambda: None
         self.on_end: Callable[[], None] = lambda: None

@@ -37,6 +37,15 @@ class IoCounters(NamedTuple):
 _uncounted_bytes = 0
 
 
+def read_system_file(path: str | os.PathLike[str]) -> bytes:
+    """Return a short file of /proc or /sys. Nodes do this all night, and `open` takes several times as long."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        return b"".join(iter(lambda: os.read(fd, 16384), b""))
+    finally:
+        os.close(fd)
+
+
 def uncounted_read(fd: int, size: int, offset: int) -> bytes:
     """Do the same as `os.pread`, but hide the bytes from `io_counters`, because no task has asked for them."""
     global _uncounted_bytes

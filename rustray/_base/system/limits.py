@@ -12,6 +12,7 @@ from functools import cache
 from pathlib import Path
 
 from rustray._base.system import batch_jobs
+from rustray._base.system.files import read_system_file
 
 ROOT = Path("/")
 
@@ -40,11 +41,9 @@ def memory(root: Path = ROOT, own: Callable[[], int] = int) -> tuple[int, int]:
     """
     total, used = _machine_memory(root)
     for folder in _limited_groups("memory", root):
-        limit = _read_number(folder / "memory.max") or _read_number(folder / "memory.limit_in_bytes")
+        limit = _read_number(folder, "memory.max") or _read_number(folder, "memory.limit_in_bytes")
         if limit is not None and limit < total:
-            current = _read_number(folder / "memory.current") or _read_number(
-                folder / "memory.usage_in_bytes"
-            )
+            current = _read_number(folder, "memory.current") or _read_number(folder, "memory.usage_in_bytes")
             total = limit
             used = max(0, (current or 0) - _cached(folder))
     if "SLURM_JOB_ID" in os.environ:
@@ -61,24 +60,25 @@ def memory(root: Path = ROOT, own: Callable[[], int] = int) -> tuple[int, int]:
 def oom_kills(root: Path = ROOT) -> int:
     """Return how many processes Linux has killed for lack of memory, in this cgroup or else on this machine."""
     groups = _limited_groups("memory", root)[:1]
-    paths = [group / name for group in groups for name in ("memory.events", "memory.oom_control")]
-    for path in (*paths, root / "proc/vmstat"):
+    paths = [(group, name) for group in groups for name in ("memory.events", "memory.oom_control")]
+    for folder, name in (*paths, (root, "proc/vmstat")):
         with contextlib.suppress(OSError):  # each version of cgroups has only one of the files
-            if count := re.search(r"^oom_kill (\d+)", path.read_text(), re.MULTILINE):
+            if count := re.search(r"^oom_kill (\d+)", _read(folder, name), re.MULTILINE):
                 return int(count[1])
     return 0
 
 
 def _machine_memory(root: Path) -> tuple[int, int]:
     try:
-        with open(root / "proc/meminfo") as file:  # importing psutil would slow down the start of each driver
-            fields = dict(line.split(":", 1) for line in file)
+        text = _read(root, "proc/meminfo")  # importing psutil would slow down the start of each driver
     except FileNotFoundError:
         import psutil
 
         machine = psutil.virtual_memory()
         return machine.total, machine.total - machine.available
-    total, available = (int(fields[name].split()[0]) * 1024 for name in ("MemTotal", "MemAvailable"))
+    total, available = (
+        int(text.partition(name)[2].split(None, 1)[0]) * 1024 for name in ("MemTotal:", "MemAvailable:")
+    )
     return total, total - available
 
 
@@ -122,10 +122,10 @@ def _groups(controller: str, root: Path) -> Iterator[Path]:
 def _quota(folder: Path) -> float | None:
     """Return how many CPUs a cgroup may use, or None if it has no quota."""
     try:
-        limit, period = (folder / "cpu.max").read_text().split()
+        limit, period = _read(folder, "cpu.max").split()
     except (OSError, ValueError):
-        limit = str(_read_number(folder / "cpu.cfs_quota_us") or -1)
-        period = str(_read_number(folder / "cpu.cfs_period_us") or 0)
+        limit = str(_read_number(folder, "cpu.cfs_quota_us") or -1)
+        period = str(_read_number(folder, "cpu.cfs_period_us") or 0)
     quota = _number(limit)
     length = _number(period)
     return quota / length if quota and length else None
@@ -134,7 +134,7 @@ def _quota(folder: Path) -> float | None:
 def _cached(folder: Path) -> int:
     """Return how much memory of a cgroup holds files that the kernel can drop."""
     try:
-        fields = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
+        fields = dict(line.split() for line in _read(folder, "memory.stat").splitlines())
     except (OSError, ValueError):
         return 0
     return sum(
@@ -142,9 +142,13 @@ def _cached(folder: Path) -> int:
     )
 
 
-def _read_number(path: Path) -> int | None:
+def _read(folder: Path, name: str) -> str:
+    return read_system_file(f"{folder}/{name}").decode()
+
+
+def _read_number(folder: Path, name: str) -> int | None:
     try:
-        return _number(path.read_text())
+        return _number(_read(folder, name))
     except OSError:
         return None
 

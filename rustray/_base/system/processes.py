@@ -16,6 +16,8 @@ import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
+from rustray._base.system.files import read_system_file
+
 
 class Machine(NamedTuple):
     """A machine and a namespace of process ids. Process ids can only be compared if both are equal."""
@@ -33,6 +35,7 @@ class Machine(NamedTuple):
         return self.host == here.host and self.id != here.id
 
 
+@functools.cache
 @functools.cache
 def has_proc() -> bool:
     try:
@@ -204,8 +207,8 @@ def private_memory(pid: int) -> int:
 
         with contextlib.suppress(psutil.Error, OSError):
             return int(psutil.Process(pid).memory_info().rss)
-    with contextlib.suppress(OSError), open(f"/proc/{pid}/statm", "rb") as file:
-        _size, resident, shared = map(int, file.read().split()[:3])
+    with contextlib.suppress(OSError):
+        _size, resident, shared = map(int, read_system_file(f"/proc/{pid}/statm").split()[:3])
         return (resident - shared) * resource.getpagesize()
     return 0
 
@@ -236,8 +239,7 @@ def descendants(pid: int) -> list[int]:
     for parent in pids:
         with contextlib.suppress(OSError):  # the process or the thread has ended
             for thread in os.listdir(f"/proc/{parent}/task"):
-                with open(f"/proc/{parent}/task/{thread}/children", "rb") as file:
-                    pids += map(int, file.read().split())
+                pids += map(int, read_system_file(f"/proc/{parent}/task/{thread}/children").split())
     return pids[1:]
 
 

@@ -68,14 +68,14 @@ def can_start_threads(count: int) -> bool:
 
 
 class Ticks:
-    """Does the periodic work of a process every `TICK_S`, or every `idle_s` while the process is idle.
+    """Does the periodic work of a process at most every `TICK_S`, and at least every `IDLE_TICK_S`.
 
     Parameters
     ----------
     tick
         Does the periodic work.
-    is_idle
-        Whether no periodic work is necessary soon.
+    pause_s
+        Returns the seconds for which no periodic work is necessary, unless an event arrives.
     on_wake
         Called at the times that `wake_at` requests.
     """
@@ -84,15 +84,13 @@ class Ticks:
         self,
         loop: asyncio.AbstractEventLoop,
         tick: Callable[[], None],
-        is_idle: Callable[[], bool],
+        pause_s: Callable[[], float],
         on_wake: Callable[[], None] = lambda: None,
-        idle_s: float = IDLE_TICK_S,
     ) -> None:
         self._loop = loop
         self._tick = tick
-        self._is_idle = is_idle
+        self._pause_s = pause_s
         self._on_wake = on_wake
-        self._idle_s = idle_s
         self._busy_until = 0.0
         self._is_slow = False
         self._timer: asyncio.TimerHandle | None = None
@@ -102,10 +100,16 @@ class Ticks:
         self._timer = self._loop.call_later(TICK_S, self._run)
 
     def _run(self) -> None:
-        self._is_slow = self._loop.time() > self._busy_until and self._is_idle()
-        # Set the timer first, so that an error below does not stop the ticks.
-        self._timer = self._loop.call_later(self._idle_s if self._is_slow else TICK_S, self._run)
+        # Set a timer first, so that an error below does not stop the ticks.
+        self._is_slow = False
+        self.start()
+        timer = self._timer
         self._tick()
+        pause_s = min(self._pause_s(), IDLE_TICK_S)
+        if pause_s > TICK_S and self._loop.time() > self._busy_until and timer and not timer.cancelled():
+            timer.cancel()
+            self._is_slow = True
+            self._timer = self._loop.call_later(pause_s, self._run)
 
     def on_event(self) -> None:
         """Something has happened that may need periodic work. Do not wait for the next slow tick."""

@@ -155,7 +155,8 @@ class Responder(NamedTuple):
     request: int
 
     def __call__(self, value: object) -> None:
-        self.nodes.to_client(self.client, Answer(self.request, value))
+        if self.request:  # `notify_head` waits for no answer
+            self.nodes.to_client(self.client, Answer(self.request, value))
 
     def fail(self, error: RustRayError | bytes) -> None:
         packed = error if isinstance(error, bytes) else error_packing.pack_system_error(error)

@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 
 BEAT_S = 0.5
 IDLE_BEAT_S = 1.0
-"""The time between two heartbeats of a single head while the cluster is idle. Each heartbeat costs 1 ms of CPU time."""
+"""The time between two heartbeats of a single head while nothing changes. Each heartbeat costs 1 ms of CPU time."""
 
 
 @dataclass(eq=False, slots=True)
@@ -83,8 +83,7 @@ class NodeConnections:
         self._connections: dict[str, _NodeConnection] = {}
         self._joining: set[Channel] = set()
         self._last_beat = 0.0
-        tick_s = BEAT_S if len(heads) > 1 else IDLE_BEAT_S
-        self._ticks = Ticks(loop, self._tick, self._is_idle, lambda: self.head.tick(), tick_s)
+        self._ticks = Ticks(loop, self._tick, self._pause_s, lambda: self.head.tick())
         self._probe = probe
         self._probes = Probes(loop, probe)
         self._refusals = Probes(loop, refuses_connections)
@@ -98,6 +97,7 @@ class NodeConnections:
             may_grow=True,
             history=history,
             wake_at=self._ticks.wake_at,
+            on_change=self._ticks.on_event,
             accepts_connections=self._probes.answer,
             disconnect=self._disconnect,
             idle_s=idle_s,
@@ -176,7 +176,8 @@ class NodeConnections:
         connection.out.append(message)
 
     def _send_order(self, connection: _NodeConnection, message: HeadToNode) -> None:
-        self._ticks.on_event()
+        if not isinstance(message, node_head.ToClient):  # an answer leaves no work for the ticks
+            self._ticks.on_event()
         self._send(connection, message)
 
     def _flush(self, connection: _NodeConnection) -> None:
@@ -243,11 +244,13 @@ class NodeConnections:
         if connection is not None:
             self._remove(connection, cause)
 
-    def _is_idle(self) -> bool:
-        """Whether one tick for each heartbeat is enough. Ticks are more frequent while a node is silent."""
+    def _pause_s(self) -> float:
+        """While nothing changes, one tick for each heartbeat is enough. Ticks are more frequent if a node is silent."""
         now = self._loop.time()
         are_alive = all(now - node.received < 1.5 * IDLE_BEAT_S for node in self._connections.values())
-        return are_alive and self.head.is_idle
+        if not (are_alive and self.head.is_idle):
+            return 0.0
+        return BEAT_S if len(self._heads) > 1 else IDLE_BEAT_S
 
     def _tick(self) -> None:
         now = self._loop.time()

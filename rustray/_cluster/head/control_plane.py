@@ -34,6 +34,12 @@ from rustray._cluster.head.version_queries import NamedObjectPlacement, VersionQ
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.core import Scheduler
 
+SETTLE_S = 1.0
+"""The scheduler gets all ticks for this time after a change, and shortly before a time that it has named.
+Otherwise it gets one tick a second, which is enough for the shares of jobs, because these drift slowly."""
+_MEASUREMENTS = (events.Tick, events.EstimateChanged, events.NodeMemory)
+"""These events come regularly while tasks run. They are a change only if the scheduler acts on them."""
+
 
 class Head:
     """The control plane of one cluster, on the head that is the leader.
@@ -52,6 +58,8 @@ class Head:
         Metrics from the time before this head was the leader.
     wake_at
         Called with the time when `tick` is needed, if that is sooner than usual.
+    on_change
+        Called when `is_idle` may have become false.
     accepts_connections
         Returns whether something listens at the address of a node, or None if that is not known yet.
     disconnect
@@ -70,12 +78,15 @@ class Head:
         may_grow: bool = False,
         history: History | None = None,
         wake_at: Callable[[float], None] = lambda _time: None,
+        on_change: Callable[[], None] = lambda: None,
         accepts_connections: Callable[[str], bool | None] = lambda _address: False,
         disconnect: Callable[[str, str], None] | None = None,
         idle_s: float = 0.0,
     ) -> None:
         self._now = now
         self._wake_at = wake_at
+        self._on_change = on_change
+        self._settled_at = 0.0
         self.epoch = epoch
         self._boundary = ErrorBoundary("head", logging.getLogger(__name__))
         self.state = log.state
@@ -224,7 +235,12 @@ class Head:
 
     def step(self, event: events.Event) -> None:
         """Pass an event to the scheduler, and carry out its decisions."""
-        for action in self.scheduler.step(event, self._now()):
+        now = self._now()
+        actions = self.scheduler.step(event, now)
+        if actions or not isinstance(event, _MEASUREMENTS):
+            self._settled_at = now + SETTLE_S
+            self._on_change()
+        for action in actions:
             match action:
                 case events.Grant():
                     self._leases.on_grant(action)
@@ -243,13 +259,14 @@ class Head:
                 case _:
                     assert_never(action)
         wake = self.scheduler.next_wake()
-        if wake is not None:
+        if wake is not None and wake <= now + 2 * SETTLE_S:  # otherwise a later tick comes here again
             self._wake_at(wake)
 
     @property
     def is_idle(self) -> bool:
         """Whether `tick` may be called only once a second. Parts that need an exact time use `wake_at`."""
-        return self.members.is_idle and self.commits.is_idle and self.scheduler.is_idle
+        is_settled = self.scheduler.is_idle or self._now() >= self._settled_at
+        return self.members.is_idle and self.commits.is_idle and is_settled
 
     def tick(self) -> None:
         """Check all timeouts, and submit postponed commands again. Called every 0.1 s, or less often if `is_idle`."""

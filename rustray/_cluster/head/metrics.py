@@ -21,7 +21,14 @@ from rustray._base.model.rows import ClusterSample, GpuRow, HeadRow, NodeSample
 from rustray._base.text import byte_size
 from rustray._base.wire.codec import decoder_of, encode
 from rustray._base.wire.messages import Message
-from rustray._base.wire.messages.node_head import KilledForMemory, LinkUsage, TaskReport, UsageSample
+from rustray._base.wire.messages.node_head import (
+    WATCHED_S,
+    KilledForMemory,
+    LinkUsage,
+    SampleOften,
+    TaskReport,
+    UsageSample,
+)
 from rustray._cluster.head.commits import HeadPart, Shared
 from rustray._cluster.scheduler.status import LeaseTotals
 
@@ -223,6 +230,7 @@ class NodeMetrics(HeadPart):
         self.errors = history.errors
         self.cluster_events = history.cluster_events
         self._started = self._wall()
+        self._notify_at = 0.0
         self._received: dict[str, float] = {}
         """When the latest sample of each node was received, by the clock of this machine."""
         self.running: dict[str, list[RunningTask]] = {}
@@ -246,6 +254,12 @@ class NodeMetrics(HeadPart):
         self.on_heard(node)
         self.samples.add(node, message, self._status.totals, gateway=gateway)
         self.network[node] = message.links
+
+    def on_watched(self) -> None:
+        """A view has asked for metrics. As long as views ask, the nodes send samples even if nothing changes."""
+        if self._now() >= self._notify_at:
+            self._notify_at = self._now() + WATCHED_S / 2
+            self._nodes.to_all(SampleOften())
 
     def silence(self, node: str) -> float:
         """Return the seconds since the node has joined or sent a sample, or else since this head began to lead."""

@@ -55,8 +55,10 @@ class Server(Daemon[ServerSettings]):
         from rustray._cluster.node.server import NodeHost
 
         self._host = NodeHost(self.loop, settings, zygote_pid, zygote_socket)
-        self._ticks = Ticks(self.loop, self._tick, self._is_idle, lambda: self.head.tick())
-        self.head = Head(time.monotonic, time.time, LocalLog(), wake_at=self._ticks.wake_at)
+        self._ticks = Ticks(self.loop, self._tick, self._pause_s, lambda: self.head.tick())
+        self.head = Head(
+            time.monotonic, time.time, LocalLog(), wake_at=self._ticks.wake_at, on_change=self._ticks.on_event
+        )
         self._monitor: Monitor | None = None
         self._alone_since: float | None = None  # when the last driver disconnected
         name = new_node_name()
@@ -66,6 +68,7 @@ class Server(Daemon[ServerSettings]):
             lambda message: self.head.receive(name, message),
             self._on_driver_gone,
         )
+        self.node.on_change = self._ticks.on_event
         self._grpc: GrpcServer | None = None
         self._serving: asyncio.Task[None] | None = None
         spec: NodeSpec = {
@@ -126,8 +129,8 @@ class Server(Daemon[ServerSettings]):
         except Exception:
             logging.exception("the gRPC service is not available")  # the driver does not need it
 
-    def _is_idle(self) -> bool:
-        return self.node.is_idle and self.head.is_idle and self._alone_since is None
+    def _pause_s(self) -> float:
+        return self.node.pause_s if self.head.is_idle and self._alone_since is None else 0.0
 
     def _tick(self) -> None:
         if self.stopping:

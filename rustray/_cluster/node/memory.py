@@ -20,6 +20,7 @@ from typing import NamedTuple
 from rustray._base import config
 from rustray._base.model.exits import ExitKind, WorkerExit
 from rustray._base.model.ids import ClientNumber, LeaseNumber
+from rustray._base.model.pauses import growing_pause
 from rustray._base.system.limits import memory, oom_kills
 from rustray._base.system.processes import descendants, private_memory, proportional_memory
 from rustray._base.text import byte_size
@@ -38,6 +39,8 @@ REPORT_S = 0.1
 STEADY_S = 0.5
 IDLE_S = 2.0
 """Seconds between two measurements: if memory is almost full, while a task grows, while tasks run, and otherwise."""
+REPEAT_S = 10.0
+"""The longest time between two reports of unchanged sizes. The head needs some to lower an old estimate."""
 SCARCE = 0.9
 """From this share of the allowed memory on, idle workers are measured too. One of their threads may be growing."""
 FILLS_PER_S = 2 << 30
@@ -133,7 +136,9 @@ class MemoryGuard:
         self.used = self.limit = 0
         self._threshold = config.MEMORY_THRESHOLD.get()
         self._measured_at = self._reported_at = self._kernel_killed_at = self._freed_at = -inf
-        self._pause = 0.0
+        self._pause = self._least_pause = 0.0
+        self._reported: WorkerMemory | None = None
+        self._changed_at = -inf  # when a report last differed from the one before
         # The memory outside the workers: its size now, and the size and time of its latest change.
         self._others = self._others_changed_to = 0
         self._others_changed_at = -inf
@@ -143,10 +148,34 @@ class MemoryGuard:
         self._timer: asyncio.TimerHandle | None = None
         self._background = BackgroundMeasurement("rustray-memory")
 
+    @property
+    def pause_s(self) -> float:
+        """The seconds until the next measurement."""
+        return self._measured_at + self._interval_s() - time.monotonic()
+
+    def _interval_s(self) -> float:
+        if not self._leases.are_active:
+            return IDLE_S
+        leases = self._leases.here.values()
+        has_new_lease = any(lease.worker.grew_at > self._measured_at for lease in leases)
+        # The scheduler reserves no memory for actors. A cell server is always awake, but runs no code of users.
+        has_only_actors = not any(lease.client for lease in leases) and not all(
+            lease.worker.is_sleeping or lease.worker.is_internal for lease in leases
+        )
+        return (
+            min(self._pause, max(REPORT_S, self._least_pause))
+            if has_new_lease or has_only_actors
+            else self._pause
+        )
+
+    def on_joined(self) -> None:
+        """The head may be a new one, which has no report yet."""
+        self._reported = None
+
     def tick(self) -> None:
-        """Measure if that is due. Called ten times a second, or once a second while the node is idle."""
+        """Measure if that is due. Call this again after `pause_s`."""
         now = time.monotonic()
-        if now < self._measured_at + 0.9 * (self._pause if self._leases.are_active else IDLE_S):
+        if now < self._measured_at + 0.9 * self._interval_s():
             return
         self._measure(now)
         free = self._threshold * self.limit - self.used
@@ -161,9 +190,10 @@ class MemoryGuard:
         if free <= 0 and not self._pool.warm.end_all():
             self._kill_one(now)
         until_full = free / FILLS_PER_S / max(1, len(tasks))
-        pause = min(max(until_full, FASTEST_S), REPORT_S if growing or not tasks else STEADY_S)
+        pause = min(max(until_full, FASTEST_S), REPORT_S if growing else STEADY_S)
         self._measured_at = now
-        self._pause = max(pause, 10 * (time.monotonic() - now))
+        self._least_pause = 10 * (time.monotonic() - now)
+        self._pause = max(pause, self._least_pause)
         self.close()
         if tasks and self._pause < REPORT_S:
             self._timer = self._loop.call_later(self._pause, self.tick)
@@ -227,8 +257,16 @@ class MemoryGuard:
         }
         spare = sum(worker.size for worker in self._pool.spare_workers(now) if worker.size > SMALL_BYTES)
         others = self.used - spare - sum(size.size for size in sizes.values())
+        report = WorkerMemory(int(self._threshold * self.limit) - max(0, others), sizes | (killed or {}))
+        if killed or self._reported is None or _differs(report, self._reported):
+            self._changed_at = now
+        elif now - self._reported_at < growing_pause(
+            now - self._changed_at, shortest_s=STEADY_S, longest_s=REPEAT_S
+        ):
+            return
+        self._reported = report
         self._reported_at = now
-        self._head(WorkerMemory(int(self._threshold * self.limit) - max(0, others), sizes | (killed or {})))
+        self._head(report)
 
     # -- when memory is full -----------------------------------------------------------------------------
 
@@ -334,6 +372,18 @@ class MemoryGuard:
             self._report(now, dict.fromkeys(worker.leases, size))
         kind = ExitKind.REQUEUE if victim.retriable and rivals else ExitKind.OUT_OF_MEMORY
         return WorkerExit(kind, cause, text)
+
+
+def _differs(new: WorkerMemory, old: WorkerMemory) -> bool:
+    """Return whether the scheduler could decide differently. The less memory is left, the finer the check."""
+    left = old.space - sum(size.size for size in old.sizes.values())
+    if new.sizes.keys() != old.sizes.keys() or abs(new.space - old.space) > max(left // 20, 1 << 20):
+        return True
+    return any(
+        size.growing != old.sizes[lease].growing
+        or abs(size.size - old.sizes[lease].size) > max(size.size // 50, 1 << 20)
+        for lease, size in new.sizes.items()
+    )
 
 
 def _measure_families(families: dict[WorkerProcess, list[int]]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Mapping
 
@@ -10,7 +11,7 @@ from rustray._base.metrics.task_events import BUDGET, CANCELLED, FAILED, Finishe
 from rustray._base.model.exits import ExitKind
 from rustray._base.model.ids import ClientNumber, is_internal_code, number_of, task_id
 from rustray._base.wire.messages.client_node import TaskCounts, TasksOwned, TasksRan
-from rustray._base.wire.messages.node_head import TaskReport
+from rustray._base.wire.messages.node_head import WATCHED_S, TaskReport
 from rustray._cluster.node.worker_pool import WorkerPool
 
 STOPPED = (ExitKind.CANCELLED, ExitKind.OWNER_ENDED, ExitKind.JOB_ENDED, ExitKind.REQUEUE, ExitKind.EVICTED)
@@ -33,9 +34,13 @@ class MetricsCollector:
         self._started: dict[int, RunningTask] = {}  # see `note_started`
         self._last_ended: dict[int, int] = {}
         self._now = 0.0
+        self.watched_until = -math.inf  # the monotonic time until which a view shows the samples
         self._changed = False
         self._events: list[FinishedTask] = []
         self._skipped = 0
+
+    def on_watched(self) -> None:
+        self.watched_until = time.monotonic() + WATCHED_S
 
     def on_task_counts(self, message: TaskCounts, _client: ClientNumber) -> None:
         self.finished += message.finished

@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import psutil
@@ -26,8 +27,17 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 SAMPLE_S = 0.5
+"""Seconds between two samples while a view shows them, and after a change of the leases or of the memory."""
+STEADY_SAMPLE_S = 2.0
+"""The same while workers run tasks."""
 IDLE_SAMPLE_S = 4.0
-"""Seconds between two samples while all workers with a lease rest, and no report waits. A sample costs about 1 ms."""
+"""The same while they only wait. A sample costs about 1 ms in the node, and as much in the head.
+
+A sample has the mean rates since the previous one, so the means of the history do not depend on this. The memory is a
+level, whose peak could fall between two samples. So its change starts a sample.
+"""
+MEMORY_CHANGE = 0.02
+"""This share of the machine's memory is a change."""
 MACHINE_SAMPLES = 2
 """Samples between two measurements of disks, networks and CPU limits, which take longer than the rest."""
 DISK_S = 10.0
@@ -59,10 +69,14 @@ class Monitor:
 
     def __init__(self, node: NodeAgent) -> None:
         self._node = node
-        self._next_sample = 0.0
+        self._sampled_at = -inf
         self._samples = 0
         self._cpus = 0.0
-        self._busy = 0
+        self._memory = 0  # in the latest sample
+        self._leases: Set[int] = set()
+        self._had_news = False  # whether the latest sample came with news of tasks
+        self._changed_at = -inf
+        self._computes = False
         self._finished = 0  # the tasks of the owners on this node, until the latest sample
         self._rates = Rates()
         # Otherwise, the work before the first sample would be in no rate.
@@ -79,12 +93,31 @@ class Monitor:
         self._gpus.start()
 
     def tick(self, now: float) -> None:
-        """Do the measurements that are due. Called ten times a second, or once a second while the node is idle."""
-        is_active = self._busy > 0 or self._node.leases.are_active or self._node.task_metrics.has_news
-        self._node.memory.tick()
-        if now >= self._next_sample or (is_active and now >= self._next_sample - IDLE_SAMPLE_S + SAMPLE_S):
-            self._next_sample = now + IDLE_SAMPLE_S
+        """Do the measurements that are due. Called after each `NodeAgent.tick`."""
+        node = self._node
+        node.memory.tick()
+        if self._has_changed():
+            self._changed_at = now
+        if now - self._sampled_at >= 0.9 * self._interval_s(now):
+            self._sampled_at = now
             self._sample()
+
+    def _interval_s(self, now: float) -> float:
+        metrics = self._node.task_metrics
+        # Further samples follow a change, because the end of `BUSY_S` and a silent task show only in them.
+        if now - self._changed_at <= BUSY_S + SAMPLE_S:
+            return SAMPLE_S
+        if time.monotonic() < metrics.watched_until and (metrics.has_news or self._node.leases.are_active):
+            return SAMPLE_S
+        if metrics.has_news:  # the first news after a pause leave at once
+            return STEADY_SAMPLE_S if self._had_news else SAMPLE_S
+        return STEADY_SAMPLE_S if self._computes else IDLE_SAMPLE_S
+
+    def _has_changed(self) -> bool:
+        node = self._node
+        before, self._leases = self._leases, set(node.leases.here)
+        has_other_memory = abs(node.memory.used - self._memory) > MEMORY_CHANGE * node.memory.limit
+        return has_other_memory or self._leases != before
 
     def stop(self) -> None:
         self._gpus.stop()
@@ -95,6 +128,7 @@ class Monitor:
         store = node.store.ledger.stats()
         workers = [worker for worker in node.pool.workers.values() if not worker.is_internal]
         metrics = node.task_metrics
+        self._had_news = metrics.has_news
         metrics.note_started(node.leases.started_tasks(), time.time())
         counters = {
             "tasks": metrics.finished,
@@ -111,7 +145,8 @@ class Monitor:
         if now >= self._next_disk:
             self._disk.start(self._measure_disk)
         cpu = self._own_cpu(now)
-        self._busy = sum(self._is_busy(worker, now) for worker in workers)
+        self._computes = cpu * self._cpus >= COMPUTES_PERCENT
+        self._memory = node.memory.used
         values = {
             "time": time.time(),
             "cpu": cpu,
@@ -122,7 +157,7 @@ class Monitor:
             **self._machine.latest,
             **self._rates.take(now, counters),
             "workers": len(workers),
-            "busy": self._busy,
+            "busy": sum(self._is_busy(worker, now) for worker in workers),
             "suspended": sum(worker.suspended for worker in workers),
             "store": store["used"],
             "store_capacity": store["capacity"],

@@ -113,8 +113,9 @@ class Relays:
             pass
 
     @property
-    def is_active(self) -> bool:
-        return bool(self._relays)
+    def has_workers(self) -> bool:
+        """Whether a worker of this node has a lease of another node. `tick` then reports the starts of its tasks."""
+        return any(not relay.client for relay in self._relays.values())
 
     def tick(self) -> None:
         for relay in self._relays.values():

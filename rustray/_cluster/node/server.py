@@ -45,6 +45,7 @@ from rustray._base.wire.messages.node_head import (
     NodeReport,
     PackagesChanged,
     StopNode,
+    ToClient,
 )
 from rustray._base.wire.messages.node_node import NeighbourHello, PullHello, ViaHello
 from rustray._base.wire.messages.specs import NodeSpec
@@ -106,7 +107,7 @@ class NodeProcess(Daemon[NodeSettings]):
         self._draining = False
         self._reported_lost = False
         self._next_reason = 0.0
-        self._ticks = Ticks(self.loop, self._tick, self._is_idle)
+        self._ticks = Ticks(self.loop, self._tick, self._pause_s)
         self._host = NodeHost(self.loop, settings, zygote_pid, zygote_socket)
         self._monitor: Monitor | None = None
         self._security: Security
@@ -202,6 +203,7 @@ class NodeProcess(Daemon[NodeSettings]):
         agent.outage.on_found()
         agent.actors.request_again()
         agent.named_objects.on_joined()
+        agent.memory.on_joined()
         self.update_registry(
             address=self._address, name=self._name, number=joined.number, heads=joined.heads, joined=True
         )
@@ -217,6 +219,7 @@ class NodeProcess(Daemon[NodeSettings]):
         neighbours = Neighbours(self.loop, number, nodes, open_channel, link.on_epoch)
         on_driver_gone = self._stop_if_lonely if self._gateway else lambda: None
         agent = self._host.make_agent(self._name, neighbours, link.send, on_driver_gone)
+        agent.on_change = self._ticks.on_event
         self._monitor = Monitor(agent)
         return agent
 
@@ -224,7 +227,8 @@ class NodeProcess(Daemon[NodeSettings]):
         if isinstance(message, StopNode):
             self.stop()
         elif self._host.agent is not None:
-            self._ticks.on_event()
+            if not isinstance(message, ToClient):  # an answer leaves no work for the ticks
+                self._ticks.on_event()
             self._host.agent.from_head(message)
 
     def on_head_lost(self, reason: str) -> None:
@@ -286,9 +290,9 @@ class NodeProcess(Daemon[NodeSettings]):
         else:
             channel.close(f"a node does not accept channels that begin with {type(hello).__name__}")
 
-    def _is_idle(self) -> bool:
+    def _pause_s(self) -> float:
         agent = self._host.agent
-        return agent is None or agent.is_idle
+        return math.inf if agent is None else agent.pause_s
 
     def _tick(self) -> None:
         if self.stopping:

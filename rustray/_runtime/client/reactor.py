@@ -11,6 +11,7 @@ The background thread polls only while no other thread waits.
   KeyboardInterrupt inside a handler would leave inconsistent state.
 - **Cheap short waits.** A thread that stops waiting does not wake the background thread. Instead, the background thread
   checks every few milliseconds whether the turn is unused. During a long wait it sleeps until the wait ends.
+- **Ticks follow changes.** See `TickTimer`.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
+from rustray._base.model.pauses import growing_pause
 from rustray._base.wire.frames import Connection, ConnectionClosed
 from rustray._runtime.client import clock
 from rustray._runtime.client.threads import Shield
@@ -31,8 +33,12 @@ THREAD_NAME = "rustray-io"
 _READ = selectors.EVENT_READ
 _WRITE = selectors.EVENT_WRITE
 _CHECK_TURN_S = 0.003
-_IDLE_AFTER_CHECKS = 10
+_IDLE_AFTER_CHECKS = 4
 TICK_S = 0.1
+QUIET_POLL_S = 1.0
+QUIET_TICK_S = 2.0
+_WORK_S = 0.001
+"""Other threads that use less CPU time than this between two ticks have probably only woken from their own timers."""
 NEVER = float("inf")
 _SPIN_S = 0.0001
 """Seconds for which a thread polls without sleeping, if its last wait was short."""
@@ -54,13 +60,55 @@ class Awaited(Protocol):
     def remove_waiter(self, wake: Callable[[], object]) -> None: ...
 
 
+class TickTimer:
+    """Decides which ticks are worth their work: all while anything happens in this process, and then ever fewer.
+
+    Ticks look for changes that cause no event, such as a deleted ref or an unfinished line of output. Only a running
+    thread can make such a change. So it is enough to ask whether another thread has used the processor.
+    """
+
+    def __init__(self) -> None:
+        self.has_news = True  # set for what the polling thread does itself
+        self._quiet_since = 0.0
+        self._due = 0.0
+        self._others = (0.0, 0.0)
+
+    def pause_s(self) -> float:
+        """Return how long the next call of `is_due` may wait, in a process where nobody waits for such changes."""
+        quiet_s = 0.0 if self.has_news else time.monotonic() - self._quiet_since
+        return growing_pause(quiet_s, shortest_s=TICK_S, longest_s=QUIET_POLL_S)
+
+    def is_due(self, now: float) -> bool:
+        others_s = self._used_by_others()
+        if self.has_news or others_s >= _WORK_S:
+            self.has_news = False
+            self._quiet_since = now
+        if others_s > 0:
+            self._due = now  # some work needs two ticks, such as a line that must stay unchanged for one
+        elif now < self._due and now > self._quiet_since:
+            return False
+        else:
+            self._due = now + growing_pause(now - self._quiet_since, shortest_s=0.0, longest_s=QUIET_TICK_S)
+        return True
+
+    def _used_by_others(self) -> float:
+        """Return the CPU time of the other threads since the last call. Another calling thread gets a large value."""
+        # The two clocks cannot be read at the same moment, so the time of the other threads is known only as a range.
+        own_before = time.thread_time()
+        total = time.process_time()
+        least, most = total - time.thread_time(), total - own_before
+        earlier_least, earlier_most = self._others
+        self._others = least, most
+        return max(0.0, least - earlier_most, earlier_least - most)
+
+
 class Reactor:
     """Polls the connections of one client process.
 
     Parameters
     ----------
     on_tick
-        Called about ten times a second by the thread that holds the turn.
+        Called by the thread that holds the turn: about ten times a second, and less often while nothing happens.
     on_alarm
         Called with the present time when `clock.now()` reaches `alarm`.
     on_defect
@@ -93,7 +141,14 @@ class Reactor:
         self._on_background = on_background
         self.shield = Shield(self.wake)
         self._next_tick = 0.0
-        self._poll_s = TICK_S  # longer while an idle worker sleeps
+        self._tick_timer = TickTimer()
+        self.needs_tick: Callable[[], bool] | None = None
+        """Returns whether a tick is needed, although nothing has happened in this process.
+
+        With this function, the reactor wakes every `TICK_S`. A worker needs that: compiled code and child processes
+        print to a file, which cannot wake it, and their first line after a pause must not be late.
+        """
+        self._sleep_s = 0.0  # while an idle worker sleeps
         self._on_sleep_end: Callable[[], None] | None = None
         self.had_events = False  # set by each event
         self.alarm = NEVER  # set by the thread that holds the turn
@@ -114,6 +169,12 @@ class Reactor:
     @property
     def is_waited_for(self) -> bool:
         return self._waiting_threads > 0
+
+    @property
+    def _poll_s(self) -> float:
+        if self._sleep_s:
+            return self._sleep_s
+        return TICK_S if self.needs_tick or self._short else self._tick_timer.pause_s()
 
     def reserve_thread(self) -> None:
         """Create the background thread, which `start` activates. Raises RuntimeError if the system allows no thread."""
@@ -217,6 +278,7 @@ class Reactor:
         """Do the same as `wait`. Return None if a signal must be handled first."""
         with self._mutex:
             self._waiting_threads += 1
+        self._tick_timer.has_news = True
         try:
             while not awaited.ready:
                 if deadline is not None and time.monotonic() >= deadline:
@@ -276,7 +338,7 @@ class Reactor:
                 left = deadline - time.monotonic()
                 if left <= 0:
                     return
-                poll(min(left, TICK_S))
+                poll(min(left, self._poll_s))
         self._waits_until_spin -= 1
         self._spins = self._waits_until_spin <= 0 and time.monotonic() - started < _SHORT_WAIT_S
 
@@ -300,7 +362,7 @@ class Reactor:
         if timeout and self.alarm < NEVER:
             timeout = min(timeout, max(0.0, self.alarm - clock.now()))
         for key, events in self._selector.select(timeout):
-            self.had_events = True
+            self.had_events = self._tick_timer.has_news = True
             if self._on_sleep_end is not None:
                 self.end_sleep()
             key.data(events)
@@ -314,16 +376,17 @@ class Reactor:
                 connection = self._short.popleft()
                 connection.flush()
                 self._update_events(connection)
-            self._call_handler(self._on_tick)
+            if self._tick_timer.is_due(now) or (self.needs_tick and self.needs_tick()):
+                self._call_handler(self._on_tick)
 
     def sleep(self, seconds: float, on_end: Callable[[], None]) -> None:
         """Tick only every `seconds`, until the next event. `on_end` is called before its handler. Call it in a tick."""
-        self._poll_s = seconds
+        self._sleep_s = seconds
         self._on_sleep_end = on_end
 
     def end_sleep(self) -> None:
         on_end = self._on_sleep_end
-        self._poll_s = TICK_S
+        self._sleep_s = 0.0
         self._on_sleep_end = None
         if on_end is not None:
             on_end()
@@ -334,6 +397,7 @@ class Reactor:
             if not self._turn.acquire(blocking=False):
                 return False
             try:
+                self._tick_timer.has_news = True
                 self.poll(0.0)
             finally:
                 self._turn.release()

@@ -71,7 +71,7 @@ class Session:
         hooks = self.hooks = hooks or WorkerHooks()
         self.output: OutputReceiver = output or _NoOutput()
         self.closed = False  # whether this process has ended the session with `close`
-        self.on_tick: list[Callable[[], None]] = [self.output.tick]  # called about ten times a second
+        self.on_tick: list[Callable[[], None]] = [self.output.tick]  # see `reactor.TickTimer`
         self.on_end: list[Callable[[], None]] = []  # the session has ended for any reason
         self.on_leave: list[Callable[[], None]] = []  # this process leaves a cluster that continues to run
         self._reported: set[object] = set()  # the functions of these lists that have raised an exception
@@ -88,6 +88,8 @@ class Session:
         self.send = backend.send
         self.check_open = link.check_open
         reactor = self.reactor = Reactor(self._tick, backend.on_alarm, self.on_defect, hooks.on_background)
+        if not backend.is_native:  # the events of an engine do not pass the reactor
+            reactor.needs_tick = lambda: True
         self.head = HeadContact(reactor.wait)
         requests = self.requests = Requests(link, reactor.wait, self.head)
         waits = self.waits = UserWaits(link, reactor, requests, hooks.lend, backend.wait, hooks.running)

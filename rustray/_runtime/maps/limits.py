@@ -13,6 +13,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from rustray._base.model.pauses import growing_pause
 from rustray._runtime.maps.plan import Batch, Plan
 
 ASYNC_CONCURRENCY = 32
@@ -221,3 +222,8 @@ class WorkerShortage(Generic[C]):
             f"{self._most:,} at a time. If the elements wait for a service, map an `async def` function. It can "
             "call blocking code with `await asyncio.to_thread(function, x)`."
         )
+
+
+def line_pause_s(running_s: float) -> float:
+    """Return the seconds until a worker reports the line of an element again, which has run for `running_s`."""
+    return growing_pause(running_s, shortest_s=1.0, longest_s=10.0)

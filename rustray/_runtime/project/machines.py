@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
+from functools import partial
 
 from rustray._base.errors import SessionError
 from rustray._base.model.ids import node_of
@@ -14,8 +15,9 @@ from rustray._base.wire.messages.queries import ListMachines, NodeMachine
 from rustray._runtime.client.session import Session
 from rustray._runtime.console import cells
 
-ASK_EVERY_S = 2.0
+COMPARE_EVERY_S = 2.0
 ANSWER_S = 30.0
+"""A query without an answer is sent again after this time."""
 
 
 class OtherMachines:
@@ -29,7 +31,9 @@ class OtherMachines:
         self._others: list[NodeMachine] = []
         self._shown: set[tuple[str, str, str | None]] = set()
         self._lock = threading.Lock()
-        self._due = time.monotonic() + ASK_EVERY_S
+        self._compare_at = 0.0
+        self._ask_at = 0.0
+        self._asked_joins = self._answered_joins = -1  # values of `HeadContact.joins`
         self.ask()
         session.on_tick.append(self._tick)
 
@@ -43,17 +47,31 @@ class OtherMachines:
         return self.have_joined or self.is_gateway
 
     def ask(self) -> None:
+        joins = self._session.head.joins
         with contextlib.suppress(SessionError):  # `_tick` asks again
-            self._on_answer(self._session.requests.query_within(ANSWER_S, ListMachines(list(self._known))))
+            machines = self._session.requests.query_within(ANSWER_S, ListMachines(list(self._known)))
+            self._on_answer(joins, machines)
 
     def _tick(self) -> None:
-        if time.monotonic() > self._due and self._session.head.lost_since is None:
-            self._due = time.monotonic() + ANSWER_S
-            self._session.requests.query_soon(ListMachines(list(self._known)), self._on_answer)
+        now = time.monotonic()
+        head = self._session.head
+        joins = head.joins
+        is_asking = joins == self._asked_joins and now < self._ask_at
+        if joins != self._answered_joins and not is_asking and head.lost_since is None:
+            self._asked_joins = joins
+            self._ask_at = now + ANSWER_S
+            self._session.requests.query_soon(
+                ListMachines(list(self._known)), partial(self._on_answer, joins)
+            )
+        # Also without a new node, because a notebook imports most packages after `init`.
+        if now >= self._compare_at:
+            self._compare_at = now + COMPARE_EVERY_S
+            with self._lock:
+                self._show_differences()
 
-    def _on_answer(self, machines: list[NodeMachine]) -> None:
+    def _on_answer(self, joins: int, machines: list[NodeMachine]) -> None:
         with self._lock:
-            self._due = time.monotonic() + ASK_EVERY_S
+            self._answered_joins = joins
             for machine in machines:
                 self._known.append(machine.node)
                 if machine.is_gateway:
@@ -61,12 +79,12 @@ class OtherMachines:
                 elif machine.view != file_system_view():
                     if all(other.versions != machine.versions for other in self._others):
                         self._others.append(machine)
-            # Also without a new node, because a notebook imports most packages after `init`. If packages follow the
-            # driver, the installation names what is missing.
-            if self._others and self._session.code.modules.update_packages is None:
-                self._show_differences()
+            self._show_differences()
 
     def _show_differences(self) -> None:
+        # If packages follow the driver, the installation names what is missing.
+        if not self._others or self._session.code.modules.update_packages is not None:
+            return
         # The nodes may have got a later installation too, but their versions are not read again.
         used = dict(item for item in versions.used().items() if item in self._installed.items())
         for machine in self._others:

@@ -1,4 +1,4 @@
-"""Measures the runs of this worker's tasks by function, and reports them to the node four times a second.
+"""Measures the runs of this worker's tasks by function, and reports them to the node up to four times a second.
 
 See `metrics.functions.Ran` for the report. Reading the CPU time needs a system call, which may take longer than a short
 task. Therefore it is read only for a report and when another function begins. The CPU time since the last reading
@@ -27,12 +27,18 @@ from rustray._base.wire.messages.client_node import TasksRan
 from rustray._runtime.client.records import Running
 
 REPORT_EVERY_S = 0.25
+"""Seconds between two reports."""
+INTERNAL_REPORT_S = 30.0
+"""The same for RustRay's own actors, such as the cell server. No view shows their calls."""
 EVENTS = BUDGET // 2
 """Maximum number of task events in a report. The same number of failed or cancelled tasks is allowed in addition."""
 LONG_S = 0.02
 """Tasks that ran longer always have an event."""
-NOTABLE_CPU_S = 0.005
-"""A function without finished runs is reported if it has used at least this much CPU time."""
+NOTABLE_CPU_S = 0.02
+"""A function without finished runs is reported if it has used at least this much CPU time.
+
+The ticks of a worker whose task only waits need about ten seconds for this.
+"""
 RUNNING_S = 0.5
 """Seconds after which a running task is reported."""
 RUNNING = 16
@@ -100,6 +106,7 @@ class RunMetrics:
     def __init__(self, send: Callable[..., None]) -> None:
         self.name = self._title = ""
         self.idle_title = "IDLE"
+        self.is_internal = False
         self.last = 0  # the number of the task that ended last
         self.quick: dict[str, list[float]] = {}
         """The functions whose short, successful tasks get no event before the next report. For such a task, it is
@@ -158,7 +165,7 @@ class RunMetrics:
             else:
                 function.errors += error
         self._ended += 1
-        if self._reported:
+        if self._reported and not self.is_internal:
             self._due = 0.0  # the task may be shown as running, so report its end soon
         if self._space > 0 or spent > LONG_S or ((error or cancelled) and self._space > -EVENTS):
             self._space -= 1
@@ -184,7 +191,7 @@ class RunMetrics:
 
     def tick(self, now: float, running_tasks: Callable[[], Sequence[Running]]) -> None:
         if now >= self._due:
-            self._due = now + REPORT_EVERY_S
+            self._due = now + (INTERNAL_REPORT_S if self.is_internal else REPORT_EVERY_S)
             tasks = running_tasks()
             self._set_title(tasks[0].name if tasks else self.idle_title)
             self._note_running(tasks, now)
@@ -218,6 +225,9 @@ class RunMetrics:
             with self._cpu_lock:
                 self._cpu = time.process_time()  # this CPU time belongs to no function
             return
+        is_unchanged = not ended and not quick and self._long == self._reported
+        if is_unchanged and time.process_time() - self._cpu < NOTABLE_CPU_S:
+            return  # the tasks only wait, so their memory is unchanged too
         self._charge_cpu()
         self._measure_memory()
         self._ended_reported += ended

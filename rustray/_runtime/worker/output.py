@@ -253,6 +253,11 @@ class TaskOutput:
     def stdout(self) -> TaskStream:
         return self._streams[0]
 
+    @property
+    def has_new_log(self) -> bool:
+        """Whether the log has text that was not sent yet. A child process may have written it."""
+        return isinstance(self._log, WorkerLog) and self._log.has_new
+
     def install(self) -> None:
         if isinstance(sys.stdout, TaskStream) and isinstance(sys.stderr, TaskStream):
             # The streams of a warm zygote stay in use, because its modules may have kept them, as log handlers do.
@@ -431,9 +436,14 @@ class WorkerLog:
                 self._position += written
                 data = data[written:]
 
+    @property
+    def has_new(self) -> bool:
+        # `lseek` takes half the time of `fstat`, and this runs after each task.
+        return bool(self._unread) or os.lseek(self._fd, 0, os.SEEK_END) != self._position
+
     def read_new(self) -> str:
-        if not self._unread and os.lseek(self._fd, 0, os.SEEK_END) == self._position:
-            return ""  # `lseek` takes half the time of `fstat`, and this runs after each task
+        if not self.has_new:
+            return ""
         with _output_lock:
             self._read()
             data, self._unread = self._unread, b""

@@ -29,6 +29,8 @@ from rustray._ui.notebook.cell_card import CellCard
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.slow_steps import SlowStep, preformatted
 
+QUERY_S = 0.25
+"""The kernel waits this long for the end of a cell before it asks for its state, and as long for the answer."""
 STOP_NOTE_S = 0.5
 SLOW_STOP = (
     f"Waiting for {{}} to end and to return its variables. Its code is killed {CELL_INTERRUPT_S:g} s after the "
@@ -104,23 +106,25 @@ class CellOwner(map_owner.ServerOwner):
             return Report()
         if not self._block:
             return super().report(received, timeout)
-        if not core.wait(self._output, timeout=timeout)[0]:
+        # A quick cell ends within the first wait, and costs no query.
+        if not core.wait(self._output, timeout=min(timeout, QUERY_S))[0]:
             if timeout:
-                return self._poll()
+                return self._poll(max(0.0, timeout - QUERY_S))
             return self._progress
         end = self._client.end_of(self._output[0])
         CellOutput.show_due(math.inf)  # report suppressed output above the value
         self._results = end.results
         return dataclasses.replace(end.report, pieces=end.report.pieces[received:])
 
-    def _poll(self) -> Report:
-        """Return the last known state of the running cell. This does not wait, because the server may be starting."""
-        if self._query is None or core.wait([self._query], timeout=0)[0]:
+    def _poll(self, timeout: float) -> Report:
+        """Wait for news of the running cell, and return its last known state. A server that is starting has none."""
+        query = self._query = self._query or self._client.poll(self._id, timeout)
+        if query in core.wait([query, *self._output], timeout=timeout + QUERY_S)[0]:
+            self._query = None
             # The query fails if it has overtaken a large cell.
             with contextlib.suppress(RustRayError):
-                if self._query is not None and (report := core.get(self._query)).status is Status.RUNNING:
+                if (report := core.get(query)).status is Status.RUNNING:
                     self._progress = dataclasses.replace(report, pieces=())
-            self._query = self._client.poll(self._id)
         return self._progress
 
     def stop(self) -> Stopped:

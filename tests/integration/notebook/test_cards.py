@@ -1,4 +1,4 @@
-"""Progress cards in saved notebooks."""
+"""Progress cards: their updates, and their state in saved notebooks."""
 
 from __future__ import annotations
 
@@ -17,6 +17,37 @@ def saved_card(notebook: nbformat.NotebookNode, index: int) -> str:
     """Return the text of the card below the cell with this index."""
     (card,) = (o for o in notebook.cells[index].outputs if o.output_type == "display_data")
     return str(card.data["text/plain"])
+
+
+COUNT_MESSAGES = """
+from unittest import mock
+from rustray._runtime.cells.cell_client import CellClient
+from rustray._runtime.maps.driver import card
+# The run counts as old at once, and the clock of its card is never due.
+limits = mock.patch.multiple(card, YOUNG_S=0.0, CLOCK_S=3600.0)
+counter = mock.patch.object(CellClient, "report", autospec=True, side_effect=CellClient.report)
+limits.start()
+reports = counter.start()
+"""
+
+
+def test_a_waiting_map_sends_no_messages_until_it_has_news(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "waiting")
+    assert not notebook.run(COUNT_MESSAGES).error
+    shown = notebook.run(
+        "%%remote -b --name night --map 'n in range(2)'\ngate.wait()\nwhile n: time.sleep(1)"
+    )
+    try:
+        notebook.wait_until(lambda: "2 at a time" in shown.card)
+        updates = len(shown.order)
+        # A slow machine only lowers the counts. A fixed rate would give 12 reports and 6 updates.
+        reports = notebook.run("reports.reset_mock(); time.sleep(3); reports.call_count").value
+        assert int(str(reports)) <= 5 and len(shown.order) - updates <= 3
+        gate.open()
+        # No cell runs meanwhile, because the end of each cell also updates the card.
+        notebook.read(lambda _message: "1 of 2 done" in shown.card)
+    finally:
+        notebook.run("mock.patch.stopall()\n%rustray cancel night")
 
 
 @pytest.mark.slow

@@ -135,6 +135,13 @@ class Leaving(NodeToHead):
     """The node shuts down."""
 
 
+WATCHED_S = 6.0
+
+
+class SampleOften(HeadToNode):
+    """A view shows the samples. For `WATCHED_S` seconds, a node with tasks sends them even if nothing changes."""
+
+
 class StopNode(HeadToNode):
     """The cluster stops, because it has been idle."""
 

@@ -70,6 +70,10 @@ class Describer:
         if inputs.indices:
             self._chunks.append((inputs, reused))
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._chunks
+
     def send_due(self, send: Send) -> None:
         """Hash and send some inputs if the next save is due. This keeps the hashes far ahead of slow elements."""
         if self._chunks and time.monotonic() >= self._due:

@@ -248,6 +248,11 @@ class Reuse:
 
     # -- the saved run ---------------------------------------------------------------------------------
 
+    @property
+    def has_undescribed(self) -> bool:
+        """Whether `describe_due` has hashes left to send."""
+        return not self._describer.is_empty
+
     def describe_due(self, send: Send) -> None:
         """Call this regularly while the map runs."""
         self._describer.send_due(self._completing(send))

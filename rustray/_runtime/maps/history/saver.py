@@ -117,6 +117,11 @@ class RunSaver:
         return self._identity is not None and self._identity.is_urgent
 
     @property
+    def has_unsaved(self) -> bool:
+        """Whether the next `tick` may have values to save."""
+        return self._elements.has_unsaved
+
+    @property
     def _has_resumed(self) -> bool:
         return self._copies is not CopyState.NONE
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
@@ -20,7 +21,12 @@ class Process:
         self.ticks: list[float] = []
         self.wakes: list[float] = []
         loop: Any = VirtualLoop(self.clock, "process")
-        self.periodic = Ticks(loop, self._record(self.ticks), lambda: self.is_idle, self._record(self.wakes))
+        self.periodic = Ticks(
+            loop,
+            self._record(self.ticks),
+            lambda: math.inf if self.is_idle else 0.0,
+            self._record(self.wakes),
+        )
         self.periodic.start()
 
     def _record(self, times: list[float]) -> Any:

@@ -229,8 +229,9 @@ def test_lost_node_ends_only_the_leases_of_its_workers(agent: NodeAgent) -> None
     agent.remote_leases.deliver(2, one.client, client_node.NewLease(b"key", 70, 9), ())
     agent.remote_leases.deliver(2, two.client, client_node.NewLease(b"key", 71, 9), ())
     handle_message(agent, two, client_node.ReturnLease(71))
-    first.ops(), second.ops()
     agent.from_head(node_head.NodeUp(2, "node-ab12", "10.0.0.2:1"))
+    assert first.messages[-1] == second.messages[-1] == client_node.NodeJoined()
+    first.ops(), second.ops()
     agent.from_head(node_head.NodeDown(2, "lab (node-ab12)"))
     assert first.messages == [client_node.LeaseLost(70, "node", "was lost with its node lab (node-ab12)")]
     assert second.ops() == []

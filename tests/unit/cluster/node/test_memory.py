@@ -122,3 +122,30 @@ def test_a_small_task_outlasts_a_full_notebook_until_it_grows(monkeypatch: pytes
     measure(13.0, notebook_mib=955, worker_mib=60)
     guard._kill_one(13.0)
     assert "The notebook and other programs on its machine use 955" in pool.kill.call_args.args[3]
+
+
+def test_the_guard_measures_steadily_but_reports_only_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = WorkerProcess(1, WorkerProperties(1, b"", 1, ()), "", pid=1)
+    pool = Mock(workers={1: worker}, warm=Mock(size=0), spare_workers=lambda _now: [])
+    leases = Mock(here={1: WorkerLease(worker, 9, b"f")})
+    head = Mock()
+    guard = memory.MemoryGuard(Mock(), Mock(), Mock(by_key={}), pool, leases, int, head)
+    machine = SimpleNamespace(now=1.0, size=GIB)
+    monkeypatch.setattr(memory, "time", SimpleNamespace(monotonic=lambda: machine.now))
+    monkeypatch.setattr(WorkerProcess, "measure", lambda _worker: machine.size)
+    monkeypatch.setattr(memory, "memory", lambda own: (machine.size, 16 * GIB))
+
+    def reports_in(seconds: float) -> int:
+        head.reset_mock()
+        end = machine.now + seconds
+        while machine.now < end:
+            guard.tick()
+            assert guard.pause_s <= memory.STEADY_S + 1e-6
+            machine.now += guard.pause_s
+        return head.call_count
+
+    reports_in(60.0)
+    assert reports_in(60.0) <= 60.0 / memory.REPEAT_S
+    machine.size = 2 * GIB
+    guard.tick()
+    assert head.call_args.args[0].sizes[1].size == 2 * GIB
