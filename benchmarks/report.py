@@ -112,6 +112,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - [model_cells.py](model_cells.py) embeds sentences with MiniLM, after a pause for the warm workers.
 - [record_map.py](record_map.py) maps a quick function over the reads of a FASTQ file.
 - [waiting_map.py](waiting_map.py) maps an async function. "100 worker processes" is RustRay with a blocking function.
+- [night.py](night.py) measures all processes for ten seconds while the work only sleeps, and scales that to eight
+  hours. RustRay shows its card, and Dask shows no progress.
 - [engines.py](engines.py) compares maps with the engine's own calls on the same cluster. Traffic counts once for each
   link. The SSH link has a round trip of 100 ms, and its rows need root.
 - The matrices, images and primes use the programs in `examples/`. Their ratio is the speed-up of two workers.

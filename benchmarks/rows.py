@@ -45,6 +45,7 @@ SCRIPTS = {
     **dict.fromkeys(["loops", "records", "records_cell", "imap"], "loops.py"),
     "code": "user_code.py",
     "model": "model_cells.py",
+    "night": "night.py",
 }
 """For these groups, another script takes the place of `workloads.py`."""
 
@@ -233,6 +234,14 @@ SECTIONS = {
             reason="A worker starts, and each answer is sent to the program and saved."),
         Row("waiting_memory", "memory of all processes during 2,000 HTTP calls", "MiB", "waiting", "gather processes",
             reason="`gather` needs no cluster."),
+    ],
+    "A night of eight hours": [
+        Row("night_idle", "CPU time of an idle cluster", "min", "night", "dask"),
+        Row("night_cell", "CPU time while one cell sleeps", "min", "night"),
+        Row("night_hours", "CPU time of a map whose elements sleep for an hour", "min", "night", "dask"),
+        Row("night_seconds", "CPU time of a map whose elements sleep for a second", "min", "night", "dask"),
+        Row("night_login", "CPU time on a login node, with elements of an hour on two other nodes", "min", "night"),
+        Row("night_messages", "messages to the page in a minute, with elements of an hour", "messages", "night"),
     ],
     "A remote cell": [
         Row("cell_matrices", "a cell that multiplies two matrices of 5,000 x 5,000", "s", "cell", "kernel",
