@@ -36,7 +36,6 @@ class Machine(NamedTuple):
 
 
 @functools.cache
-@functools.cache
 def has_proc() -> bool:
     try:
         open("/proc/self/stat", "rb").close()
