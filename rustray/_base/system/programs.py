@@ -1,7 +1,8 @@
 """Finds and ends the programs that a task has started, as Ctrl-C does in a terminal.
 
-They are in the process group of the worker, and younger than the end of the previous task. These processes are left
-alone: a process with its own group or session, a process under `nohup`, and the children of an older process.
+They are in the process group of the worker, and younger than the end of the previous task. In an actor, they are
+younger than the start of the call. These processes are left alone: a process with its own group or session, a process
+under `nohup`, and the children of an older process.
 """
 
 from __future__ import annotations
@@ -35,11 +36,17 @@ class Programs:
 
     def mark(self) -> None:
         """Leave all existing processes alone. Linux records starts in steps of 10 ms, so also note the newest pid."""
+        self._marked_at = time.perf_counter()
         self._since = time.clock_gettime(time.CLOCK_BOOTTIME) if has_proc() else time.time()
         try:
             self._newest = uncounted_read(_open_load(), 128, 0)
         except OSError:
             self._newest = b""
+
+    def renew_mark(self) -> None:
+        """Call `mark`, unless no program can have started since the last call."""
+        if time.perf_counter() - self._marked_at > START_S:
+            self.mark()
 
     def _is_new(self, process: Process) -> bool:
         if not has_proc():
