@@ -41,6 +41,7 @@ class ActorTarget(Target, Protocol):
     """The calls of this process to one actor, on any backend."""
 
     methods: dict[str, Method]
+    limits: dict[str, int]  # how many calls of each concurrency group run at once; "" is the default group
     keep_alive: KeepAlive
     worker: ClientNumber  # client number of the actor's process, also after its end; 0 if it is unknown
     dead: bytes | None  # the packed error of all calls if the actor has died for good

@@ -6,6 +6,7 @@ import socket
 from collections import deque
 from collections.abc import Callable, Container, Sequence
 from enum import Enum
+from functools import partial
 
 from rustray._base import logs
 from rustray._base.errors import ActorDiedError, ActorUnavailableError, error_packing
@@ -92,7 +93,7 @@ class ActorChannel:
         self.is_counted = not self.is_internal
         self.concurrent: bool = handle["concurrent"]
         self._out_of_order: bool = handle["out_of_order"]
-        self._limits: dict[str, int] = handle["limits"]
+        self.limits: dict[str, int] = handle["limits"]
         self.methods = {name: Method(**fields) for name, fields in handle["methods"].items()}
         self.queue: deque[Task] = deque()
         self.incomplete: dict[int, Task] = {}
@@ -273,7 +274,7 @@ class ActorChannel:
         if self.concurrent:
             group = group_of(task.method)
             others = [other for other in self.in_flight.values() if group_of(other.method) == group]
-            behind = max(0, others.index(task) + 1 - self._limits[group])
+            behind = max(0, others.index(task) + 1 - self.limits[group])
             has_started = behind == 0
         details |= {"worker": self.worker, "pid": pid, "behind": 0 if has_started else behind}
         return details | {"state": "running" if has_started else "sent"}
@@ -489,6 +490,7 @@ class Actors:
         if left is None:
             self._channels.pop(actor).disconnect()
             self.cell_options.pop(actor, None)
+            self.objects.unread_errors.on_handle_dropped(actor)
         else:
             self._channels[actor].keep_alive.use_entry(left)
             self.objects.on_forgotten[actor] = lambda: self._on_forgotten(actor)
@@ -511,6 +513,7 @@ class Actors:
         entry = self.objects.actor_entry(actor, owned=True)
         with self.lock:
             self._owned.add(actor)
+            self.objects.unread_errors.on_handle_created(entry)
             self.sharing.publish_new(entry, arguments)
         return entry
 
@@ -519,6 +522,7 @@ class Actors:
             self._dismiss_calls(channel)
             if no_restart:
                 self.cell_options.pop(channel.key, None)
+                self.objects.unread_errors.dismiss_actor(channel.key)
         channel.kill(no_restart)
 
     def _dismiss_calls(self, channel: ActorTarget) -> None:
@@ -564,25 +568,19 @@ class Actors:
 
     def on_dead(self, message: ActorDead) -> None:
         actor = message.actor
-        cause = message.error
         with self.lock:
             if actor in self._owned:
                 self.sharing.release_contents(actor)  # the arguments of its constructor
+            if message.error is None:
+                self.objects.unread_errors.dismiss_actor(actor)
+            else:
+                self.objects.unread_errors.on_actor_failed(actor, partial(_error_of_calls, message))
             channel = self._channels.get(actor)
             if channel is None:
                 return
             if message.is_intended:
                 self._dismiss_calls(channel)
-            if cause is not None and not message.in_constructor:
-                channel.on_dead(cause)
-            elif cause is not None:
-                text = (
-                    f"Actor {channel.name} is dead: its constructor failed. {error_packing.error_text(cause)}"
-                )
-                channel.on_dead(error_packing.pack_system_error(ActorDiedError(text, actor_id=actor), cause))
-            else:
-                text = f"Actor {channel.name} is dead: {message.reason}"
-                channel.on_dead(error_packing.pack_system_error(ActorDiedError(text, actor_id=actor)))
+            channel.on_dead(_error_of_calls(message, channel.name))
 
     def fail_all(self, error: bytes) -> None:
         with self.lock:
@@ -592,3 +590,15 @@ class Actors:
                 channel.on_dead(error)
                 for task in calls:
                     self.tasks.fail(task, error)
+
+
+def _error_of_calls(message: ActorDead, name: str) -> bytes:
+    """Return the packed error that the calls of a dead actor raise. `name` is the name of its class."""
+    cause = message.error
+    if cause is None:
+        text = f"Actor {name} is dead: {message.reason}"
+        return error_packing.pack_system_error(ActorDiedError(text, actor_id=message.actor))
+    if not message.in_constructor:
+        return cause
+    text = f"Actor {name} is dead: its constructor failed. {error_packing.error_text(cause)}"
+    return error_packing.pack_system_error(ActorDiedError(text, actor_id=message.actor), cause)

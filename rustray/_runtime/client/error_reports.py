@@ -17,6 +17,8 @@ AGAIN_S = 60.0
 """Seconds for which the errors of a group are collected before the first message, and before each later one."""
 NO_CELL = 0
 """The cell of all calls outside a notebook."""
+CONSTRUCTOR = ".__init__"
+"""The end of `UnreadError.call` if an actor could not start."""
 
 
 @dataclass
@@ -65,7 +67,8 @@ def _message(error: UnreadError, count: int, *, is_first: bool) -> str:
     place = f" at {error.origin.line}" if error.origin.line else ""
     if not is_first:
         return f"rustray: Unread error: {calls} failed{place} with {error.origin.type}."
+    result = "any method call" if error.call.endswith(CONSTRUCTOR) else ".remote()"
     return (
         f"rustray: Unread error: {calls} failed{place} with {error.text}\n"
-        "To handle the error or to see its traceback, pass the result of .remote() to rustray.get."
+        f"To handle the error or to see its traceback, pass the result of {result} to rustray.get."
     )

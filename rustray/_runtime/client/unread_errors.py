@@ -2,6 +2,9 @@
 
 Only failed tasks enter the table. A task leaves it when its error is read, when its last ref is dropped, after a later
 cell of a notebook, or at the end of the session.
+
+An actor that could not start counts as a failed call of `__init__`, and its handle counts as the ref. If the program
+calls a method, this call gets the error, and takes the place of the constructor.
 """
 
 from __future__ import annotations
@@ -14,13 +17,14 @@ from dataclasses import dataclass
 
 from rustray._base.errors.error_packing import read_summary
 from rustray._base.metrics.errors import ErrorOrigin, UnreadError
-from rustray._base.model.ids import is_internal_code
+from rustray._base.model.ids import is_internal_code, number_of
 from rustray._base.text.code import line_of
 from rustray._base.wire.messages.queries import ReportUnread
 from rustray._runtime.client import clock
-from rustray._runtime.client.error_reports import NO_CELL, ErrorReports
+from rustray._runtime.client.error_reports import CONSTRUCTOR, NO_CELL, ErrorReports
 from rustray._runtime.client.losses import error_line
 from rustray._runtime.client.records import Entry, Task
+from rustray._runtime.client.threads import present
 
 log = logging.getLogger("rustray.unread_errors")
 
@@ -57,13 +61,23 @@ class _FailedCall:
         return UnreadError(origin, self.name, self.cell, text)
 
 
+@dataclass(slots=True, eq=False)
+class _Constructor:
+    """An actor that this process has created. `failure` is None unless the actor could not start."""
+
+    name: str
+    cell: int
+    entry: Entry | None = None  # counts the handles
+    failure: _FailedCall | None = None
+
+
 class UnreadErrors:
     """The table of one session. Only `tick` and `flush` log, so their callers must not have the session's `lock`.
 
     Attributes
     ----------
     cell_of
-        Returns the number of the notebook cell that has submitted a task.
+        Returns the number of the notebook cell that has submitted a task, from the task's `number` and `thread`.
     show
         Prints a message if the program has no handlers for `logging`. By default, `logging` itself prints it.
     forward
@@ -74,22 +88,62 @@ class UnreadErrors:
         self._lock = lock
         self._held: dict[Entry, _FailedCall] = {}
         self._removed: list[_FailedCall] = []  # since the last report
+        self._uncalled: dict[bytes, _Constructor] = {}  # the new actors of this process, until a call fails
         self._reports = ErrorReports()
         self._reports_lock = threading.Lock()
-        self.cell_of: Callable[[Task], int] = lambda _task: NO_CELL
+        self.cell_of: Callable[[int, int], int] = lambda _number, _thread: NO_CELL
         self.show: Callable[[str], None] | None = None
         self.forward: Callable[[ReportUnread], None] | None = None
 
     def add(self, task: Task, error: bytes, entries: Sequence[Entry]) -> None:
         """Record a failure before `entries` get the error. The caller has the lock."""
+        if not task.cancelled:
+            self.dismiss_actor(task.target.key)
         name = task.target.name_of(task)
         has_own_report = task.output is not None or is_internal_code(name)  # as maps, cells and pools do
         if has_own_report or task.cancelled or task.is_repeat:
             return
-        call = _FailedCall(name, task.target.name, self.cell_of(task), error, entries, task.is_dismissed)
+        cell = self.cell_of(task.number, task.thread)
+        call = _FailedCall(name, task.target.name, cell, error, entries, task.is_dismissed)
         self._held |= dict.fromkeys(entries, call)
         if not entries:
             self._remove(call)
+
+    def add_actor(self, actor: bytes, name: str) -> None:
+        """Call this before the head knows the actor. An actor with a name can fail before it has a handle."""
+        if not is_internal_code(name):
+            with self._lock:
+                self._uncalled[actor] = _Constructor(name, self.cell_of(number_of(actor), present.number))
+
+    def on_handle_created(self, entry: Entry) -> None:
+        """The caller has the lock."""
+        if constructor := self._uncalled.get(entry.id):
+            constructor.entry = entry
+
+    def on_actor_failed(self, actor: bytes, pack_error: Callable[[str], bytes]) -> None:
+        """An actor could not start. `pack_error` gets its name, and returns the error. The caller has the lock."""
+        if constructor := self._uncalled.get(actor):
+            name = constructor.name
+            constructor.failure = _FailedCall(
+                f"{name}{CONSTRUCTOR}", name, constructor.cell, pack_error(name), (), is_dismissed=False
+            )
+            if (
+                constructor.entry is not None and not constructor.entry.count
+            ):  # a detached actor needs no handle
+                self.on_handle_dropped(actor)
+
+    def on_handle_dropped(self, actor: bytes) -> None:
+        """The caller has the lock."""
+        constructor = self._uncalled.get(actor)
+        if constructor is not None and constructor.failure is not None:
+            del self._uncalled[actor]
+            if constructor.entry is None or not constructor.entry.passed:
+                self._removed.append(constructor.failure)
+
+    def dismiss_actor(self, actor: bytes) -> None:
+        """Report no error of this actor's constructor."""
+        with self._lock:
+            self._uncalled.pop(actor, None)
 
     def dismiss(self, entries: Iterable[Entry]) -> None:
         """Report no error of these objects, even if their tasks fail later."""
@@ -128,6 +182,9 @@ class UnreadErrors:
             for call in dict.fromkeys(self._held.values()):
                 if call.cell < before_cell:
                     self._remove(call)
+            for actor, constructor in tuple(self._uncalled.items()):
+                if constructor.cell < before_cell:
+                    self.on_handle_dropped(actor)
         self._report(clock.now(), until=math.inf)
 
     def on_forwarded(self, errors: ReportUnread) -> None:

@@ -5,7 +5,7 @@ sends the output as a Jupyter message of the right cell.
 
 Tasks have increasing numbers. When a cell starts, the number of the next task is noted. So the number of a task shows
 its cell, and submitting a task needs no extra work. If a thread continues after its cell, its later tasks still belong
-to that cell. If a cell ends with a KeyboardInterrupt, its tasks are cancelled.
+to that cell. `stop_button` decides which of them a KeyboardInterrupt stops.
 
 Clients without a front end, such as nbclient, listen only to the running cell. They lose output that arrives later.
 """
@@ -26,16 +26,15 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from rustray._base.errors import SessionError
-from rustray._base.model.ids import is_internal_code
 from rustray._base.wire.messages.tasks import Notice, Printed
-from rustray._integrations.ipykernel import is_ending, is_restart, kernel_shell, send_output
+from rustray._integrations.ipykernel import kernel_shell, send_output
 from rustray._integrations.vscode_displays import after_display, guard_displays
-from rustray._runtime.client.cancellation import Stop, finish_stop, unfinished_tasks
 from rustray._runtime.client.error_reports import NO_CELL
 from rustray._runtime.client.notebook_identity import this_notebook
 from rustray._runtime.client.records import Task
 from rustray._runtime.client.threads import numbers_alive, present
 from rustray._runtime.console import output, tracebacks
+from rustray._runtime.console.stop_button import StopButton
 from rustray._runtime.console.transcript import (
     STREAMS,
     OutputSource,
@@ -208,7 +207,8 @@ def attach(session: Session) -> None:
         return
     guard_displays(shell)
     table = CellTable[CellOutput]()
-    running: dict[int, CellOutput] = {}  # by thread, because each subshell runs its own cells
+    # By thread, because each subshell runs its own cells. A cell stays after its end, because `%run` nests cells.
+    latest: dict[int, tuple[CellOutput, StopButton]] = {}
 
     def begin(info: ExecutionInfo | None = None) -> None:
         session.code.expire()
@@ -218,16 +218,21 @@ def attach(session: Session) -> None:
         number = len(shell.history_manager.input_hist_parsed) - 1
         if info is not None and info.store_history:  # IPython stores the cell after this event
             number += 1
-        table.begin(first, CellOutput(shell, shell.get_parent(), "rustray.logs(ref)", number=number))
-        running[present.number] = table.latest()
+        cell = CellOutput(shell, shell.get_parent(), "rustray.logs(ref)", number=number)
+        table.begin(first, cell)
+        if present.number in latest:
+            latest[present.number][1].leave()
+        button = StopButton(session, is_own=lambda task: table.cell_of(task.number, task.thread) is cell)
+        latest[present.number] = cell, button
+        button.listen()
 
     def show(notice: Notice, name: str, task: Task | None) -> None:
         cell = table.latest() if task is None else table.cell_of(task.number, task.thread)
         if cell is not None and isinstance(notice, Printed):
             cell.take(notice.kind, notice.text, source_of(notice, name))
 
-    def number_of_cell(task: Task) -> int:
-        cell = table.cell_of(task.number, task.thread)
+    def number_of_cell(task_number: int, thread: int) -> int:
+        cell = table.cell_of(task_number, thread)
         return NO_CELL if cell is None else cell.number
 
     def show_in_latest_cell(line: str) -> None:
@@ -235,26 +240,22 @@ def attach(session: Session) -> None:
 
     def end(result: ExecutionResult | None) -> None:
         CellOutput.show_due(float("inf"))
-        cell = running.pop(present.number, None) or table.latest()
+        if present.number not in latest:  # another subshell has connected while this cell ran
+            return
+        cell, button = latest[present.number]
+        button.leave()
         # There is no result if the shell was interrupted outside the cell's code.
         interrupted = result is None or isinstance(result.error_in_exec, KeyboardInterrupt)
         if interrupted and session.ended is None:
-            tasks = [
-                task
-                for task in unfinished_tasks(session)
-                if table.cell_of(task.number, task.thread) is cell and not is_internal_code(task.target.name)
-            ]
-            # The end of a kernel also begins with an interrupt, and an actor may outlive its kernel.
-            if any(task.target.is_actor for task in tasks) and (is_restart() or is_ending()):
-                tasks = [task for task in tasks if not task.target.is_actor]
-            if tasks:
-                print(f"rustray: {_stop(session, tasks)}", file=sys.stderr)
+            button.stop_tasks()
         session.objects.settle_drops()
         session.objects.unread_errors.flush(before_cell=cell.number)
 
     def leave() -> None:
         shell.events.unregister("pre_run_cell", begin)
         shell.events.unregister("post_run_cell", end)
+        for _cell, button in latest.values():
+            button.leave()
         CellOutput.show_due(float("inf"))
 
     begin()
@@ -266,19 +267,6 @@ def attach(session: Session) -> None:
     shell.events.register("post_run_cell", end)
     session.on_tick.append(lambda: CellOutput.show_due(time.monotonic()))
     session.on_end.append(leave)
-
-
-def _stop(session: Session, tasks: list[Task]) -> str:
-    """Cancel tasks after the stop button was pressed. The third press ends the waiting."""
-    started = time.monotonic()
-    stop = Stop(session, tasks)
-    try:
-        try:
-            return str(finish_stop(stop, started))
-        except KeyboardInterrupt:
-            return str(finish_stop(stop, started))
-    except KeyboardInterrupt:
-        return "The tasks of this cell are being stopped."
 
 
 def writer() -> Write:

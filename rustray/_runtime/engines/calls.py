@@ -502,6 +502,7 @@ class EngineActor(EngineTarget):
         self.methods = {name: Method(**fields) for name, fields in handle["methods"].items()}
         self.keep_alive = KeepAlive(self._session.objects, entry)
         self.dead: bytes | None = None
+        self.limits: dict[str, int] = handle["limits"]
         self._is_concurrent: bool = handle["concurrent"]
         self._out_of_order: bool = handle["out_of_order"]
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import re
+import textwrap
 import time
 from pathlib import Path
 
 import pytest
 
+from tests.support import Gate
 from tests.support.notebook import Notebook
 
 TRAINER = """%%actor trainer {}
@@ -54,6 +56,151 @@ def test_only_the_command_interrupts_an_earlier_call(notebook: Notebook, tmp_pat
     assert "1 task stopped (1 not started)" in notebook.finish(cell).text["stderr"]
     assert "1 task stopped (1 interrupted)" in notebook.run(f"%rustray cancel {what}").text["stdout"]
     assert notebook.run(READ).value == "1"
+
+
+def stop(notebook: Notebook, source: str, gate: Gate) -> str:
+    """Start a cell, and press the stop button when it has printed "sent" and `gate` has a waiter. Return its id."""
+    cell = notebook.start(textwrap.dedent(source))
+    notebook.read_text("sent")
+    gate.wait_for_waiters()
+    notebook.interrupt()
+    return cell
+
+
+@pytest.mark.parametrize("work", ["rustray.get(trainer.train.remote(gate))", "gate.wait()"])
+def test_a_save_in_finally_runs_to_its_end(notebook: Notebook, tmp_path: Path, work: str) -> None:
+    saving = notebook.make_gate(tmp_path / "saving")
+    notebook.run("saving = gate")
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format(""))
+    source = f"""
+        try:
+            print("sent")
+            {work}
+        finally:
+            saved = [trainer.train.remote(saving), rustray.remote(lambda: saving.wait()).remote()]
+    """
+    shown = notebook.finish(stop(notebook, source, gate))
+    assert shown.kind == "KeyboardInterrupt" and "Still running: 2 tasks" in shown.text["stderr"]
+    assert "stop_button" not in shown.error
+    saving.open()
+    assert not notebook.run("rustray.get(saved)").error
+
+
+@pytest.mark.parametrize("indent", ["", "    "], ids=["after the handler", "in the handler"])
+def test_a_call_after_the_stop_interrupts_only_the_calls_in_its_way(
+    notebook: Notebook, tmp_path: Path, indent: str
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format(""))
+    source = f"""
+        others = [Trainer.remote().train.remote(gate), rustray.remote(lambda: gate.wait()).remote()]
+        refs = [trainer.train.remote(gate) for _ in range(3)]
+        try:
+            gate.wait_for_waiters(3)
+            print("sent")
+            time.sleep(3600)
+        except KeyboardInterrupt:
+            pass
+        {indent}print({READ})
+    """
+    shown = notebook.finish(stop(notebook, source, gate))
+    assert shown.text["stdout"] == "sent\n1\n" and not shown.error
+    assert "Stopping 3 earlier calls of this cell, because Trainer.read()" in shown.text["stderr"]
+    gate.open()
+    assert not notebook.run("rustray.get(others)").error
+
+
+def test_a_second_stop_interrupts_the_save(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format(""))
+    source = """
+        try:
+            print("sent")
+            gate.wait()
+        finally:
+            saved = trainer.train.remote(gate)
+            print("saving")
+            rustray.get(saved)
+    """
+    cell = stop(notebook, source, gate)
+    notebook.read_text("saving")
+    gate.wait_for_waiters(2)
+    notebook.interrupt()
+    assert notebook.finish(cell).text["stderr"] == "rustray: 1 task stopped (1 interrupted)\n"
+
+
+@pytest.mark.parametrize(
+    ("options", "earlier_cell", "this_cell"),
+    [
+        ("--concurrency 2", "", "ref = trainer.train.remote(gate)"),
+        ("", "ref = trainer.train.remote(gate)", ""),
+    ],
+    ids=["a thread is free", "the call is from an earlier cell"],
+)
+def test_a_call_after_the_stop_leaves_other_calls_alone(
+    notebook: Notebook, tmp_path: Path, options: str, earlier_cell: str, this_cell: str
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run(TRAINER.format(options))
+    notebook.run(earlier_cell)
+    source = f"""
+        {this_cell}
+        try:
+            print("sent")
+            time.sleep(3600)
+        except KeyboardInterrupt:
+            later = trainer.read.remote()
+    """
+    assert not notebook.finish(stop(notebook, source, gate)).text["stderr"]
+    gate.open()
+    assert notebook.run("rustray.get([ref, later])").value == "[None, 1]"
+
+
+def test_a_cell_has_the_default_handler_until_it_submits_a_task(notebook: Notebook) -> None:
+    notebook.run(TRAINER.format(""))
+    shown = notebook.run("import signal\nsignal.getsignal(signal.SIGINT) is signal.default_int_handler")
+    assert shown.value == "True"
+
+
+SIMULATION = """%%actor simulation
+import subprocess, threading
+class Simulation:
+    def __init__(self):
+        self.programs = []
+        self.start()
+    def start(self, gate=None):
+        self.programs.append(subprocess.Popen(["sleep", "3600"]))
+        if gate:
+            gate.wait()
+    def start_later(self, later, started):
+        def work():
+            later.wait()
+            self.start()
+            started.open()
+        threading.Thread(target=work).start()
+    def exit_codes(self):
+        self.programs[-1].wait()
+        return [program.poll() for program in self.programs]
+"""
+
+
+def test_stop_ends_only_the_programs_of_the_interrupted_call(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    later = Gate(tmp_path / "later")
+    started = Gate(tmp_path / "started")
+    notebook.run(SIMULATION)
+    notebook.run(
+        f"later, started = Gate(Path('{tmp_path}/later')), Gate(Path('{tmp_path}/started'))\n"
+        "rustray.get([simulation.start.remote(), simulation.start_later.remote(later, started)])"
+    )
+    later.open()
+    started.wait()
+    notebook.finish(
+        stop(notebook, "ref = simulation.start.remote(gate)\nprint('sent')\nrustray.get(ref)", gate)
+    )
+    assert notebook.run("rustray.get(simulation.exit_codes.remote())").value == "[None, None, None, -2]"
+    notebook.run("rustray.kill(simulation)")
 
 
 def test_a_call_in_a_thread_continues(notebook: Notebook, tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -13,6 +14,7 @@ import rustray
 from rustray._runtime.client.error_reports import ErrorReports
 from rustray._runtime.client.session import current
 from rustray.actor import exit_actor
+from rustray.exceptions import ActorDiedError
 from tests.support import Gate, eventually, run_program
 from tests.support.fixtures import cluster_fixture
 
@@ -146,6 +148,61 @@ def test_crashes_and_failed_constructors_are_reported(reports: Reports) -> None:
     rustray.wait(refs, num_returns=2)
     constructor, crash = sorted(reports())
     assert "OSError: no disk" in constructor and "status 3" in crash
+
+
+@rustray.remote
+class Writer:
+    def __init__(self, gate: Gate | None = None) -> None:
+        if gate:
+            gate.wait()
+        raise OSError("no disk")
+
+    def run(self) -> None: ...
+
+
+def failed_writer() -> Any:
+    writer = Writer.remote()
+    eventually(lambda: writer._channel.dead)
+    return writer
+
+
+def test_a_failed_constructor_without_calls_is_reported_once(reports: Reports) -> None:
+    _held = [failed_writer(), failed_writer()]
+    (message,) = reports()
+    assert "2 calls of Writer.__init__() failed" in message and "OSError: no disk" in message
+    assert "any method call" in message
+    del _held
+    current().objects.settle_drops()
+    assert reports() == [message]
+
+
+@pytest.mark.parametrize("lifetime", [None, "detached"])
+def test_a_failed_constructor_is_reported_while_the_program_runs(
+    reports: Reports, caplog: pytest.LogCaptureFixture, tmp_path: Path, lifetime: str | None
+) -> None:
+    if lifetime is None:
+        failed_writer()
+    else:
+        gate = Gate(tmp_path / "gate")
+        Writer.options(name="writer", lifetime=lifetime).remote(gate)
+        current().objects.settle_drops()
+        gate.open()
+    (message,) = eventually(lambda: caplog.messages)
+    assert "1 call of Writer.__init__() failed" in message
+
+
+@pytest.mark.parametrize("use", ["late call", "other actor", "passed on", "killed"])
+def test_a_failed_constructor_is_quiet_if_the_program_deals_with_it(reports: Reports, use: str) -> None:
+    writer = failed_writer()
+    if use == "passed on":
+        rustray.get(take.remote(writer))
+    elif use == "killed":
+        rustray.kill(writer)
+    else:
+        called = writer if use == "late call" else failed_writer()
+        with pytest.raises(ActorDiedError):
+            rustray.get(called.run.remote())
+    assert reports() == []
 
 
 def test_a_program_reports_at_its_end_and_keeps_its_exit_code() -> None:
