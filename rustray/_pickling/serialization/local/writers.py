@@ -24,7 +24,7 @@ from rustray._pickling.serialization.local.scopes import Scope
 _ASSIGNMENTS = frozenset({"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_ATTR", "DELETE_ATTR"})
 _ITEM_ASSIGNMENTS = frozenset({"STORE_SUBSCR", "DELETE_SUBSCR", "STORE_SLICE"})
 _LOADS = frozenset({"LOAD_GLOBAL", "LOAD_NAME", "LOAD_ATTR", "LOAD_METHOD"})
-_CHANGING_METHODS = frozenset(
+CHANGING_METHODS = frozenset(
     {
         *("add", "append", "appendleft", "clear", "discard", "extend", "fill", "insert", "move_to_end"),
         *("pop", "popitem", "popleft", "remove", "reverse", "setdefault", "sort", "update"),
@@ -44,7 +44,7 @@ def written_names(code: CodeType) -> frozenset[str]:
             is_load = step.opname in _LOADS
             if step.opname in _ASSIGNMENTS:
                 names.add(step.argval)
-            elif step.opname in _ITEM_ASSIGNMENTS or (is_load and step.argval in _CHANGING_METHODS):
+            elif step.opname in _ITEM_ASSIGNMENTS or (is_load and step.argval in CHANGING_METHODS):
                 if start in last_names:
                     names.add(last_names[start])
             elif is_load:

@@ -3,6 +3,10 @@
 Inputs are pickled apart from the variables. So in a map over `model.parts`, a change of the part does not reach
 `model`. They must stay copies: an element that fails would leave its part changed for all later elements.
 
+Most such maps only read, and a note for a right program teaches users to ignore notes. So arrays, tables and plain
+containers get it only if `input_changes` finds a change. Other objects always get it, because any method may change
+them.
+
 Two variables also arrive apart if C++ has the only link between them: see `note_owned_parts`.
 """
 
@@ -25,12 +29,14 @@ from rustray._pickling.serialization.local.reach import MAX_FUNCTIONS
 from rustray._pickling.serialization.parts import (
     NEAR_PARTS,
     is_mutable,
+    is_plain_data,
     parts_of,
     print_separation,
     with_possible_owners,
 )
 from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client import clock
+from rustray._runtime.maps.driver.input_changes import InputChanges
 from rustray._runtime.maps.records import Point
 
 SEARCH_SHARE = 200
@@ -58,27 +64,51 @@ _histories: dict[CodeType | str, _History] = defaultdict(_History)
 
 def note_shared_inputs(inputs: Iterable[object], *, subject: Subject, cell: CodeType | None) -> None:
     """Name the variables that contain one of these inputs, once. The other arguments are fields of `Work`."""
+    inputs = list(inputs)
     values = _unpacked(inputs)
     if not values:
         return
     history = _history_of(subject, cell)
     if clock.now() < history.next_search:
         return
-    mutable = {id(value) for value in values if is_mutable(value)}
+    mutable = {id(value): value for value in values if is_mutable(value)}
     if not mutable:
         return
     began = thread_time()
-    names = {
-        name
-        for name, value in _variables(subject, cell)
-        if name not in history.named and not parts_of({name: value}).keys().isdisjoint(mutable)
+    variables = list(_variables(subject, cell))
+    shared = {
+        name: [mutable[key] for key in keys]
+        for name, value in variables
+        if name not in history.named and (keys := parts_of({name: value}).keys() & mutable.keys())
     }
+    names = {name for name, parts in shared.items() if not all(map(is_plain_data, parts))}
+    if names != shared.keys() and _can_change(inputs, subject, variables, is_cell=cell is not None):
+        names = set(shared)
     history.named |= names
     pause = SEARCH_SHARE * (thread_time() - began)
     history.next_search = max(history.next_search, clock.now() - SEARCH_BURST * pause) + pause
     if names:
         listed = ", ".join(f"`{name}`" for name in sorted(names))
         advise(COPIES.format(listed, "function" if cell is None else "cell"))
+
+
+def _can_change(
+    inputs: list[object], subject: Subject, variables: list[tuple[str, object]], *, is_cell: bool
+) -> bool:
+    """Return whether the function or cell can change one of these inputs, or compares it with `is`."""
+    parts = [part.value for value in inputs for part in parts_of({"": value}).values() if len(part.path) > 1]
+    bindings = Bindings(limit=MAX_FUNCTIONS)
+    bindings.add(subject.code)
+    for _name, value in variables:
+        bindings.add(value if is_code(value) else type(value))
+    functions = [(code.__name__, code) for code in bindings.code.values() if type(code) is FunctionType]
+    search = InputChanges(
+        [*variables, *functions], has_parts=bool(parts), has_instances=not all(map(is_plain_data, parts))
+    )
+    try:
+        return search.in_cell(str(subject.code)) if is_cell else search.in_callable(subject.code)
+    except RecursionError:  # an expression with hundreds of terms
+        return True
 
 
 def note_owned_parts(*, subject: Subject, cell: CodeType | None) -> None:

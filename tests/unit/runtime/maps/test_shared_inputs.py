@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import ast
 import gc
 import itertools
 import pickle
 import re
 import weakref
+from pathlib import Path
+from textwrap import indent
 from typing import Any
 
 import pytest
 
 from rustray._runtime.cache.fingerprints import Subject
+from rustray._runtime.cells.worker_cell import cell_tree, compiled
 from rustray._runtime.client import clock
 from rustray._runtime.maps.driver import shared_inputs
 from rustray._runtime.maps.driver.inputs import grid
@@ -102,6 +106,105 @@ def test_mutable_inputs(program: Program, part: str) -> None:
 def test_immutable_inputs(program: Program, part: str) -> None:
     exec(f"model.parts = [{part}]", program.space)
     assert not program.named()
+
+
+READERS = """
+import copy, pandas as pd
+def helper(values, scale=1): return scale * sum(values)
+def changed_copy(values):
+    values = list(values)
+    values.sort()
+    return values
+def fill(target, source): target[:] = source
+def normalize(values): values /= values.sum()
+class Study:
+    def score(self, x): return self.weigh(x) + len(data)
+    def weigh(self, subject): return subject["age"]
+    def edit(self, x): return self.mark(x), data
+    def mark(self, subject): subject["age"] = 0
+study = Study()
+"""
+ARRAYS = "[np.arange(4.0), np.ones(4)]"
+LISTS = "[[1, 4], [4, 8]]"
+DICTS = "[{'age': 30}, {'age': 40}]"
+NESTED = "[{'w': np.ones(2), 'tags': []}]"
+TABLES = "[pd.DataFrame({'a': [1, 2]})]"
+RIGHT = [
+    (ARRAYS, "return [np.abs(x - other).sum() for other in data]"),
+    (ARRAYS, "x = x - x.mean()\nx /= 2\nx[0] = 0"),
+    (ARRAYS, "if len(x):\n    x = x.copy()\n    x.sort()"),
+    (ARRAYS, "total = x[0]\ntotal += 1\nout = np.empty(4)\nnp.add(x, 1, out=out)\nfill(out, x)"),
+    (ARRAYS, "return np.sort(x), np.append(x, 1), np.insert(x, 0, 1), x is None, type(x) is list"),
+    (LISTS, "low, high = x\nlow -= 1\nreturn helper(x), changed_copy(x), sorted(x), data.index(x)"),
+    (LISTS, "y = x[:]\ny.append(1)\nrows = [x]\nrows.append(x)"),
+    (LISTS, "total = 0\nfor value in x:\n    value *= 2\n    total += value"),
+    (DICTS, "return x['age'] / len(data), x.get('age') - data[0]['age']"),
+    (DICTS, "x = dict(x, age=1)\nx.update(size=2)\nreturn {**x}"),
+    (DICTS, "row = {}\nrow['x'] = x\nrow.update(x)\nreturn study.weigh(x)"),
+    (NESTED, "x = copy.deepcopy(x)\nx['tags'].append(1)"),
+    (NESTED, "return x['w'].sum(), [key for key, value in x.items()]"),
+    (TABLES, "x = x.dropna()\nx['b'] = 1"),
+    (TABLES, "rows = x[x.a > 1]\nrows['b'] = x.a.mean()\nreturn x.sort_values('a', inplace=False)"),
+    (TABLES, "return [x.merge(other) for other in data], (lambda x: x.pop())([1])"),
+]
+WRONG = [
+    *((ARRAYS, body) for body in ("x[0] = 0", "x *= 2", "x[1:] += 1", "x.fill(0)", "x.flat[0] = 1")),
+    *((ARRAYS, body) for body in ("y = x[1:]\ny *= 2", "x = np.asarray(x)\nx -= 1", "np.add(x, 1, out=x)")),
+    *((ARRAYS, body) for body in ("normalize(x)", "fill(source=0, target=x)", "np.random.shuffle(x)")),
+    (ARRAYS, "if len(x) > 9:\n    x = x.copy()\nx[0] = 0"),
+    (ARRAYS, "def reset(y): y[0] = 0\nreset(x)"),
+    (ARRAYS, "def reset(): x[0] = 0\nreset()"),
+    (LISTS, "return [other for other in data if other is not x]"),
+    (LISTS, "return [id(other) == id(x) for other in data]"),
+    *((DICTS, body) for body in ("del x['age']", "x.update(age=0)", "study.mark(x)")),
+    (NESTED, "x['tags'].append(1)"),
+    (NESTED, "for value in x.values():\n    value *= 0"),
+    ("[{'model': Model()}]", "x['model'].train()"),
+    *((TABLES, body) for body in ("x.dropna(inplace=True)", "x.loc[0, 'a'] = 1", "x['b'] = 1")),
+]
+
+
+def define(program: Program, tmp_path: Path, source: str) -> None:
+    """Run code that has a source file."""
+    file = tmp_path / "script.py"
+    file.write_text(READERS + source)
+    exec(compile(READERS + source, str(file), "exec"), program.space)
+
+
+@pytest.mark.parametrize(("data", "body"), RIGHT + WRONG)
+def test_plain_data_gets_the_note_only_if_the_code_can_change_it(
+    program: Program, tmp_path: Path, data: str, body: str
+) -> None:
+    define(program, tmp_path, f"data = {data}\ndef work(x):\n    len(data)\n{indent(body, '    ')}")
+    expected = {"data"} if (data, body) in WRONG else set()
+    assert program.named("work", "data") == expected
+
+    program.notes.clear()
+    source = f"len(data)\n{body.replace('return ', '')}"
+    variables = {name: value for name, value in program.space.items() if name in source and name != "x"}
+    subject = Subject("cell", ast.unparse(cell_tree(source, "<cell>", "x")), variables)
+    shared_inputs.note_shared_inputs(
+        program.space["data"], subject=subject, cell=compiled(source, "<cell>", "x")
+    )
+    assert len(program.notes) == len(expected)
+
+
+@pytest.mark.parametrize(
+    ("function", "is_named"),
+    [
+        ("study.score", False),
+        ("study.edit", True),
+        ("decorate(lambda x: (x['age'], data))", False),
+        ("decorate(lambda x: (x.clear(), data))", True),
+        ("functools.partial(lambda log, x: (log.append(x), data), [])", False),
+        ("functools.partial(lambda log, x: (x.pop(log), data), 'age')", True),
+        ("(lambda inner: lambda *args: inner(*args))(\n    lambda x: (x.clear(), data))", True),
+        ("eval('lambda x: data')", True),
+    ],
+)
+def test_each_kind_of_callable(program: Program, tmp_path: Path, function: str, is_named: bool) -> None:
+    define(program, tmp_path, f"data = {DICTS}\nwork = {function}")
+    assert bool(program.named("work", "data")) == is_named
 
 
 def test_a_variable_that_the_function_does_not_read(program: Program) -> None:
