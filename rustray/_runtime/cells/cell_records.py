@@ -22,7 +22,7 @@ from rustray._runtime.console.output import RecentOutput, TaskLog
 from rustray._runtime.maps.history.loading import load_run
 from rustray._runtime.maps.job.interface import RunJob
 from rustray._runtime.maps.kinds import CellResults
-from rustray._runtime.maps.records import Item, Layout, Report, Status
+from rustray._runtime.maps.records import Item, Layout, Report, RunIdentity, Status
 from rustray._runtime.worker.channel import ResultSender, running
 from rustray._storage.durable.runs import RECEIVED, RELEASED, RunFolder, StoredRun
 
@@ -75,6 +75,16 @@ class CellState(NamedTuple):
     has_results: bool
 
 
+class ForeignRun(NamedTuple):
+    """A running cell or map, as another kernel sees it. `has_kernel` is whether its own kernel still runs."""
+
+    run_id: str
+    name: str
+    identity: RunIdentity
+    expected: int | None  # see `Layout`
+    has_kernel: bool
+
+
 class EndedJob(RunJob):
     """The job of a cached cell, or of a saved run in a `folder`. It has results from the disk, and no tasks.
 
@@ -120,6 +130,8 @@ class RunRecord:
         The creator of the record sets it, before it awaits anything.
     number
         The number of the task of a cell without `--map`, once a kernel has its refs.
+    identity, starter
+        The field of its request, and the channel of the kernel that has started it. A saved run has neither.
     reader
         The channel of the kernel that has received the last report, and may be loading the values.
     saving
@@ -131,6 +143,8 @@ class RunRecord:
     def __init__(self, layout: Layout, *, stays: bool, timeout: float | None = None) -> None:
         self.number: int | None = None
         self.delivery = Delivery(stays, layout.is_background_cell)
+        self.identity: RunIdentity | None = None
+        self.starter: object = None
         self.reader: object = None
         self.saving: asyncio.Future[bool] | None = None
         self._timer: asyncio.TimerHandle | None = None

@@ -296,6 +296,42 @@ def test_a_busy_or_detached_actor_needs_kill(notebook: Notebook, tmp_path: Path)
     notebook.run("rustray.kill(trainer)")
 
 
+@pytest.mark.parametrize(
+    ("option", "user"),
+    [
+        (
+            "--num-cpus 1",
+            "%%remote -b --map 'n in [1]' --name sweep\ngate.wait()\nrustray.get(model.read.remote())",
+        ),
+        ("--num-cpus 3", "%%remote -b --name sweep\ngate.wait()\nrustray.get(model.read.remote())"),
+        (
+            "--name served",
+            "read = lambda one: gate.wait() or rustray.get(one.read.remote())\n"
+            "rustray.map(read, [model], name='sweep', block=False)",
+        ),
+    ],
+    ids=["there is room", "a cell has the handle", "an input has the handle"],
+)
+def test_an_edited_cell_does_not_break_background_work(
+    notebook: Notebook, tmp_path: Path, option: str, user: str
+) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.wait_until(lambda: notebook.run("rustray.available_resources().get('CPU')").value == "4.0")
+    notebook.run(MODEL.format(option, 1))
+    assert not notebook.run(user).error
+    gate.wait_for_waiters()
+    shown = notebook.run(MODEL.format(option, 2))
+    has_room = option == "--num-cpus 1"
+    assert not shown.text["stdout"] and ("is still used by sweep" in shown.text["stderr"]) != has_room
+    gate.open()
+    assert not notebook.run("%rustray get").error
+    notebook.wait_until(lambda: notebook.run("rustray.runs('sweep')[0].state").value == "'done'")
+    if not has_room:
+        assert "Stopped the old actor" in notebook.run(MODEL.format(option, 2)).text["stdout"]
+    assert notebook.run("rustray.get(model.read.remote())").value == "[2]"
+    notebook.run("rustray.kill(model)")
+
+
 def test_the_actor_of_another_variable_stays(notebook: Notebook) -> None:
     notebook.run(TRAINER.format("--num-cpus 1"))
     notebook.run("model = trainer")

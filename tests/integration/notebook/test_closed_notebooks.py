@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
 from pathlib import Path
 
@@ -44,6 +45,56 @@ def test_background_work_outlives_its_notebook(runtime_folder: Path, tmp_path: P
         assert "training (done)" in printed and "squares (done)" in printed
         notebook.run("%rustray attach")
         assert notebook.run("%rustray get model\nmodel, list(squares)").value == "(42, [9])"
+
+
+WORK = "import functools\nrate = 0.1\ndef fit(n, model='a'): return gate.wait()"
+MAP = "%%remote -b --num-cpus 0.01 --concurrency 1 --map 'n in {}'\ngate.wait()"
+CELL = "%%remote -b --num-cpus 0.01\ngate.wait()\nrate"
+NAMED_CELL = "%%remote -b --num-cpus 0.01 --name training\ngate.wait()"
+CALL = "rustray.map({}, (n for n in {}), block=False, num_cpus=0.01, max_concurrency=1);"
+
+
+def test_run_all_does_not_repeat_the_background_work_of_an_ended_kernel(
+    runtime_folder: Path, tmp_path: Path
+) -> None:
+    environment = {"JPY_SESSION_NAME": str(tmp_path / "night.ipynb")}
+    cells = [MAP.format("[1, dict(a=2)]"), CELL, NAMED_CELL, CALL.format("fit", "range(3)")]
+    with closing(Notebook(**environment)) as notebook:
+        with closing(Notebook(**environment)) as first:
+            first.run(f"{OPEN} --name night\n{WORK}")
+            gate = first.make_gate(tmp_path / "gate")
+            for cell in cells:
+                assert not first.run(cell).error
+            gate.wait_for_waiters(len(cells))
+            notebook.run(f"{NAMED}\n{WORK}")
+            notebook.make_gate(tmp_path / "gate")
+            assert notebook.run(cells[0]).cards, "the other kernel has not ended"
+        others = [
+            MAP.format("[1, dict(a=3)]"),
+            MAP.format("[1]"),
+            CALL.format("functools.partial(fit, model='b')", "range(3)"),
+            "peeked = " + CALL.format("fit", "[0, 1, 7, 8]"),
+            "rate = 0.2",
+            CELL,
+            "rate = 0.1",
+        ]
+        for cell in others:
+            shown = notebook.run(cell)
+            assert not shown.error and "earlier kernel" not in shown.text["stderr"], cell
+        for cell in [*cells, f"{NAMED_CELL}\n'edited'"]:
+            shown = notebook.run(cell)
+            text = shown.error + shown.text["stderr"]
+            assert "has not started" in text and "%rustray attach" in text and not shown.cards, cell
+        blocking = notebook.run("%%remote --name training\n5")
+        assert blocking.value == "5" and "training from an earlier kernel" in blocking.text["stderr"]
+        notebook.client.allow_stdin = False  # as under papermill
+        batch = notebook.run(CELL)
+        assert batch.cards and "the same code and inputs" in batch.text["stderr"]
+        notebook.client.allow_stdin = True
+        assert "Stopping" in notebook.run(re.findall(r"%rustray cancel \w+", text)[0]).text["stdout"]
+        notebook.wait_until(lambda: notebook.run(NAMED_CELL).cards)
+        gate.open()
+        assert notebook.run("len(peeked.wait())").value == "4"
 
 
 def test_a_shutdown_stops_background_work(tmp_path: Path) -> None:
