@@ -20,6 +20,7 @@ from rustray._runtime.client.functions import Code
 from rustray._runtime.client.leases import LeaseManager
 from rustray._runtime.client.project import ProjectLink
 from rustray._runtime.client.records import FAILED, FINISHED, Entry, Task, WorkerHooks
+from rustray._runtime.client.unread_errors import UnreadErrors
 from tests.simulation.clock import VirtualLoop
 from tests.simulation.machine import Connection
 from tests.support.task_invariants import check_tasks
@@ -71,6 +72,7 @@ class _Objects:
         self.lock = threading.RLock()
         self.entries: dict[bytes, Entry] = {}
         self.on_forgotten: dict[bytes, Callable[[], None]] = {}
+        self.unread_errors = UnreadErrors(self.lock)
 
     def entry_of(self, oid: bytes) -> Entry:
         return self.entries.setdefault(oid, Entry(oid, owned=False))
