@@ -118,11 +118,11 @@ class Hosts:
         finally:
             self("run", "laptop", f"/mnt/uv pip uninstall -q --python {PYTHON} {names}")
 
-    def build(self, name: str, version: str) -> Path:
+    def build(self, name: str, version: str, code: str = "") -> Path:
         """Create the wheel of a module with the variable `VERSION`. Only the laptop finds it, until it is published."""
         path, info = self.shared / f"wheels/{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
         with zipfile.ZipFile(path, "w") as wheel:
-            wheel.writestr(f"{name}.py", f"VERSION = {version!r}")
+            wheel.writestr(f"{name}.py", f"VERSION = {version!r}\n{code}")
             wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")
             wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
             wheel.writestr(
@@ -188,6 +188,12 @@ class LaptopNotebook(Notebook):
         self._kernel.wait(self.cell_s)
         self.client.stop_channels()
 
+    def shut_down(self) -> None:
+        """End the kernel, as the front end does when the user closes the notebook."""
+        self.client.shutdown()
+        self._kernel.wait(self.cell_s)
+        self.close()
+
     def restart(self, crash: bool = False) -> None:
         if not crash:
             self.client.shutdown(restart=True)
@@ -217,6 +223,9 @@ class VsCodeLaptopNotebook(LaptopNotebook):
             signal_with_descendants(self._process().pid, signal.SIGTERM)
         self._kernel.wait(self.cell_s)
         self.client.stop_channels()
+
+    def shut_down(self) -> None:
+        self.close()
 
     def restart(self, crash: bool = False) -> None:
         if crash:

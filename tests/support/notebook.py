@@ -173,6 +173,8 @@ class Notebook:
         shown.order.append(message["msg_type"])
         if message["msg_type"] == "stream":
             shown.text[content["name"]] += content["text"]
+        elif display and "text/plain" not in content["data"]:
+            pass  # the invisible decoy of `vscode_displays`
         elif display:
             shown.cards[display] = content["data"]["text/plain"]
             shown.html[display] = content["data"].get("text/html", "")
