@@ -12,7 +12,7 @@ import contextlib
 import functools
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
 Listener = Callable[[str, tuple[Any, ...], FrameType | None], None]
@@ -46,6 +46,18 @@ def replace(owner: object, name: str, value: object) -> None:
     setattr(owner, name, value)
     owner_name = getattr(owner, "__name__", type(owner).__name__)
     register(f"{owner_name}.{name}", restore)
+
+
+def replace_code(function: Any, code: CodeType) -> None:
+    """Change a Python function in place. This also affects the modules that have imported it by name."""
+    original = function.__code__
+
+    def restore() -> None:
+        if function.__code__ is code:
+            function.__code__ = original
+
+    function.__code__ = code
+    register(f"{function.__module__}.{function.__name__}", restore)
 
 
 def set_item(name: str, table: Any, key: str, value: object) -> None:

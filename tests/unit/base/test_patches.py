@@ -74,7 +74,7 @@ def test_the_page_lists_each_patch(sources: dict[str, str]) -> None:
     rows = [row for row in page.splitlines() if "| patch" in row]
     for file, source in sources.items():
         listed = "".join(row for row in rows if f"`{file}`" in row)
-        if re.search(r"patches\.(replace|set_item|add_import_hook|listen|register)\(", source):
+        if re.search(r"patches\.(replace|replace_code|set_item|add_import_hook|listen|register)\(", source):
             assert listed, f"patches.md has no row for {file}"
         for name in re.findall(r'patches\.replace\(\s*[\w.]+,\s*"(\w+)"', source):
             assert name in listed, f"patches.md does not list `{name}` for {file}"
@@ -88,6 +88,7 @@ def test_no_other_file_patches_python(sources: dict[str, str]) -> None:
     assert {file for file, source in sources.items() if patch.search(source)} == {
         "_base/patches.py",
         "_cluster/node/warm_zygote.py",  # only during an import
+        "_integrations/file_events.py",  # adds a private name, which must outlive its patch
         "_pickling/serialization/local/importer.py",  # only during an import
         "_runtime/pools/running.py",  # only during the calls of a pool
         "_runtime/worker/process_exit.py",  # puts Python's own streams back
