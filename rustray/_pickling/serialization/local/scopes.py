@@ -230,13 +230,13 @@ class Scope:
         return {name for name, value in entries if name[:1] != "_" and not callable(value)}
 
     @functools.cached_property
-    def strings(self) -> set[int]:
-        """The ids of the words that modules and classes have as constants. Code may compare them with `is`."""
+    def strings(self) -> dict[int, str]:
+        """The words that modules and classes have as constants, by their ids. Code may compare them with `is`."""
         namespaces = (
             node.state.attributes for node in self.parents if node.kind in (Kind.MODULE, Kind.CLASS)
         )
         values = (value for namespace in namespaces for value in namespace.values())
-        return {id(value) for value in values if type(value) is str and value.isidentifier()}
+        return {id(value): value for value in values if type(value) is str and value.isidentifier()}
 
     @functools.cached_property
     def stateful(self) -> list[ObjectNode]:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import cProfile
 import importlib
+import math
 import pickle
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -216,3 +218,128 @@ def test_a_reload_keeps_the_groups_and_edits_of_other_modules(load: Load) -> Non
     task = send(other.read)
     become_worker(other)
     assert run(task) == {"before": 1, "after": 2}
+
+
+# -- flat data -----------------------------------------------------------------------------------------------
+
+MANY = 10_000
+LAB = """
+    MISSING = "missing"
+    DEFAULT = []
+    FILLED = {}
+    DATA = OTHER = None
+
+    def read():
+        return globals()
+"""
+
+
+class Row(list[object]):
+    pass
+
+
+class Word(str):
+    __slots__ = ()
+
+
+def calls_during(work: Callable[[], object]) -> int:
+    """Count the calls of Python functions."""
+    profile = cProfile.Profile(builtins=False)
+    profile.runcall(work)
+    return sum(entry.callcount for entry in profile.getstats())
+
+
+def test_flat_data_needs_no_call_for_each_item(load: Load) -> None:
+    module = load(LAB)
+    run(send(module.read))  # the first use imports and records modules
+    layers.remove_all()
+    module.DATA = {f"key {number}": number for number in range(10 * MANY)}
+    module.OTHER = {"inner": list(module.DATA), "set": set(module.DATA)}
+    tasks = []
+    assert calls_during(lambda: tasks.append(send(module.read))) < 5 * MANY
+    become_worker(module)
+    assert calls_during(lambda: run(tasks[0])) < 5 * MANY
+
+
+@pytest.mark.parametrize("kind", [list, set, dict.fromkeys])
+def test_all_names_of_flat_data_have_one_object(load: Load, kind: Any) -> None:
+    module = load(LAB)
+    data = module.DATA = kind(range(MANY))
+    module.OTHER = {"same": (data,), "equal": kind(range(MANY))}
+    read = module.read
+    task = send(lambda: (read(), data))
+    become_worker(module)
+    variables, of_notebook = run(task)
+    assert of_notebook == data == variables["OTHER"]["equal"]
+    assert of_notebook is variables["DATA"] is variables["OTHER"]["same"][0]
+    assert of_notebook is not variables["OTHER"]["equal"]
+
+
+@pytest.mark.parametrize("last", [None, Word("w"), Row([1]), 1j, (1, [2])])
+@pytest.mark.parametrize("kind", [list, Row])
+def test_the_items_of_large_data_keep_their_types(load: Load, kind: Any, last: object) -> None:
+    module = load(LAB)
+    items = [1, 1.0, True, math.nan, -0.0, 10**30, "1", b"1", "\ud800", module.MISSING]
+    data = module.DATA = kind([*items * MANY, last])
+    task = send(module.read)
+    become_worker(module)
+    arrived = run(task)["DATA"]
+    assert type(arrived) is kind
+    assert list(map(type, arrived)) == list(map(type, data))
+    assert list(map(repr, arrived)) == list(map(repr, data))
+
+
+def test_the_parts_of_large_data_keep_their_identity(load: Load) -> None:
+    module = load(LAB)
+    unknown = "".join(["not ", "known"])
+    words = [module.MISSING, unknown, *map(str, range(MANY))]
+    records = [module.DEFAULT, *({"n": number} for number in range(MANY))]
+    module.DATA = words, set(words), dict(zip(words, words, strict=True)), records
+    module.OTHER = {"unknown": unknown, "record": records[-1]}
+    task = send(module.read)
+    become_worker(module)
+    variables = run(task)
+    in_list, in_set, in_dict, records = variables["DATA"]
+    assert in_list == list(in_dict) == words
+    for items in in_list, in_set, in_dict, in_dict.values():
+        assert {id(variables["MISSING"]), id(variables["OTHER"]["unknown"]), id(in_list[-1])} < {
+            *map(id, items)
+        }
+    assert records[0] is variables["DEFAULT"]
+    assert records[-1] is variables["OTHER"]["record"]
+
+
+@pytest.mark.parametrize("new", [2, 1.0, True])
+def test_an_edit_inside_flat_data_arrives(load: Load, new: object) -> None:
+    module = load(LAB)
+    module.DATA = [1] * MANY
+    before = send(module.read)
+    module.DATA[-1] = new
+    module.FILLED.update(enumerate(module.DATA))
+    after = send(module.read)
+    become_worker(module)
+    assert repr(run(before)["DATA"][-1]) == "1"
+    assert repr(run(after)["DATA"][-1]) == repr(run(after)["FILLED"][MANY - 1]) == repr(new)
+    assert run(before)["FILLED"] == {}
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("new", [2, 1.0, True, math.nan])
+def test_flat_data_stays_until_a_task_edits_it(load: Load, new: object, is_nested: bool) -> None:
+    module = load(LAB)
+    data = dict.fromkeys(map(str, range(MANY)), 1)
+    module.DATA = [data] if is_nested else data
+    first = send(module.read)
+    more_references = list(data)
+    second = send(module.read)
+    del more_references
+    become_worker(module)
+
+    def arrived(task: bytes) -> Any:
+        value = run(task)["DATA"]
+        return value[0] if is_nested else value
+
+    kept = arrived(first)
+    assert arrived(second) is kept
+    kept["5"] = new
+    assert repr(arrived(second)["5"]) == "1"
