@@ -30,7 +30,7 @@ from typing import NamedTuple
 import psutil
 import report
 from report import HERE, Results
-from rows import PROGRAMS, ROWS, SCRIPTS, Row
+from rows import NOISY_GROUPS, NOISY_ROUNDS, PROGRAMS, ROWS, SCRIPTS, Row
 
 TIMEOUT_S = 600.0
 RESULTS = HERE / "results.json"
@@ -107,7 +107,8 @@ def plan(rows: list[Row], rounds: int, size: float) -> list[Step]:
             members = [row for row in rows if row.group == group]
             if group in PROGRAMS:
                 if number == 0:
-                    command = f"-m benchmarks.{PROGRAMS[group]} --pairs {rounds}".split()
+                    pairs = max(rounds, NOISY_ROUNDS) if group in NOISY_GROUPS and size == 1 else rounds
+                    command = f"-m benchmarks.{PROGRAMS[group]} --pairs {pairs}".split()
                     first.append(Step(members, [command], is_repeat=False))
             elif number == 0:
                 first.append(Step(members, commands_of(members, number, size), is_repeat=False))

@@ -116,7 +116,9 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   hours. RustRay shows its card, and Dask shows no progress.
 - [engines.py](engines.py) compares maps with the engine's own calls on the same cluster. Traffic counts once for each
   link. The SSH link has a round trip of 100 ms, and its rows need root.
-- The matrices, images and primes use the programs in `examples/`. Their ratio is the speed-up of two workers.
+- [example_programs.py](example_programs.py) has the matrices, images and primes of `examples/`. Their ratio is the
+  speed-up of two workers. An image has at most 16 tiles. Here and in `user_code.py`, one program runs all sides in
+  turns, for at least five rounds.
 - [many_workers.py](many_workers.py) maps sleeping elements from a kernel. It adds the CPU times of the kernel, the cell
   server, the notebook's node and the head. For Dask, it adds the kernel and the scheduler. Dask's workers are threads,
   up to 32 in a process. One system runs after the other.

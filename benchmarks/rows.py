@@ -24,6 +24,10 @@ SIDES = {
     "map": "`rustray.map`",
 }
 PROGRAMS = {
+    "matrices": "example_programs matrices",
+    "images": "example_programs images",
+    "primes": "example_programs primes",
+    "code": "user_code",
     "cached": "cached_map",
     "text": "cached_table",
     "hashes": "cached_records",
@@ -41,9 +45,11 @@ PROGRAMS = {
     "over_ssh": "engines ssh",
 }
 """For these groups, one program runs all sides and rounds. It prints a line `KEY SIDE VALUE` for each sample."""
+NOISY_GROUPS = frozenset({"matrices", "images", "primes", "code"})
+"""Their ratios follow the speed of the cores, which varies. So they get at least `NOISY_ROUNDS` rounds."""
+NOISY_ROUNDS = 5
 SCRIPTS = {
     **dict.fromkeys(["loops", "records", "records_cell", "imap"], "loops.py"),
-    "code": "user_code.py",
     "model": "model_cells.py",
     "night": "night.py",
 }
@@ -156,14 +162,14 @@ SECTIONS = {
         Row("worker_memory", "private memory of a worker after such fits", "MiB", "fits", "loky pool dask ray",
             reason=FORKS),
         _map("table_groups", "a statistic for 5,000 groups of a DataFrame", in_readme=True),
-        Row("matrices_1000", "a product of matrices with 1,000 rows", "s", "matrices", "one_core", once=True,
+        Row("matrices_1000", "a product of matrices with 1,000 rows", "s", "matrices", "one_core",
             reason="The product is too short to pay for copying the matrices."),
-        Row("matrices_2000", "a product of matrices with 2,000 rows", "s", "matrices", "one_core", once=True),
-        Row("matrices_4000", "a product of matrices with 4,000 rows", "s", "matrices", "one_core", once=True),
-        Row("image_1080p", "a filter on a 1080p image", "s", "images", "one_core", once=True),
-        Row("image_2k", "a filter on a 2K image", "s", "images", "one_core", once=True),
-        Row("image_4k", "a filter on a 4K image", "s", "images", "one_core", once=True),
-        Row("primes", "the primes among 320 million numbers", "s", "primes", "one_core", once=True),
+        Row("matrices_2000", "a product of matrices with 2,000 rows", "s", "matrices", "one_core"),
+        Row("matrices_4000", "a product of matrices with 4,000 rows", "s", "matrices", "one_core"),
+        Row("image_1080p", "a filter on a 1080p image", "s", "images", "one_core"),
+        Row("image_2k", "a filter on a 2K image", "s", "images", "one_core"),
+        Row("image_4k", "a filter on a 4K image", "s", "images", "one_core"),
+        Row("primes", "the primes among 320 million numbers", "s", "primes", "one_core"),
     ],
     "The same code in a worker": [
         _code("arrays", "five NumPy simulations"),

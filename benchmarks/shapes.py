@@ -1,4 +1,4 @@
-"""The work of the rows about maps, and of the examples. Each function starts its own workers, and gets the side's name.
+"""The work of the rows about maps. Each function starts its own workers, and gets the side's name.
 
 The global data exists before the workers start, so `Pool` inherits it. RustRay sends it, and that time counts.
 """
@@ -6,15 +6,10 @@ The global data exists before the workers start, so `Pool` inherits it. RustRay 
 from __future__ import annotations
 
 import contextlib
-import importlib
-import math
 import random
-import statistics
-import sys
 import time
 from collections.abc import Callable, Iterator
-from functools import cache, partial
-from pathlib import Path
+from functools import cache
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -166,61 +161,3 @@ def many_workers(side: str) -> float:
 
 def program_cpu(side: str) -> float:
     return _many_sleeps(side).element_cpu_s * 1e6
-
-
-# -- the examples ----------------------------------------------------------------------------------------------
-
-
-def _example(name: str) -> Any:
-    sys.path.append(str(Path(__file__).resolve().parents[1] / "examples"))
-    return importlib.import_module(name)
-
-
-def _typical(side: str, work: Callable[[], object], warm_up: Callable[[], object]) -> float:
-    """Repeat the work for about a second, and return the median of its seconds."""
-    with contextlib.nullcontext() if side == "one_core" else started(side):
-        warm_up()
-        seconds: list[float] = []
-        while sum(seconds) < size:
-            began = time.perf_counter()
-            work()
-            seconds.append(time.perf_counter() - began)
-    return statistics.median(seconds)
-
-
-def matrices(rows: int, side: str) -> float:
-    example = _example("matrix_multiply")
-    multiply: Any = np.matmul if side == "one_core" else partial(example.multiply, tasks=4)
-    work = partial(multiply, example.photograph(scaled(rows)), example.cosines(scaled(rows)))
-    return _typical(side, work, warm_up=work)
-
-
-def image(width: int, height: int, side: str) -> float:
-    example = _example("image_filter")
-    photo = example.photograph(scaled(width))[: scaled(height)].copy()
-    apply = example.remove_grain if side == "one_core" else partial(example.filter_image, tasks=64)
-    return _typical(side, partial(apply, photo), warm_up=partial(apply, photo[:256, :256]))
-
-
-def primes(side: str) -> float:
-    example = _example("prime_finder")
-    length = 2 * scaled(10_000_000)
-    starts = range(10**9 + 1, 10**9 + 16 * length, length)
-    base = example.primes_below(math.isqrt(starts.stop) + 1)
-
-    def count() -> Any:
-        if side == "one_core":
-            return example.count_primes(starts.start, starts.stop, base)
-        return sum(
-            example.rustray.get([example.count_remote.remote(low, low + length, base) for low in starts])
-        )
-
-    return _typical(side, count, warm_up=count)
-
-
-matrices_1000 = partial(matrices, 1000)
-matrices_2000 = partial(matrices, 2000)
-matrices_4000 = partial(matrices, 4000)
-image_1080p = partial(image, 1920, 1080)
-image_2k = partial(image, 2560, 1440)
-image_4k = partial(image, 3840, 2160)

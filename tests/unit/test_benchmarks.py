@@ -65,10 +65,18 @@ def test_the_readme_shows_the_best_rival_and_the_worse_of_two_middle_pairs(repor
         "wait_loop,chain,stencil,metg",
         "million_tasks",
         "table_groups",
-        "image_4k",
     ],
 )
 def test_workloads_run_on_rustray(rows: str) -> None:
     command = [sys.executable, str(FOLDER / "workloads.py"), "rustray", rows, "0.002"]
     lines = subprocess.check_output(command, text=True).splitlines()
     assert [line.split()[0] for line in lines] == rows.split(",")
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_the_sides_of_an_example_run_in_turns() -> None:
+    command = [sys.executable, str(FOLDER / "example_programs.py"), "images", "--pairs=2", "--size=0.05"]
+    lines = subprocess.check_output(command, text=True).splitlines()
+    sides = [line.split()[1] for line in lines if line.startswith("image_1080p")]
+    assert sides == ["rustray", "one_core", "one_core", "rustray"]
