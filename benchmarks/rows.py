@@ -69,7 +69,7 @@ class Row:
     once
         The row takes long, so it has only one round.
     reason
-        Shown if RustRay loses.
+        Shown if RustRay loses. State only a cause that a profile or a separate measurement has shown.
     """
 
     key: str
@@ -90,11 +90,7 @@ class Row:
         return self.unit.endswith("/s")
 
 
-FILE_NAMES = "The table is sent to the cluster, and each string may name a file or an environment variable."
 FORKS = "`Pool` only forks the program."
-COMPARED = "The worker also searches the variable for changes, and the idle cluster counts for two seconds."
-EACH_MAP = "Each map sends the current variables and settings."
-INHERITS = "RustRay sends the variable. `Pool` inherits it, and sees no later change."
 COMPARES = "Each call looks for changes. Ray keeps the first value."
 COPIES_MODEL = "Each cell gets a new copy of the model and its tokenizer, and compares it afterwards."
 ALL = "pool dask ray frisky"
@@ -104,21 +100,17 @@ def _map(key: str, title: str, *, once: bool = False, in_readme: bool = False, r
     return Row(key, title, "s", group=key, rivals="pool", once=once, in_readme=in_readme, reason=reason)
 
 
-def _code(name: str, title: str, *, reason: str = EACH_MAP) -> Row:
+def _code(name: str, title: str, *, reason: str = "") -> Row:
     return Row(f"code_{name}", f"24 elements with {title}", "s", "code", "pool loky", reason=reason)
 
 
-def _loop(key: str, title: str, *, in_readme: bool = False, reason: str = EACH_MAP) -> Row:
-    return Row(key, title, "ms", "loops", "loky", in_readme=in_readme, reason=reason)
+def _loop(key: str, title: str, *, in_readme: bool = False) -> Row:
+    return Row(key, title, "ms", "loops", "loky", in_readme=in_readme)
 
 
 def _drop_ins(key: str, title: str) -> list[Row]:
     return [
-        _loop(
-            f"{key}_executor",
-            f"{title}, with our `Executor`",
-            reason="Each call gets its own copy of the function.",
-        ),
+        _loop(f"{key}_executor", f"{title}, with our `Executor`"),
         _loop(f"{key}_joblib", f"{title}, with our joblib backend"),
     ]
 
@@ -129,9 +121,8 @@ def _reading(key: str, action: str, *, in_readme: bool = False) -> Row:
 
 def _many_workers(count: int) -> list[Row]:
     group = f"width_{count}"
-    reason = "RustRay also draws a card and saves the values, and the notebook's node forwards all messages."
     return [
-        Row(f"sleep_{count}", f"{count} workers, elements of 1 s", "ms", group, "dask", reason=reason),
+        Row(f"sleep_{count}", f"{count} workers, elements of 1 s", "ms", group, "dask"),
         Row(f"short_{count}", f"{count} workers, elements of 10 ms", "ms", group, "dask"),
         Row(f"print_{count}", f"{count} workers, elements of 1 s that print ten lines", "ms", group),
     ]
@@ -141,13 +132,12 @@ def _large_values(engine: str) -> list[Row]:
     reads = f"on {SIDES[engine]}, three maps that read 100 MB"
     results = f"on {SIDES[engine]}, 200 MB of results"
     group = f"on_{engine}"
-    reason = "Each map looks for changes of the variable."
     return [
-        Row(f"{engine}_reads_seconds", reads, "s", group, engine, reason=reason),
-        Row(f"{engine}_reads_own_cpu", f"{reads}: the program's CPU", "s", group, engine, reason=reason),
-        Row(f"{engine}_reads_cpu", f"{reads}: CPU of all processes", "s", group, engine, reason=reason),
+        Row(f"{engine}_reads_seconds", reads, "s", group, engine),
+        Row(f"{engine}_reads_own_cpu", f"{reads}: the program's CPU", "s", group, engine),
+        Row(f"{engine}_reads_cpu", f"{reads}: CPU of all processes", "s", group, engine),
         Row(f"{engine}_reads_traffic", f"{reads}: traffic", "MB", group, engine),
-        Row(f"{engine}_results_seconds", results, "s", group, engine, reason="RustRay copies each result."),
+        Row(f"{engine}_results_seconds", results, "s", group, engine),
         Row(f"{engine}_results_traffic", f"{results}: traffic", "MB", group, engine),
     ]
 
@@ -162,8 +152,7 @@ SECTIONS = {
         Row("worker_memory", "private memory of a worker after such fits", "MiB", "fits", "loky pool dask ray",
             reason=FORKS),
         _map("table_groups", "a statistic for 5,000 groups of a DataFrame", in_readme=True),
-        Row("matrices_1000", "a product of matrices with 1,000 rows", "s", "matrices", "one_core",
-            reason="The product is too short to pay for copying the matrices."),
+        Row("matrices_1000", "a product of matrices with 1,000 rows", "s", "matrices", "one_core"),
         Row("matrices_2000", "a product of matrices with 2,000 rows", "s", "matrices", "one_core"),
         Row("matrices_4000", "a product of matrices with 4,000 rows", "s", "matrices", "one_core"),
         Row("image_1080p", "a filter on a 1080p image", "s", "images", "one_core"),
@@ -183,7 +172,7 @@ SECTIONS = {
               reason="A map observes files with an audit hook, which Python also calls for each `id()`."),
         _code("files", "1,000 small files", reason="A map records the version of each file, for the cache and resume."),
         _code("log_lines", "3,000 lines of `logging`",
-              reason="Each line reads frames and splits a path, which calls the hooks that observe files."),
+              reason="A map observes files with an audit hook, which Python also calls when a line reads frames."),
     ],
     "Optimisers and samplers": [
         _loop("emcee_map", "a step of emcee: two maps of 16 short calls", in_readme=True),
@@ -197,47 +186,39 @@ SECTIONS = {
         Row("records_memory", "further memory of all processes for this map", "MiB", "records", "loky"),
         Row("dict_pool", "40 calls that read a dict of 100,000 keys, with our `Pool`", "ms", "records", "loky"),
         Row("dict_joblib", "40 calls that read this dict, with our joblib backend", "ms", "records", "loky"),
-        Row("table_imap", "300 calls of our `Pool.imap` that read a dict of 50,000 tuples", "ms", "imap", "map",
-            reason="`imap` sends each call by itself, and a map sends them in batches."),
-        Row("records_cell", "a cell that reads 200,000 records", "ms", "records_cell", "loky",
-            reason="The worker compares the records before and after the cell, because changes come back."),
+        Row("table_imap", "300 calls of our `Pool.imap` that read a dict of 50,000 tuples", "ms", "imap", "map"),
+        Row("records_cell", "a cell that reads 200,000 records", "ms", "records_cell", "loky"),
     ],
     "Maps": [
-        Row("tiny_map", "a map of 500,000 tiny calls", "s", "maps", "pool", reason="`Pool` has its loop in C."),
-        Row("cell_map", "`%%remote --map` of 50,000 tiny elements", "s", "cells", "pool",
-            reason="Each element runs a cell, with its own variables."),
+        Row("tiny_map", "a map of 500,000 tiny calls", "s", "maps", "pool"),
+        Row("cell_map", "`%%remote --map` of 50,000 tiny elements", "s", "cells", "pool"),
         Row("joblib_calls", "5,000 tiny calls through joblib", "s", "joblib", "loky"),
         _map("array_rows", "200,000 rows of 50 numbers as inputs"),
         _map("large_results", "2,000 results of 200 KB, then `np.stack`"),
-        _map("dict_results", "200,000 small dicts as results, then a DataFrame",
-             reason="Each dict is checked and copied."),
+        _map("dict_results", "200,000 small dicts as results, then a DataFrame"),
         Row("look_ups", "`--map` of 200 look-ups in a dict of 200,000 keys", "s", "cells", "loky"),
-        _map("large_dict", "200 elements of 10 ms that read a dict of a million keys", reason=INHERITS),
-        _map("large_table", "400 elements of 10 ms that read a DataFrame of 5 million rows", reason=INHERITS),
+        _map("large_dict", "200 elements of 10 ms that read a dict of a million keys",
+             reason="Each worker unpickles the dict. `Pool` inherits it, and sees no later change."),
+        _map("large_table", "400 elements of 10 ms that read a DataFrame of 5 million rows"),
         _map("uneven_sleeps", "2,000 sleeps of very different lengths, 16 workers", once=True),
-        _map("many_workers", "20,000 sleeps of 10 ms, 64 workers", once=True,
-             reason="Each worker loads the map, and all share the same cores."),
-        Row("program_cpu", "the program's CPU for each of 20,000 sleeps", "µs", "many_workers", "pool", once=True,
-            reason="The program follows each batch, and saves its values for resume."),
-        Row("iterator_cpu", "the program's CPU for each of 30,000 streamed FASTQ reads", "µs", "iterator", "loky",
-            reason="The program hashes each record for resume, and saves its value."),
+        _map("many_workers", "20,000 sleeps of 10 ms, 64 workers", once=True),
+        Row("program_cpu", "the program's CPU for each of 20,000 sleeps", "µs", "many_workers", "pool", once=True),
+        Row("iterator_cpu", "the program's CPU for each of 30,000 streamed FASTQ reads", "µs", "iterator", "loky"),
         Row("cached_first", "a cached map of 5,000 small results: first run", "s", "cached", "loky"),
         Row("cached_second", "a cached map of 5,000 small results: second run", "s", "cached", "loky"),
-        Row("records_resume", "a map that reads 200,000 dicts, with `resume=True`", "s", "hashes", "loky",
-            reason="RustRay also hashes the dicts. joblib cannot resume."),
+        Row("records_resume", "a map that reads 200,000 dicts, with `resume=True`", "s", "hashes", "loky"),
         Row("records_hit", "a cached map that reads 200,000 dicts: hit", "s", "hashes", "memory"),
         Row("text_arrow_first", "CPU of a cached map on 200,000 rows with Arrow strings: first run", "s", "text",
-            "memory", reason=FILE_NAMES),
+            "memory"),
         Row("text_arrow_hit", "CPU of a cached map on 200,000 rows with Arrow strings: hit", "s", "text",
-            "memory", reason=FILE_NAMES),
+            "memory"),
         Row("text_object_first", "CPU of a cached map on 200,000 rows with object strings: first run", "s", "text",
-            "memory", reason=FILE_NAMES),
+            "memory"),
         Row("text_object_hit", "CPU of a cached map on 200,000 rows with object strings: hit", "s", "text",
-            "memory", reason=FILE_NAMES),
+            "memory"),
     ],
     "A map that waits for a service": [
-        Row("waiting_seconds", "2,000 HTTP calls of 0.2 s, 100 at a time", "s", "waiting", "gather processes",
-            reason="A worker starts, and each answer is sent to the program and saved."),
+        Row("waiting_seconds", "2,000 HTTP calls of 0.2 s, 100 at a time", "s", "waiting", "gather processes"),
         Row("waiting_memory", "memory of all processes during 2,000 HTTP calls", "MiB", "waiting", "gather processes",
             reason="`gather` needs no cluster."),
     ],
@@ -250,23 +231,16 @@ SECTIONS = {
         Row("night_messages", "messages to the page in a minute, with elements of an hour", "messages", "night"),
     ],
     "A remote cell": [
-        Row("cell_matrices", "a cell that multiplies two matrices of 5,000 x 5,000", "s", "cell", "kernel",
-            reason="The cell is sent to a worker, and its variables come back."),
-        Row("table_day", "ten cells on a table of 0.5 GB", "s", "table", "kernel", in_readme=True,
-            reason="The table is copied to shared memory once, and each cell maps it again."),
-        Row("table_day_cpu", "the CPU time of these cells", "s", "table", "kernel",
-            reason="The same copy, and the page faults of each new mapping."),
-        Row("table_day_memory", "the most memory between these cells", "MiB", "table", "kernel",
-            reason="The workers keep some freed memory."),
+        Row("cell_matrices", "a cell that multiplies two matrices of 5,000 x 5,000", "s", "cell", "kernel"),
+        Row("table_day", "ten cells on a table of 0.5 GB", "s", "table", "kernel", in_readme=True),
+        Row("table_day_cpu", "the CPU time of these cells", "s", "table", "kernel"),
+        Row("table_day_memory", "the most memory between these cells", "MiB", "table", "kernel"),
         Row("model_cells", "six short cells and two maps with a model of transformers", "s", "model", "kernel",
             reason=COPIES_MODEL),
         Row("model_cpu", "the CPU time of five cells with this model", "s", "model", "kernel", reason=COPIES_MODEL),
-        Row("cell_strings", "the CPU time of a cell that reads 300,000 Python strings", "s", "variables", "pickle",
-            reason=COMPARED),
-        Row("cell_dicts", "the CPU time of a cell that reads 100,000 dicts", "s", "variables", "pickle",
-            reason=COMPARED),
-        Row("cell_instances", "the CPU time of a cell that reads 50,000 instances", "s", "variables", "pickle",
-            reason=COMPARED),
+        Row("cell_strings", "the CPU time of a cell that reads 300,000 Python strings", "s", "variables", "pickle"),
+        Row("cell_dicts", "the CPU time of a cell that reads 100,000 dicts", "s", "variables", "pickle"),
+        Row("cell_instances", "the CPU time of a cell that reads 50,000 instances", "s", "variables", "pickle"),
     ],
     "The cost of a task": [
         Row("first_result", "from `import` to the first result", "s", "tasks", f"loky {ALL}", in_readme=True,
@@ -310,8 +284,7 @@ SECTIONS = {
     ],
     "Maps on Dask, on Ray and over SSH": [
         *_large_values("dask"),
-        Row("dask_threads_seconds", "on 64 Dask threads, 256 elements of 0.2 s", "s", "on_threads", "dask",
-            reason="Each batch applies settings, observes files and reports its progress."),
+        Row("dask_threads_seconds", "on 64 Dask threads, 256 elements of 0.2 s", "s", "on_threads", "dask"),
         *_large_values("ray"),
         Row("ssh_paths_seconds", "over SSH, 150 elements that read a file", "s", "over_ssh", "numbers"),
         Row("ssh_results_seconds", "over SSH, 150 results of 200 kB", "s", "over_ssh", "numbers"),
