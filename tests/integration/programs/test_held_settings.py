@@ -55,7 +55,8 @@ PROGRAM = """
         seen.append(cell_settings._earlier["warnings"])
         return len({*map(id, seen)})
 
-    assert in_batches(applications, range(4)) == [1] * 4
+    with numpy.printoptions(precision=2):
+        assert in_batches(applications, range(4)) == [1] * 4
 
     import style  # the import sets the precision to 3
     numpy.set_printoptions(precision=5)
