@@ -23,10 +23,10 @@ from rustray._base.model.atoms import PRIMITIVES
 from rustray._pickling.serialization.changes import is_large_container
 
 
-def _items(container: Any) -> Iterable[object]:
+def _items(container: Iterable[object]) -> Iterable[object]:
     if type(container) is dict:
         return chain(container, container.values())
-    return iter(container)
+    return container
 
 
 def is_flat(value: object) -> bool:
