@@ -214,12 +214,14 @@ class SerializationError(RustRayError, TypeError, ValueError):
     """A value cannot be sent to another process. `reason` is pickle's error.
 
     `path` leads from the value to the part that cannot be pickled, such as "['db'].conn"; "" for the value itself.
+    `library` is the installed package that has this part as a variable of a module, or "".
     """
 
-    def __init__(self, message: str, *, path: str = "", reason: str = "") -> None:
+    def __init__(self, message: str, *, path: str = "", reason: str = "", library: str = "") -> None:
         super().__init__(message)
         self.path = path
         self.reason = reason
+        self.library = library
 
 
 class DeserializationError(SerializationError):
