@@ -49,6 +49,23 @@ def test_a_label_names_no_variable(text: str) -> None:
     assert sent_names(f"def f(): return {text!r}", data=[1], limit=1) == set()
 
 
+@pytest.mark.parametrize(
+    ("expression", "names"),
+    [
+        ("f'select sum({column}) from sales'", {"sales"}),
+        ("'-- totals\\n select sum(a) from sales'", {"sales"}),
+        ("QUERY", {"QUERY", "sales"}),
+        ("f'{count} rows from sales'", set()),
+        ("'--from sales'", set()),
+        ("TITLE", {"TITLE"}),
+    ],
+)
+def test_sql_names_a_table_wherever_its_text_is(expression: str, names: set[str]) -> None:
+    sales = pytest.importorskip("pandas").DataFrame({"a": [1]})
+    texts = {"QUERY": "select * from sales", "TITLE": "Rows from sales"}
+    assert sent_names(f"def f(): return {expression}", sales=sales, **texts) == names
+
+
 def test_a_docstring_names_no_variable() -> None:
     assert sent_names("def f():\n 'Uses @data'", data=[1]) == set()
 
