@@ -178,6 +178,24 @@ def test_the_traceback_of_a_stop_does_not_keep_the_source_of_the_inputs(session:
     assert raised.value.__traceback__ is not None and is_alive() is None
 
 
+def test_the_traceback_of_a_failed_input_does_not_keep_the_variables(session: Session) -> None:
+    class Table(list[int]):
+        pass
+
+    variables = {"table": Table()}
+    is_alive = weakref.ref(variables["table"])
+    subject = Subject("fit", abs, variables=variables)
+    work = Work(subject, abs, functools.partial(FunctionCaller, False), content=b"fit")
+    spec = RunSpec(work, Inputs(1 / x for x in [0]), Layout("fit", None), TaskOptions(), MapOptions())
+    owner = ScriptedOwner(Report(Status.STOPPED))
+    run = MapRun(session, spec, OwnerSite(lambda *_request: owner, is_detached=True))
+    del variables, subject, work, spec
+    with pytest.raises(ZeroDivisionError) as raised:
+        run.run()
+    gc.collect()
+    assert raised.value.__traceback__ is not None and is_alive() is None
+
+
 def test_only_its_methods_assign_the_attributes_of_a_map_state() -> None:
     attributes = vars(MapState(Layout("fit", 1), started=0.0)).keys()
     assignments = []
