@@ -73,6 +73,20 @@ def test_workers_get_the_settings_of_a_lazily_imported_module(tmp_path: Path) ->
     assert "An element has changed" not in output
 
 
+def test_a_package_may_import_its_submodule_lazily(tmp_path: Path) -> None:
+    (tmp_path / "lab").mkdir()
+    (tmp_path / "lab" / "__init__.py").write_text("lazy from . import params")
+    (tmp_path / "lab" / "params.py").write_text("RATE = 2")
+    (tmp_path / "model.py").write_text("import lab\ndef growth(x): return lab.params.RATE * x")
+    program = """
+        import rustray, model, lab.params
+        rustray.init(num_cpus=1)
+        for lab.params.RATE in (5, 6):
+            assert rustray.map(model.growth, [1]) == [lab.params.RATE]
+    """
+    run_program(program, folder=tmp_path)
+
+
 @pytest.mark.parametrize("option", ["cache=True", "resume=True"])
 def test_a_saved_sentinel_is_the_sentinel_of_the_next_process(tmp_path: Path, option: str) -> None:
     script = tmp_path / "main.py"

@@ -26,7 +26,7 @@ from types import (
 from typing import Any, Generic, NamedTuple
 
 from rustray._base.model.atoms import ATOMS
-from rustray._base.system.modules import LAZY_IMPORT
+from rustray._base.system.modules import LAZY_IMPORT, lazy_import_of
 from rustray._integrations import class_name
 from rustray._integrations.cloudpickle import is_importable
 from rustray._pickling.serialization import modules
@@ -359,10 +359,14 @@ def _read_namespace(variables: dict[str, Any]) -> dict[str, Any]:
 def _read_module(module: ModuleType) -> dict[str, Any]:
     variables = modules.variables_of(module).copy()
     if "__path__" in variables:
-        # Importing a submodule adds it to its package, which is not an edit.
+        # Importing a submodule adds it to its package, which is not an edit. The variable of `lazy from . import name`
+        # is left out too. Otherwise the import would look like its deletion, and workers would lose the submodule.
         prefix = f"{variables['__name__']}."
         for name, value in list(variables.items()):
-            if value is not None and sys.modules.get(f"{prefix}{name}") is value:
+            submodule = f"{prefix}{name}"
+            lazy = lazy_import_of(value)
+            is_awaited = lazy is not None and ".".join([lazy.module, *lazy.members]) == submodule
+            if is_awaited or (value is not None and sys.modules.get(submodule) is value):
                 del variables[name]
     return _read_namespace(variables)
 
