@@ -127,9 +127,8 @@ class UnreadErrors:
             constructor.failure = _FailedCall(
                 f"{name}{CONSTRUCTOR}", name, constructor.cell, pack_error(name), (), is_dismissed=False
             )
-            if (
-                constructor.entry is not None and not constructor.entry.count
-            ):  # a detached actor needs no handle
+            # A detached actor needs no handle, so it can fail after the last one is gone.
+            if constructor.entry is not None and not constructor.entry.count:
                 self.on_handle_dropped(actor)
 
     def on_handle_dropped(self, actor: bytes) -> None:

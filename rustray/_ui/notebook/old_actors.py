@@ -35,9 +35,8 @@ def find_blocking_actor(
         calls = len(old._channel.unfinished())
     if calls:
         reason = f"has {counted(calls, 'unfinished call')}"
-    elif runs := runs_with_handle(
-        old._channel.key
-    ):  # their calls come from workers, so they are not counted here
+    elif runs := runs_with_handle(old._channel.key):
+        # Their calls come from workers, so they are not counted here.
         reason = f"is still used by {', '.join(runs)}"
     elif options.lifetime == "detached":
         reason = "is detached"
