@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from rustray._base.errors import SessionError
 from rustray._integrations.ipykernel import kernel_shell
+from rustray._integrations.vscode_displays import after_display
 from rustray._ui.dashboard.feed import PANELS, check_panels
 
 if TYPE_CHECKING:
@@ -50,12 +51,14 @@ def show(*panels: str) -> Dashboard:
 @contextmanager
 def _loading_note() -> Iterator[None]:
     """Show a note while a kernel creates its first dashboard, because the import of Bokeh takes seconds."""
-    if f"{__name__}.widget" in sys.modules or kernel_shell() is None:
+    shell = kernel_shell()
+    if f"{__name__}.widget" in sys.modules or shell is None:
         yield
         return
     from IPython.display import display
 
     note = display({"text/plain": "Loading the dashboard …"}, raw=True, display_id=True)
+    after_display(shell.get_parent())
     try:
         yield
     finally:
