@@ -178,6 +178,10 @@ class LaptopNotebook(Notebook):
         assert not shown.error and "UsageError" not in shown.text["stderr"], shown
         return shown.text["stdout"] + (shown.value or "")
 
+    def _process(self) -> psutil.Process:
+        (kernel,) = psutil.Process(self._kernel.pid).children()  # of nsenter
+        return kernel
+
     def interrupt(self) -> None:
         self._hosts("run", "laptop", f"kill -INT $(cat /mnt/kernels/{self._name}.pid)")
 
@@ -196,6 +200,7 @@ class LaptopNotebook(Notebook):
 
     def restart(self, crash: bool = False) -> None:
         if not crash:
+            self._process().send_signal(signal.SIGINT)  # as Jupyter does, to end a running cell
             self.client.shutdown(restart=True)
             self._kernel.wait(self.cell_s)
         self.close()
@@ -210,10 +215,6 @@ class VsCodeLaptopNotebook(LaptopNotebook):
     def __init__(self, hosts: Hosts, name: str, host: str = "laptop", **environment: str) -> None:
         self._host = host
         super().__init__(hosts, name, **environment)
-
-    def _process(self) -> psutil.Process:
-        (kernel,) = psutil.Process(self._kernel.pid).children()  # of nsenter
-        return kernel
 
     def interrupt(self) -> None:
         signal_with_descendants(self._process().pid, signal.SIGINT)
