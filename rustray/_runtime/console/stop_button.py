@@ -7,8 +7,8 @@ Rule 3. If a later call would wait behind earlier calls of its actor, only those
 Rule 4. The restart or shutdown of a kernel interrupts no call, because an actor may outlive its kernel.
 
 A cell may catch the interrupt and save later, so only a signal handler knows when the button was pressed. The handler
-is installed at the first task of a cell, and only in place of Python's default handler. With a handler in every cell,
-trio would lose its own treatment of Ctrl-C, also in cells that do not use RustRay.
+is installed at the first task of a cell, and only in place of Python's default handler. Cells that do not use RustRay
+keep that handler.
 """
 
 from __future__ import annotations
@@ -56,6 +56,20 @@ class _Press:
         return is_restart() or is_ending()
 
 
+class _DefaultHandler(functools.partial[None]):
+    """A handler that raises KeyboardInterrupt as Python's default handler does, and is equal to it.
+
+    trio takes any other handler for a choice of the user, and does not install its own. The interrupt then arrives
+    inside its event loop, and the `finally` blocks of its tasks cannot finish.
+    """
+
+    def __eq__(self, other: object) -> bool:
+        return other is self or other is default_int_handler
+
+    def __hash__(self) -> int:
+        return hash(default_int_handler)
+
+
 class StopButton:
     """The stop button during one cell, which runs in the present thread. `is_own` recognizes the tasks of this cell."""
 
@@ -64,7 +78,7 @@ class StopButton:
         self._is_own = is_own
         self._thread = present.number
         self._gets_signals = self._thread == number_of(threading.main_thread())  # a subshell gets none
-        self._handler = self._on_signal  # kept, because each access creates a new bound method
+        self._handler = _DefaultHandler(self._on_signal)
         self._press: _Press | None = None
 
     def listen(self) -> None:

@@ -163,6 +163,32 @@ def test_a_cell_has_the_default_handler_until_it_submits_a_task(notebook: Notebo
     assert shown.value == "True"
 
 
+@pytest.mark.slow
+def test_trio_still_cleans_up_in_a_cell_that_has_submitted_a_task(notebook: Notebook) -> None:
+    pytest.importorskip("trio")
+    notebook.run(TRAINER.format(""))
+    source = f"""
+        import trio
+        {READ}
+        async def main():
+            try:
+                trio.lowlevel.spawn_system_task(announce)
+                await trio.sleep_forever()
+            finally:
+                with trio.CancelScope(shield=True):
+                    await trio.sleep(0)
+                print("closed")
+        async def announce():
+            print("waiting")
+        trio.run(main)
+    """
+    cell = notebook.start(textwrap.dedent(source))
+    notebook.read_text("waiting")
+    notebook.interrupt()
+    shown = notebook.finish(cell)
+    assert shown.kind == "KeyboardInterrupt" and "closed" in shown.text["stdout"]
+
+
 SIMULATION = """%%actor simulation
 import subprocess, threading
 class Simulation:
