@@ -47,8 +47,8 @@ def test_background_work_outlives_its_notebook(runtime_folder: Path, tmp_path: P
         assert notebook.run("%rustray get model\nmodel, list(squares)").value == "(42, [9])"
 
 
-WORK = "import functools\nrate = 0.1\ndef fit(n, model='a'): return gate.wait()"
-MAP = "%%remote -b --num-cpus 0.01 --concurrency 1 --map 'n in {}'\ngate.wait()"
+WORK = "import functools\nrate = 0.1\ndef fit(n, model=int): return gate.wait(), rate"
+MAP = "%%remote -b --num-cpus 0.01 --concurrency 1 --map 'n in {}'\ngate.wait()\nrate"
 CELL = "%%remote -b --num-cpus 0.01\ngate.wait()\nrate"
 NAMED_CELL = "%%remote -b --num-cpus 0.01 --name training\ngate.wait()"
 CALL = "rustray.map({}, (n for n in {}), block=False, num_cpus=0.01, max_concurrency=1);"
@@ -72,10 +72,12 @@ def test_run_all_does_not_repeat_the_background_work_of_an_ended_kernel(
         others = [
             MAP.format("[1, dict(a=3)]"),
             MAP.format("[1]"),
-            CALL.format("functools.partial(fit, model='b')", "range(3)"),
+            CALL.format("functools.partial(fit, model=float)", "range(3)"),
             "peeked = " + CALL.format("fit", "[0, 1, 7, 8]"),
             "rate = 0.2",
             CELL,
+            cells[0],
+            cells[3],
             "rate = 0.1",
         ]
         for cell in others:

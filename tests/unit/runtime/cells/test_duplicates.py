@@ -1,0 +1,45 @@
+"""Which functions count as the same code in two kernels."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from rustray._runtime.cells import duplicates
+
+NOTEBOOK = """
+import functools, logging, time
+log = logging.getLogger("study")
+started = time.time()
+rate = 0.1
+class Forest: pass
+class Network: pass
+def step(n): return step(n - 1) if n else 0
+def fit(model, n):
+    log.info("fitting")
+    return step(n) * rate
+work = functools.partial(fit, Forest)
+"""
+
+
+def identity(change: str = "") -> object:
+    space: dict[str, Any] = {"__name__": "__main__"}
+    exec(NOTEBOOK + change, space)
+    return duplicates.function_identity(None, space["work"])
+
+
+def test_the_same_notebook_has_the_same_identity() -> None:
+    assert identity() == identity("unused = 1")
+
+
+@pytest.mark.parametrize(
+    "change", ["rate = 0.2", "def step(n): return n", "work = functools.partial(fit, Network)"]
+)
+def test_other_work_has_another_identity(change: str) -> None:
+    assert identity(change) != identity()
+
+
+def test_only_the_beginning_of_nested_data_is_read() -> None:
+    nested = "work = functools.partial(fit, [[[0] * 40] * 40] * 39 + [[[{}] * 40] * 40])"
+    assert identity(nested.format(1)) == identity(nested.format(2))
