@@ -72,6 +72,7 @@ def test_run_all_does_not_repeat_the_background_work_of_an_ended_kernel(
         others = [
             MAP.format("[1, dict(a=3)]"),
             MAP.format("[1]"),
+            CELL.replace("-b", "-b --name second"),
             CALL.format("functools.partial(fit, model=float)", "range(3)"),
             "peeked = " + CALL.format("fit", "[0, 1, 7, 8]"),
             "rate = 0.2",
