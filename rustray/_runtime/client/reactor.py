@@ -376,7 +376,9 @@ class Reactor:
                 connection = self._short.popleft()
                 connection.flush()
                 self._update_events(connection)
-            if self._tick_timer.is_due(now) or (self.needs_tick and self.needs_tick()):
+            if self.needs_tick and self.needs_tick():
+                self._tick_timer.has_news = True  # an unfinished line needs the following ticks too
+            if self._tick_timer.is_due(now):
                 self._call_handler(self._on_tick)
 
     def sleep(self, seconds: float, on_end: Callable[[], None]) -> None:

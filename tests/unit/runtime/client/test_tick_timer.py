@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from rustray._runtime.client import reactor
-from rustray._runtime.client.reactor import QUIET_TICK_S, TICK_S, TickTimer
+from rustray._runtime.client.reactor import QUIET_TICK_S, TICK_S, Reactor, TickTimer
 
 
 class Process:
@@ -56,3 +58,22 @@ def test_an_event_and_the_work_of_another_thread_bring_the_next_ticks(process: P
 def test_a_thread_that_only_wakes_briefly_brings_two_ticks(process: Process) -> None:
     process.others_s += 1e-4
     assert process.ticks_in(5 * TICK_S) == [True, True, False, False, False]
+
+
+def test_a_needed_tick_brings_the_next_ticks(process: Process, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A child process has printed an unfinished line, which is sent only in a later tick."""
+    monkeypatch.setattr(reactor.time, "monotonic", lambda: process.now, raising=False)
+    on_tick = Mock()
+    loop = Reactor(on_tick, on_alarm=Mock(), on_defect=Mock(), on_background=Mock())
+
+    def ticks_in(polls: int) -> int:
+        on_tick.reset_mock()
+        for _ in range(polls):
+            process.now += TICK_S
+            loop.poll(0.0)
+        return on_tick.call_count
+
+    with contextlib.closing(loop):
+        ticks_in(100)
+        loop.needs_tick = Mock(side_effect=[True, False, False])
+        assert ticks_in(3) == 3
