@@ -94,7 +94,7 @@ class RunReporter:
                 self._requests.notify_head(ReportRuns(reports))
 
     def _is_news(self, report: RunReport, now: float) -> bool:
-        """Return whether more than the times of a run have changed. The head advances these by itself."""
+        """Return whether more than the times of a run have changed. The head advances its duration by itself."""
         if report.run.id not in self._reported or report.details is not None:
             return True
         sent_at, sent = self._reported[report.run.id]
