@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import rustray
 from rustray._base.wire.messages.queries import ListNodes
 from rustray.clusters import Cluster
 from rustray.errors import ClusterStartError, InfeasibleError, WorkerCrashedError
+from tests.launchers.conftest import launcher_processes
 from tests.support import Gate, eventually, rustray_command, tick, ticks
 
 pytestmark = pytest.mark.usefixtures("slurm")
@@ -218,6 +221,62 @@ def test_tasks_and_elements_with_max_retries_continue_in_the_next_job(
     ref = rustray.remote(max_retries=3)(train).remote(tmp_path / "task")
     assert list(rustray.map(train, [tmp_path / "element"], max_retries=1)) == [2]
     assert rustray.get(ref) == 2
+
+
+@pytest.mark.timeout(1200)
+def test_a_sweep_with_a_large_variable_outlasts_three_jobs(
+    cluster: Cluster, slurm: Path, tmp_path: Path
+) -> None:
+    """Two elements fit into a job, one after the other. The signal comes too late to protect a third one."""
+    cluster.scale(
+        0, on="slurm", max_nodes=1, arguments=["--cpus-per-task=2", "--time=2", "--signal=B:USR1@1"]
+    )
+    rustray.init("work")
+    table = np.ones(300_000_000, np.uint8)
+    log_before = (slurm / "log/slurmctld.log").read_text()
+
+    def simulate(number: int) -> tuple[str, float, float]:
+        tick(tmp_path / str(number))
+        began = time.time()
+        time.sleep(42 * int(table[number]))
+        return os.environ["SLURM_JOB_ID"], began, time.time()
+
+    runs = list(rustray.map(simulate, range(14)))
+    assert len({job for job, _began, _ended in runs}) > 3
+    assert {ticks(tmp_path / str(number)) for number in range(14)} == {1}
+    for job, moment, _ended in runs:
+        assert sum(other == job and began <= moment < ended for other, began, ended in runs) <= 2
+    assert "Time limit exhausted" not in (slurm / "log/slurmctld.log").read_text().removeprefix(log_before)
+
+
+def test_a_map_names_the_job_that_was_cancelled(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.scale(0, on="slurm", max_nodes=1)
+    rustray.init("work")
+    gate = Gate(tmp_path / "gate")
+    running = rustray.map(lambda _number: gate.wait(), [0], name="training", block=False)
+    gate.wait_for_waiters()
+    job = subprocess.check_output(["squeue", "--noheader", "--format=%i"], text=True).strip()
+    subprocess.run(["scancel", job], check=True)
+    note = f"Slurm job {job}: cancelled. Its unfinished work starts again."
+    eventually(lambda: note in rustray_command("runs", "training"), pause=2.0)
+    gate.open()
+    running.wait()
+    assert note in rustray_command("runs", "training")
+
+
+def test_stop_cancels_only_the_jobs_of_a_killed_cluster(cluster: Cluster) -> None:
+    cluster.scale(2, on="slurm", arguments=["--hold"])
+    for pid in [*eventually(launcher_processes), *(process.pid for process in cluster.processes)]:
+        os.kill(pid, signal.SIGKILL)
+    eventually(lambda: not cluster.processes and not launcher_processes())
+    own, reused = sorted(subprocess.check_output(["squeue", "--noheader", "--format=%i"], text=True).split())
+    subprocess.run(["scontrol", "update", f"JobId={reused}", "JobName=another-job-with-this-id"], check=True)
+    assert (
+        rustray_command("stop", "work")
+        == f"Cancelled the Slurm jobs that the cluster 'work' had left: {own}.\n"
+    )
+    assert jobs() == ["PENDING"]
+    subprocess.run(["scancel", reused], check=True)
 
 
 def test_a_task_that_is_larger_than_a_job_names_the_option(cluster: Cluster) -> None:

@@ -319,6 +319,29 @@ def test_slurm_behind_a_login_node(hosts: Hosts) -> None:
         notebook.close()
 
 
+def test_init_and_stop_cancel_the_jobs_of_a_killed_cluster(hosts: Hosts) -> None:
+    require("slurmctld", "slurmd", "sbatch")
+    hosts.start_slurm()
+    notebook = open_notebook(hosts, "killed")
+    init = "%rustray init ssh://login --on slurm -- --hold"
+    try:
+        notebook.ok(init)
+        for command in (init, "%rustray stop ssh://login"):
+            notebook.ok("import rustray\nref = rustray.remote(lambda: 1).remote()")
+            eventually(lambda: "held by you" in notebook.ok("print(rustray.explain(ref))"), pause=0.5)
+            job = hosts("run", "login", "squeue -h -o %i").strip()
+            rows = hosts("run", "root@login", "ps ww -u ann -o pid=,args=").splitlines()
+            pids = [row.split()[0] for row in rows if "rustray" in row]
+            hosts("run", "login", f"kill -KILL {' '.join(pids)}", status=None)
+            eventually(lambda: "rustray" not in hosts.processes("login"), pause=0.2)
+            notebook.run("%rustray shutdown")
+            shown = notebook.run(command)
+            assert f"had left: {job}." in "".join(shown.text.values()), shown
+            eventually(lambda: not hosts("run", "login", "squeue -h"), pause=0.5)
+    finally:
+        notebook.close()
+
+
 def test_the_answers_of_slurm_reach_the_laptop(hosts: Hosts) -> None:
     require("slurmctld", "slurmd", "sbatch")
     hosts.start_slurm()

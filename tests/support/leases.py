@@ -15,6 +15,7 @@ from rustray._base.model.exits import ExitKind
 from rustray._base.wire.frames import Connection
 from rustray._base.wire.messages.client_node import NeedLeases
 from rustray._base.wire.messages.directions import ClientToNode
+from rustray._base.wire.messages.specs import JobTime
 from rustray._base.wire.messages.tasks import (
     FromSubmitter,
     RunTasks,
@@ -47,7 +48,7 @@ def nothing() -> None:
 class Worker:
     """The worker's end of a lease."""
 
-    def __init__(self, bench: Bench, lease: int) -> None:
+    def __init__(self, bench: Bench, lease: int, job_time: JobTime | None = None) -> None:
         ours, theirs = socket.socketpair()
         fd = new_page()
         self.page = LeasePage(fd, writable=True)
@@ -55,7 +56,7 @@ class Worker:
         self.worker = 1000 + lease
         self.bench = bench
         self.connection = Connection(theirs, FromSubmitter)
-        bench.leases.on_lease(KEY, lease, self.worker, ours.detach(), fd)
+        bench.leases.on_lease(KEY, lease, self.worker, ours.detach(), fd, job_time)
 
     def received(self) -> list[int]:
         """Return the numbers of the tasks that have arrived since the last call."""
@@ -93,8 +94,8 @@ class Bench:
         self.workers: list[Worker] = []
         self.refs: list[Any] = []
 
-    def worker(self) -> Worker:
-        made = Worker(self, len(self.workers) + 1)
+    def worker(self, job_time: JobTime | None = None) -> Worker:
+        made = Worker(self, len(self.workers) + 1, job_time)
         self.workers.append(made)
         return made
 

@@ -12,6 +12,14 @@ LABEL = "launched"
 """The label of a node that a launcher has started. Its value is for example "slurm-12", for the Slurm job 12."""
 LAUNCHER_LABEL = "launcher"
 """The label of a node with the name of its launcher. Jobs on two Slurm clusters can have the same id."""
+SILENT_S = 180.0
+"""A launcher process that has not reported for this time has probably been killed. Login nodes kill long processes."""
+FRESH_JOB_S = 60.0
+"""A task that starts within this time in a job, and in its first quarter, has the whole job."""
+JOB_CLOCK_S = 5.0
+"""The clock of Slurm may differ by this time from the clock of a node."""
+SPREAD = 1.1
+"""A task may take this many times as long as is typical, and should still end within its job."""
 NO_GPU_JOB = Match(GPU_JOB, NOT_IN, (YES,))
 
 _SBATCH_OPTIONS = {
@@ -27,6 +35,11 @@ def sbatch_option(resource: str) -> str:
     return _SBATCH_OPTIONS.get(resource.partition(":")[0], "")
 
 
+def needed_s(typical_s: float) -> float:
+    """Return the seconds that a job must have left for a task that typically takes `typical_s`."""
+    return SPREAD * typical_s + JOB_CLOCK_S
+
+
 def scheduling_labels(labels: Mapping[str, str], resources: Mapping[str, float]) -> dict[str, str]:
     """Return the labels of a node, together with the labels that follow from its resources."""
     labels = dict(labels)
@@ -38,12 +51,16 @@ def scheduling_labels(labels: Mapping[str, str], resources: Mapping[str, float])
 
 
 class SlotDemand(NamedTuple):
-    """Work for this number of slots. Each slot needs these resources, on a node with these labels."""
+    """Work for this number of slots. Each slot needs these resources, on a node with these labels.
+
+    `too_short` has the values of `LABEL` for the jobs that end before a task of this work would finish.
+    """
 
     slots: int
     resources: dict[str, float]
     labels: tuple[Match, ...] = ()
     needs_own_node: bool = False
+    too_short: tuple[str, ...] = ()
 
 
 class Workload(NamedTuple):
@@ -114,6 +131,8 @@ class Launch(NamedTuple):
         The number of machines in each job.
     kind
         "slurm" or "ssh".
+    ended
+        Why the latest jobs have ended unexpectedly, in words, by their id.
     """
 
     on: str
@@ -125,10 +144,15 @@ class Launch(NamedTuple):
     maximum: int = 1
     machines: int = 1
     kind: str = "slurm"
+    ended: dict[str, str] = {}
 
     @property
     def has_gpus(self) -> bool:
         return bool(self.size.get(GPU))
+
+    def label_of(self, node: LaunchedNode) -> str:
+        """Return the value of `LABEL` on a node of this launcher."""
+        return f"{self.kind}-{node.id}"
 
     def meets_labels(self, demand: SlotDemand) -> bool:
         return meets(scheduling_labels({LABEL: self.kind}, {CPU: 1.0, **self.size}), demand.labels)

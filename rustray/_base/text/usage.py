@@ -1,18 +1,28 @@
 """The line about what a run has used."""
 
 from rustray._base.model.runs import RunUsage
-from rustray._base.text import byte_size, counted
+from rustray._base.text import byte_size, counted, short_duration
 
 USAGE_AFTER_S = 60.0
 """A shorter run shows no usage, because its start dominates the numbers."""
+NOTABLE_S = 1.0
 _UNITS = (("hours", 3600), ("minutes", 60), ("seconds", 1))
 
 
 def usage_lines(usage: RunUsage | None, seconds: float) -> list[str]:
-    """Return the `usage_text` of a run with this duration, or no line for a short run."""
+    """Return the line with `usage_text` and `element_times` for a run of this duration. A short run has none."""
     if usage is None or seconds < USAGE_AFTER_S:
         return []
-    return list(filter(None, [usage_text(usage)]))
+    return list(filter(None, ["; ".join(filter(None, [usage_text(usage), *element_times(usage)]))]))
+
+
+def element_times(usage: RunUsage) -> list[str]:
+    """Return a line such as "time of an element: usually 52 min, at most 2 h (run_013.csv)", unless all were quick."""
+    if usage.longest_s < NOTABLE_S:
+        return []
+    source = f" ({usage.longest_input})" if usage.longest_input else ""
+    usual, longest = short_duration(usage.usual_s), short_duration(usage.longest_s)
+    return [f"time of an element: usually {usual}, at most {longest}{source}"]
 
 
 def usage_text(usage: RunUsage) -> str:

@@ -32,7 +32,10 @@ _EPSILON = 1e-6
 
 
 class Share(NamedTuple):
-    """The work of one launcher. The `leases` of its nodes leave out the tasks that belong to other launchers."""
+    """The work of one launcher. The `leases` of its nodes leave out the tasks that belong to other launchers.
+
+    In `waiting`, `too_short` has the ids of these nodes.
+    """
 
     nodes: list[LaunchedNode]
     waiting: list[SlotDemand]
@@ -43,11 +46,15 @@ def share(launch: Launch, launches: Sequence[Launch], workload: Workload) -> Sha
     nodes = []
     for node in launch.nodes:
         leases = node.leases
-        for demand in workload.running.get(f"{launch.kind}-{node.id}", ()):
+        for demand in workload.running.get(launch.label_of(node), ()):
             if leases and choose_launcher(launches, demand) not in (launch, None):
                 leases = max(0, leases - demand.slots)
         nodes.append(node._replace(leases=leases))
-    waiting = [demand for demand in workload.waiting if choose_launcher(launches, demand) is launch]
+    waiting = []
+    for demand in workload.waiting:
+        if choose_launcher(launches, demand) is launch:
+            too_short = tuple(node.id for node in launch.nodes if launch.label_of(node) in demand.too_short)
+            waiting.append(demand._replace(too_short=too_short))
     return Share(nodes, waiting)
 
 
@@ -148,6 +155,11 @@ class Autoscaler:
                 self._idle_since.pop(node.id, None)
             else:
                 self._idle_since.setdefault(node.id, now)
+        # This comes before new jobs and ignores the minimum: a site may refuse the next job until this one has ended.
+        expiring = [node.id for node in active if _is_expiring(node, waiting)]
+        if expiring and now >= self._drain_at:
+            self._draining.update(expiring)
+            return ScalingPlan(drain=tuple(expiring), failed=failed)
         wanted = len(active) + (self._missing(active, waiting) if is_late else 0)
         missing = min(max(wanted, self.minimum), self.maximum) - len(active)
         if missing > 0:
@@ -213,7 +225,16 @@ class Autoscaler:
 
 
 def _may_serve(node: LaunchedNode, waiting: Sequence[SlotDemand]) -> bool:
-    return any(node.leases is None or _fitting(demand, node.resources) for demand in waiting)
+    return any(
+        node.leases is None or (_fitting(demand, node.resources) and node.id not in demand.too_short)
+        for demand in waiting
+    )
+
+
+def _is_expiring(node: LaunchedNode, waiting: Sequence[SlotDemand]) -> bool:
+    """Return whether a job is idle, and work waits because the job has too little time left."""
+    is_avoided = any(node.id in demand.too_short for demand in waiting)
+    return is_avoided and node.leases == 0 and not _may_serve(node, waiting)
 
 
 def _fitting(demand: SlotDemand, size: Mapping[str, float]) -> float:

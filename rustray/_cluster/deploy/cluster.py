@@ -282,7 +282,9 @@ class Cluster:
                 from rustray._cluster.deploy.ssh.login import stop_clusters
 
                 stop_clusters(first.ssh, first.ssh_cluster)
-            return end_in_order(self.processes, drain)
+            killed = end_in_order(self.processes, drain)
+            cancel_orphaned_jobs(self.name)
+            return killed
 
     def row(self) -> dict[str, object]:
         """Return the cluster's current state as plain values, without the token."""
@@ -485,6 +487,16 @@ def end_in_order(group: Sequence[Process], drain: bool = False) -> list[Process]
         killed += processes.end_processes(part, signal.SIGTERM, STOP_TIMEOUT_S)
     registry.sweep()
     return killed
+
+
+def cancel_orphaned_jobs(name: str | None = None, report: Callable[[str], object] = print) -> bool:
+    """Cancel and report the Slurm jobs of killed clusters: all, or those with this name. Return if there were any."""
+    from rustray._cluster.deploy import launcher_process
+
+    lines = launcher_process.cancel_orphaned_jobs(name)
+    for line in lines:
+        report(line)
+    return bool(lines)
 
 
 def _wait_for_pending_results(nodes: Sequence[Process]) -> None:

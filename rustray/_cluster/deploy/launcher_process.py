@@ -49,7 +49,7 @@ from rustray._cluster.deploy.autoscaler import Autoscaler, Share, share
 from rustray._cluster.deploy.connection import Contact, reach
 from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, Ssh
 from rustray._cluster.deploy.registry import Process
-from rustray._cluster.deploy.slurm import Slurm
+from rustray._cluster.deploy.slurm import Slurm, cancel_left_jobs
 from rustray._integrations.vscode import start_lasting_process
 
 T = TypeVar("T")
@@ -62,6 +62,7 @@ CHECK_S = 1.0  # how often the process checks whether the cluster is running, in
 HEADS_TIMEOUT_S = 300.0  # how long the process waits for killed heads to start again, in seconds
 LOCK_TIMEOUT_S = 90.0
 LOG = "launcher.log"
+JOBS = "jobs.json"
 
 
 class _Wanted(NamedTuple):
@@ -166,7 +167,7 @@ def create(name: str, group: Sequence[Process], on: str, arguments: Sequence[str
     cluster_id = _id(name, group)
     access = ClusterAccess(cluster_id, head.heads, _secrets(cluster_id), bool(head.tls_folder))
     if target.on == "slurm":
-        return Slurm(target, access, os.path.join(_folder(cluster_id), "jobs.json"))
+        return Slurm(target, access, os.path.join(_folder(cluster_id), JOBS))
     return Ssh(target, access)
 
 
@@ -225,6 +226,56 @@ def _joined(contact: Contact, launcher: Launcher) -> dict[str, NodeRow]:
                 row["leases"] += joined[node_id]["leases"]
             joined[node_id] = row
     return joined
+
+
+def cancel_orphaned_jobs(name: str | None = None) -> list[str]:
+    """Cancel the Slurm jobs of the dead clusters with this name, or with any name. Return a line for each cluster.
+
+    Usually the launcher process does this. But a site that kills the head on its login node kills that process too.
+    """
+    running = {
+        _id(title, group)
+        for title, group in registry.clusters().items()
+        if any(process.role == "head" and process.is_running for process in group)
+    }
+    lines = []
+    for path in sorted(Path(registry.runtime_folder()).glob(f"launch-*/{JOBS}")):
+        folder = str(path.parent)
+        cluster_id = path.parent.name.removeprefix("launch-")
+        title = cluster_id.rpartition("-")[0]
+        if name not in (None, title) or cluster_id in running or _has_process(folder):
+            continue
+        left = cancel_left_jobs(cluster_id, str(path))
+        if left is None:
+            continue
+        if left.cancelled:
+            lines.append(
+                f"Cancelled the Slurm jobs that the cluster {title!r} had left: {', '.join(left.cancelled)}."
+            )
+        if left.unconfirmed:
+            lines.append(
+                f"The cluster {title!r} may have left the Slurm jobs {', '.join(left.unconfirmed)}, but "
+                f"{left.problem.rstrip('.')}. Check them with squeue, or stop the cluster again later."
+            )
+        elif all(launch.kind == Slurm.kind for launch in _read_states(folder).values()):
+            shutil.rmtree(folder, ignore_errors=True)
+            _remove_secrets(cluster_id)
+    return lines
+
+
+def _has_process(folder: str) -> bool:
+    """Return whether a launcher process serves this folder, or has just removed it."""
+    try:
+        lock = os.open(folder, os.O_RDONLY)
+    except FileNotFoundError:
+        return True
+    try:
+        fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(lock)
+    return False
 
 
 # -- files that other programs read ------------------------------------------------------------------------
@@ -470,7 +521,10 @@ class _ScaledPlace:
 
     def state(self, on: str) -> Launch:
         """Return the report for the head, and remember the size of the jobs."""
-        return self.autoscaler.describe(Launch(on, self.nodes, self.problem, kind=self.launcher.kind))
+        launch = Launch(
+            on, self.nodes, self.problem, kind=self.launcher.kind, ended=self.launcher.end_reasons()
+        )
+        return self.autoscaler.describe(launch)
 
     def _report(self, problem: str) -> None:
         log.warning("%s", problem)

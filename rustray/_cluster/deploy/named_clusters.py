@@ -49,6 +49,7 @@ def start(
         A cluster with this name is running, or a process did not start. None of the new processes keeps running.
     """
     node = cluster.node_settings(num_cpus, num_gpus, resources, object_store_memory, labels)
+    cluster.cancel_orphaned_jobs(name)
     cluster.start(name, node, heads, nodes)
     return find(name)
 

@@ -11,6 +11,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -19,9 +20,10 @@ from rustray._base.model.launches import LAUNCHER_LABEL, LaunchedNode
 from rustray._base.model.rows import NodeRow
 from rustray._base.system.batch_jobs import TIMES_VARIABLE
 from rustray._base.system.files import write_private
+from rustray._base.system.processes import Machine, this_machine
 from rustray._base.wire.security import split_address
 from rustray._cluster.deploy import slurm_jobs
-from rustray._cluster.deploy.job_size import requested_clusters, requested_size
+from rustray._cluster.deploy.job_size import requested_clusters, requested_name, requested_size
 from rustray._cluster.deploy.launchers import ClusterAccess, Launcher, LaunchTarget, joined_node, run
 from rustray._cluster.deploy.slurm_jobs import QueueRow, SlurmJob, SlurmJobs
 
@@ -112,17 +114,56 @@ def _call(program: str, cluster: str, *arguments: str) -> str:
     return run([program, *options, *arguments])
 
 
-def _query(cluster: str, jobs: Sequence[SlurmJob]) -> dict[str, QueueRow]:
-    """Return the rows of those jobs that Slurm still knows. Raises ClusterStartError."""
+def _query(cluster: str, jobs: Sequence[SlurmJob], *filters: str) -> dict[str, QueueRow]:
+    """Return the rows of those jobs that Slurm still knows, and that pass the filters. Raises ClusterStartError."""
     # With --user, the controller does not send the jobs of all other users.
     selection = [f"--user={os.getuid()}", f"--jobs={','.join(job.id for job in jobs)}", "--states=all"]
     try:
-        output = _call("squeue", cluster, "--noheader", *selection, f"--format={_COLUMNS}")
+        output = _call("squeue", cluster, "--noheader", *selection, *filters, f"--format={_COLUMNS}")
     except ClusterStartError as error:
         if "Invalid job id" in str(error):  # the answer for a single job that Slurm has forgotten
             return {}
         raise
     return _read_rows(output)
+
+
+def _job_name(cluster_id: str, launcher: str) -> str:
+    return f"rustray-{cluster_id}-{launcher}"
+
+
+class LeftJobs(NamedTuple):
+    """The ids of a dead cluster's jobs. The `unconfirmed` ones may still exist, because of `problem`."""
+
+    cancelled: list[str]
+    unconfirmed: list[str]
+    problem: str
+
+
+def cancel_left_jobs(cluster_id: str, jobs_file: str) -> LeftJobs | None:
+    """Cancel the jobs of a cluster that has no head on this machine. Return None if it may have one elsewhere.
+
+    Slurm uses an id again after its counter has wrapped or was reset. So a job must also have this cluster's name.
+    """
+    try:
+        known = msgspec.json.decode(Path(jobs_file).read_bytes(), type=SlurmJobs)
+    except (OSError, msgspec.DecodeError):
+        return None
+    here = this_machine()
+    if known.machine is None or not (known.machine == here or Machine(*known.machine).was_rebooted(here)):
+        return None  # login nodes can share the runtime folder
+    left = LeftJobs([], [], "")
+    for cluster, jobs in slurm_jobs.by_cluster(known.jobs).items():
+        names = sorted({job.name or _job_name(cluster_id, job.launcher) for job in jobs})
+        try:
+            rows = _query(cluster, jobs, f"--name={','.join(names)}")
+            ids = [job.id for job in jobs if job.id in rows and rows[job.id].state not in slurm_jobs.ENDED]
+            if ids:
+                _call("scancel", cluster, *ids)
+            left.cancelled.extend(ids)
+        except ClusterStartError as error:
+            left.unconfirmed.extend(job.id for job in jobs)
+            left = left._replace(problem=str(error))
+    return left
 
 
 class Slurm(Launcher):
@@ -158,7 +199,7 @@ class Slurm(Launcher):
         return [
             "sbatch",
             "--parsable",
-            f"--job-name=rustray-{self._membership.id}-{self._target.name}",
+            f"--job-name={_job_name(self._membership.id, self._target.name)}",
             f"--signal=B:USR1@{DRAIN_SIGNAL_S}",
             f"--output={self._membership.folder}/slurm-%j.log",
             *self._target.arguments,
@@ -202,7 +243,10 @@ class Slurm(Launcher):
                     raise ClusterStartError(
                         f"sbatch has printed no job id, but {output.strip()!r}. If it has submitted a job, cancel it."
                     )
-                known.add(SlurmJob(self._target.name, *submission), time.time())
+                name = requested_name(self._target.arguments)
+                known.add(SlurmJob(self._target.name, *submission, name=name), time.time())
+                hosts = {split_address(head)[0] for head in self._membership.heads}
+                known.machine = this_machine() if len(hosts) == 1 else None
 
     # -- following
 
@@ -232,6 +276,10 @@ class Slurm(Launcher):
         if row.state == "PENDING":
             return node._replace(state="pending", reason=reason_text(row.reason), start=row.start)
         return node._replace(reason=_last_line(self._logs.replace("*", job.id)))
+
+    def end_reasons(self) -> dict[str, str]:
+        with self._editing() as known:
+            return known.ended
 
     def explain_failure(self) -> list[str]:
         line = _last_line(max(glob.glob(self._logs), key=os.path.getmtime, default=""))

@@ -20,9 +20,19 @@ MIN_PAUSE_S = 10.5
 MAX_PAUSE_S = 120.0
 PAUSE_SHARE = 0.25
 """The pause is this share of the time since the last job was submitted, or the last node has left."""
-_ENDED = frozenset(
+ENDED = frozenset(
     "BOOT_FAIL CANCELLED COMPLETED DEADLINE FAILED NODE_FAIL OUT_OF_MEMORY PREEMPTED REVOKED TIMEOUT".split()
 )
+END_REASONS = {
+    "CANCELLED": "cancelled",
+    "NODE_FAIL": "its machine has failed",
+    "OUT_OF_MEMORY": "out of memory",
+    "PENDING": "put into the queue again",
+    "PREEMPTED": "preempted by another job",
+    "TIMEOUT": "it has reached its time limit",
+}
+"""What the state of a job means after its node has left."""
+MAX_REASONS = 200
 
 
 class QueueRow(NamedTuple):
@@ -43,6 +53,8 @@ class SlurmJob:
     ----------
     cluster
         The Slurm cluster, or "" for the default one.
+    name
+        The name that the user has given, or "".
     row
         None until the first query.
     has_node
@@ -57,6 +69,7 @@ class SlurmJob:
     row: QueueRow | None = None
     has_node: bool = False
     has_left: bool = False
+    name: str = ""
 
     @property
     def needs_query(self) -> bool:
@@ -76,6 +89,10 @@ class SlurmJobs:
         The number of calls in the last query. It has one for each Slurm cluster.
     problem
         The error of the last query, or "".
+    ended
+        The `END_REASONS` of the latest jobs, by their id.
+    machine
+        The `Machine` on which all heads of the cluster run. None if they run on several machines.
     """
 
     jobs: list[SlurmJob] = field(default_factory=list)
@@ -83,6 +100,8 @@ class SlurmJobs:
     queried_at: float = 0.0
     calls: int = 1
     problem: str = ""
+    ended: dict[str, str] = field(default_factory=dict)
+    machine: tuple[str, str] | None = None
 
     def of(self, launcher: str) -> list[SlurmJob]:
         return [job for job in self.jobs if job.launcher == launcher]
@@ -121,7 +140,9 @@ class SlurmJobs:
     def on_answer(self, asked: Iterable[SlurmJob], rows: dict[str, QueueRow]) -> None:
         for job in asked:
             row = rows.get(job.id)
-            if row is None or row.state in _ENDED:
+            if row is not None and row.state in END_REASONS and (job.has_left or row.state in ENDED):
+                self.ended = dict([*self.ended.items(), (job.id, END_REASONS[row.state])][-MAX_REASONS:])
+            if row is None or row.state in ENDED:
                 self.remove([job])
                 continue
             job.row = row

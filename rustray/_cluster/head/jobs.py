@@ -144,11 +144,19 @@ class Jobs(HeadPart):
 
 @dataclass(slots=True)
 class TaskClass:
-    """A scheduling class of tasks. `users` are the nodes whose clients use it."""
+    """A scheduling class of tasks. `users` are the nodes whose clients use it. `measured` has its own run times."""
 
     job: JobNumber
     spec: ClassSpec
     users: set[str] = field(default_factory=set)
+    measured: Estimate = field(default_factory=lambda: Estimate())
+
+    @property
+    def typical_s(self) -> float:
+        """See `events.EstimateChanged`. With an explicit `max_retries`, a task may continue from a checkpoint."""
+        if self.spec.get("has_explicit_retries"):
+            return 0.0
+        return self.measured.run_s or 0.0
 
 
 class TaskClasses(dict[bytes, TaskClass]):
@@ -249,6 +257,7 @@ class FunctionEstimates(HeadPart):
         for key, count, seconds in message.rows:
             if count > 0 and 0 <= seconds <= MAX_SECONDS * count and (function := self._function_of(key)):
                 function.add_tasks(count, seconds / count)
+                self._classes[key].measured.add_tasks(count, seconds / count)
                 self._update_scheduler(key)
 
     def on_worker_memory(self, message: WorkerMemory, node: str) -> None:
@@ -274,7 +283,7 @@ class FunctionEstimates(HeadPart):
     def _update_scheduler(self, key: bytes) -> None:
         estimate = self.estimate(self._classes.spec_of(key))
         assert estimate is not None
-        self._step(events.EstimateChanged(key, estimate.run_s, estimate.memory))
+        self._step(events.EstimateChanged(key, estimate.run_s, estimate.memory, self._classes[key].typical_s))
 
     def functions(self) -> list[EstimateRow]:
         """Return the functions of running jobs for `rustray.status`. The function that ran last comes first."""

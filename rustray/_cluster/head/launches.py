@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rustray._base.model.launches import Launch, choose_launcher
+from rustray._base.model.launches import SILENT_S, Launch, choose_launcher
 from rustray._base.model.resources import MEMORY, UNIT
 from rustray._base.text.launches import too_large_text
 from rustray._base.wire.messages import Dispatcher
@@ -10,9 +10,6 @@ from rustray._base.wire.messages.queries import FindLargerMemory, GetWorkload, L
 from rustray._cluster.head.commits import HeadPart, Responder, Shared
 from rustray._cluster.head.leases import Leases
 from rustray._cluster.scheduler.events import LaunchesReported
-
-SILENT_S = 180.0
-"""A launcher process that has not reported for this time has probably been killed. Login nodes kill long processes."""
 
 
 class Launches(HeadPart):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
+from math import inf
 
 from rustray._base.model import ids
 from rustray._base.model.health import ClusterEvent, EventKind
@@ -159,9 +160,9 @@ class NodeMembership(HeadPart):
             if previous is not None:
                 self._leases.restore_leases(name, leases)
             else:
-                self._step(
-                    events.NodeAdded(name, total, labels, leases, resources.get("memory", float("inf")))
-                )
+                memory = resources.get("memory", inf)
+                time_left = (info.get("job_end") or inf) - self._wall()
+                self._step(events.NodeAdded(name, total, labels, leases, memory, time_left))
             self._on_report(link, state)
             if self._expected.pop(name, None) is not None and not self._expected:
                 self._settle()

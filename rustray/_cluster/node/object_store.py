@@ -203,6 +203,9 @@ class StoreService:
     def sent_to(self, node: NodeNumber) -> int:
         return sum(source.channel.sent for source in self._sources.get(node, ()))
 
+    def sent_bytes(self) -> int:
+        return sum(source.sent_bytes() for sources in self._sources.values() for source in sources)
+
     def _place_for(self, node: NodeNumber, oid: bytes) -> Place | None:
         place = self.ledger.federation.block_for(node, oid)
         if place is None:

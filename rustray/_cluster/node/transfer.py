@@ -65,6 +65,10 @@ class ObjectSender:
             if turn.start < size:
                 turns.append(turn)
 
+    def sent_bytes(self) -> int:
+        """Return the progress of the objects that are not sent completely."""
+        return sum(turn.start for turn in self._turns)
+
     def close(self) -> None:
         self._turns.clear()
         self.channel.close()

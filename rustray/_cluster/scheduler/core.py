@@ -17,7 +17,8 @@ from rustray._base.wire.messages.node_head import LeaseEvent
 from rustray._cluster.scheduler import events
 from rustray._cluster.scheduler.concurrency import FunctionLimits
 from rustray._cluster.scheduler.dispatch import grant_free
-from rustray._cluster.scheduler.events import Action, Infeasible, Revoke
+from rustray._cluster.scheduler.events import Action, Grant, Infeasible, Revoke
+from rustray._cluster.scheduler.job_times import JobTimes
 from rustray._cluster.scheduler.ledger import Ledger
 from rustray._cluster.scheduler.memory import MemoryPlanner
 from rustray._cluster.scheduler.placement_groups import ScheduledGroups
@@ -56,6 +57,7 @@ class Scheduler:
         self._preemption = Preemption(self.ledger)
         self._memory = MemoryPlanner(self.ledger)
         self._limits = FunctionLimits(self.ledger)
+        self._job_times = JobTimes(self.ledger)
         self._reclaimer = Reclaimer(self.ledger, self._preemption, self._memory)
         self.status = SchedulerStatus(self.ledger, self._groups)
 
@@ -69,12 +71,17 @@ class Scheduler:
         kind = type(event)
         changed_demand = _HANDLERS[kind](self, event)
         if not self._recovering:
+            if kind in _PERIODIC:
+                self._job_times.update_all()
             self._limits.update()
             self._rank_queues(kind)
             self._place(kind)
             self._reclaim(kind, changed_demand)
             self._preemption.suspend_workers()
             self._grant_free()  # an extra slot may have replaced a reservation
+        for action in actions:
+            if type(action) is Grant:
+                self._job_times.on_lease(self.ledger.nodes.by_name[action.node])
         return actions
 
     def _rank_queues(self, kind: type[events.Event]) -> None:
@@ -128,6 +135,7 @@ class Scheduler:
             self._remove_node(previous)
         node = self.ledger.add_node(event.node, event.total, event.labels)
         node.free_memory = event.free_memory
+        self._job_times.add(node, event.time_left)
         self._groups.node_added(node)
         for lease in event.leases:
             self._on_lease_adopted(lease)
@@ -144,6 +152,7 @@ class Scheduler:
         self._groups.node_lost(node.name)
         self.ledger.remove_node(node)
         self._preemption.forget(node)
+        self._job_times.remove(node)
 
     def _on_node_draining(self, event: events.NodeDraining) -> None:
         node = self.ledger.nodes.by_name.get(event.node)
@@ -160,6 +169,7 @@ class Scheduler:
     def _on_launches(self, event: events.LaunchesReported) -> None:
         self.ledger.set_launches(event.launches)
         self._groups.retry_too_large()
+        self._job_times.on_launches()
 
     # -- jobs, classes and demands
 
@@ -188,11 +198,14 @@ class Scheduler:
         if cls is not None:
             self.ledger.set_estimate(cls, event.run_s, event.memory)
             self._memory.on_estimate(cls)
+            cls.typical_s = event.typical_s
+            self._job_times.update(cls)
 
     def _on_demand_changed(self, event: events.DemandChanged) -> Demand | None:
         cls = self.ledger.classes.get(event.key)
         if cls is None:
             return None
+        self._job_times.update(cls)
         demand = self.ledger.demand(cls, event.client)
         self.ledger.set_demand(demand, max(0, event.count), event.near)
         if cls.limit is not None:
@@ -235,6 +248,7 @@ class Scheduler:
         place = self._groups.place_of(cls.shape, node)
         if place is not None:
             lease = ledger.adopt(event.lease, cls, event.client, place, event.blocked)
+            self._job_times.on_lease(node)
             if event.suspended:
                 ledger.suspend(lease)
 

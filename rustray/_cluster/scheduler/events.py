@@ -52,6 +52,8 @@ class Constraint(Struct, frozen=True):
         Placement group in whose bundles the lease is placed, or b"".
     bundle
         Index of the bundle, or ANY_BUNDLE.
+    too_short
+        Jobs of launchers that must not be used, by their label. Only `job_times` sets this.
     """
 
     spread: bool = False
@@ -62,6 +64,7 @@ class Constraint(Struct, frozen=True):
     group: bytes = b""
     bundle: int = ANY_BUNDLE
     fallbacks: tuple[tuple[Match, ...], ...] = ()
+    too_short: frozenset[str] = frozenset()
 
     @property
     def adapts(self) -> bool:
@@ -108,6 +111,8 @@ class NodeAdded(Struct, frozen=True):
         Leases that the node has already. They are counted before new leases are granted.
     free_memory
         See `NodeMemory`.
+    time_left
+        Seconds until the time limit of its batch job.
     """
 
     node: str
@@ -115,6 +120,7 @@ class NodeAdded(Struct, frozen=True):
     labels: Mapping[str, str] = {}
     leases: tuple[LeaseAdopted, ...] = ()
     free_memory: float = float("inf")
+    time_left: float = float("inf")
 
 
 class NodeDraining(Struct, frozen=True):
@@ -213,11 +219,16 @@ class ClassAdded(Struct, frozen=True):
 
 
 class EstimateChanged(Struct, frozen=True):
-    """The expected run time (or None) and memory (or 0) of a class changed."""
+    """The expected run time (or None) and memory (or 0) of a class changed.
+
+    These come from all classes of its function. `typical_s` is the mean of only its own finished tasks. It is 0 if
+    there are none, or if the tasks may continue in the next job: see `job_times`.
+    """
 
     key: bytes
     run_s: float | None
     memory: int = 0
+    typical_s: float = 0.0
 
 
 class ClassUnused(Struct, frozen=True):

@@ -34,12 +34,12 @@ class Growth:
         for demand in self._waiting():
             shape = demand.cls.shape
             if not _is_bound(shape):
-                waiting.append(_slots(shape, demand.wanted - demand.held))
+                waiting.append(slots_of(shape, demand.wanted - demand.held))
         running: dict[str, list[SlotDemand]] = {}
         for lease in self._ledger.leases.values():
             cls = lease.demand.cls
             if LABEL in lease.node.labels and not (cls.pinned or _is_bound(cls.shape)):
-                running.setdefault(lease.node.labels[LABEL], []).append(_slots(cls.shape))
+                running.setdefault(lease.node.labels[LABEL], []).append(slots_of(cls.shape))
         return Workload(waiting, running)
 
     def launchable_cpus(self) -> float:
@@ -53,14 +53,14 @@ class Growth:
                 for slot in islice(self._groups.without_node(shape.constraint.group), 1):
                     yield demand, slot
             elif not shape.hosts:
-                yield demand, _slots(shape)
+                yield demand, slots_of(shape)
 
     def slot_of(self, key: bytes) -> SlotDemand | None:
         """Return what a task of this class needs from a new node. None if no new node could run it."""
         cls = self._ledger.classes.get(key)
         if cls is None or _is_bound(cls.shape):
             return None
-        return _slots(cls.shape)
+        return slots_of(cls.shape)
 
     def larger_memory(self, key: bytes, memory: float) -> int:
         """Return the result of `FindLargerMemory`. `memory` is what the previous node has offered, in bytes."""
@@ -92,8 +92,8 @@ def _is_bound(shape: Shape) -> bool:
     return bool(constraint.group or shape.target or (constraint.node and not constraint.soft))
 
 
-def _slots(shape: Shape, count: int = 1) -> SlotDemand:
+def slots_of(shape: Shape, count: int = 1) -> SlotDemand:
     labels = shape.hard
     if shape.constraint.fallbacks and not shape.hosts:
         labels = shape.constraint.fallbacks[-1]
-    return SlotDemand(count, visible(shape.request), labels)
+    return SlotDemand(count, visible(shape.request), labels, too_short=tuple(shape.constraint.too_short))

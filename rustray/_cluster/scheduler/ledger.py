@@ -20,7 +20,16 @@ from rustray._base.model.ids import ClientNumber, LeaseNumber
 from rustray._base.model.launches import Launch
 from rustray._base.model.resources import CPU, GPU, UNIT, Resources
 from rustray._cluster.scheduler import fairness
-from rustray._cluster.scheduler.events import Action, ClassAdded, Grant, JobAdded, Resume, Revoke, Suspend
+from rustray._cluster.scheduler.events import (
+    Action,
+    ClassAdded,
+    Constraint,
+    Grant,
+    JobAdded,
+    Resume,
+    Revoke,
+    Suspend,
+)
 from rustray._cluster.scheduler.fairness import JobShares, Levels
 from rustray._cluster.scheduler.placement import Nodes
 from rustray._cluster.scheduler.queues import TURN_DELAY, DemandQueues, RevocableLeases
@@ -203,6 +212,7 @@ class Ledger:
             name=event.name,
             pinned=event.pinned,
             shape=shape,
+            constraint=event.constraint,
             priority=priority,
             retriable=event.retriable,
             is_bundle=is_bundle,
@@ -223,6 +233,21 @@ class Ledger:
         cls.top_level = 0 if run_s is None else next(level for level, used in allotments if run_s < used)
         if cls.level < cls.top_level:
             self.set_level(cls, cls.top_level)
+
+    def change_shape(self, cls: SchedulingClass, constraint: Constraint, memory: int | None) -> None:
+        """Move a class to another shape with the same request. Its demands must make new reservations."""
+        old = cls.shape
+        demands = list(cls.demands.values())
+        for demand in demands:
+            for reservation in list(demand.reservations):
+                self.cancel(reservation)
+            self.queues.remove(demand)
+            if demand.idle:
+                self.revocable.set_idle(demand, 0)
+        cls.shape = self.nodes.add_class(old.request, constraint, old.permanent, memory)
+        self.nodes.remove_class(old)
+        for demand in demands:
+            self.refresh(demand)
 
     def set_level(self, cls: SchedulingClass, level: int, used: float = 0.0) -> None:
         """Move a class to another level, as if it had already used `used` lease-seconds there."""

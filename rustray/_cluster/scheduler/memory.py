@@ -47,23 +47,13 @@ class MemoryPlanner:
         self._ledger.memory_changed(host)
 
     def on_estimate(self, cls: SchedulingClass) -> None:
-        """Move the class to the shape for its present memory. Its demands must make new reservations."""
+        """Move the class to the shape for its present memory."""
         ledger = self._ledger
-        old = cls.shape
-        demands = list(cls.demands.values())
-        need = memory_need(cls.memory, cls.run_s, old.request, cls.pinned)
-        if need == old.memory:
+        need = memory_need(cls.memory, cls.run_s, cls.shape.request, cls.pinned)
+        if need == cls.shape.memory:
             return
-        for demand in demands:
-            for reservation in list(demand.reservations):
-                ledger.cancel(reservation)
-            ledger.queues.remove(demand)
-            if demand.idle:
-                ledger.revocable.set_idle(demand, 0)
-        cls.shape = ledger.nodes.add_class(old.request, old.constraint, old.permanent, need)
-        ledger.nodes.remove_class(old)
-        for demand in demands:
-            ledger.refresh(demand)
+        ledger.change_shape(cls, cls.shape.constraint, need)
+        for demand in cls.demands.values():
             for lease in demand.all_leases():
                 lease.count_memory()
                 ledger.memory_changed(lease.node)

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
-from rustray._base.model.launches import Launch, SlotDemand, required_labels, scheduling_labels
+from rustray._base.model.launches import LABEL, Launch, SlotDemand, required_labels, scheduling_labels
 from rustray._base.model.resources import CPU, Match, Resources, match_text, meets
 from rustray._cluster.scheduler.events import ANY_BUNDLE, ANYWHERE, Constraint
 from rustray._cluster.scheduler.ranked import Rank
@@ -249,6 +249,8 @@ class Nodes:
             if not unmet:
                 return f"node {constraint.node} is leaving the cluster"
             return f"node {constraint.node} does not have {_labels(unmet)}"
+        if constraint.too_short:
+            return "no job has enough time left"
         nodes = self.everywhere.nodes
         unmet = [m for m in constraint.hard if not any(meets(n.labels, (m,)) for n in nodes)]
         wanted = _labels(unmet or constraint.hard)
@@ -269,6 +271,8 @@ def _allowed_nodes(constraint: Constraint) -> str:
     if constraint.group:
         bundle = "" if constraint.bundle == ANY_BUNDLE else f", bundle {constraint.bundle}"
         return f"in placement group {constraint.group.hex()}{bundle}"
+    if constraint.too_short:
+        return "in a job that has enough time left"
     if constraint.node and not constraint.soft:
         return f"on node {constraint.node}"
     return f"on nodes with {_labels(constraint.hard)}" if constraint.hard else ""
@@ -313,6 +317,8 @@ def _allows(shape: Shape, node: Node) -> bool:
     constraint = shape.constraint
     if constraint.group:
         return constraint.bundle in (ANY_BUNDLE, node.number)
+    if node.labels.get(LABEL) in constraint.too_short:
+        return False
     if constraint.node:
         if not constraint.soft:
             if node.name != constraint.node:

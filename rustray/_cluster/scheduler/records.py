@@ -376,6 +376,8 @@ class SchedulingClass:
     pinned: bool
     """Each lease hosts an actor, or reserves a bundle of a placement group."""
     shape: Shape
+    constraint: Constraint
+    """As it was requested. The constraint of its shape may also have `too_short`."""
     priority: int = 0
     retriable: bool = False
     is_bundle: bool = False
@@ -385,6 +387,8 @@ class SchedulingClass:
     """Expected memory of a worker in bytes, or 0 if it is unknown."""
     run_s: float | None = None
     """Expected run time of a task."""
+    typical_s: float = 0.0
+    """See `EstimateChanged`."""
     top_level: int = 0
     """The level at which the class started. The class never rises above this level. See `fairness`."""
     level: int = 0

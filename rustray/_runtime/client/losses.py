@@ -24,6 +24,7 @@ from rustray._base.errors import (
 from rustray._base.errors.error_packing import ErrorSummary, read_summary
 from rustray._base.errors.file_names import with_cell_names
 from rustray._base.model.exits import ExitKind
+from rustray._base.model.launches import FRESH_JOB_S, JOB_CLOCK_S
 from rustray._base.text import duration, short_duration
 from rustray._base.text.code import line_text
 from rustray._base.wire.messages.specs import JobTime, Position
@@ -66,12 +67,6 @@ def of_lease(
                 task.retries -= 1
         again.append(task)
     return again, failed
-
-
-FRESH_JOB_S = 60.0
-"""A task that starts within this time after its node, and in the first quarter of the job, has had the whole job."""
-JOB_CLOCK_S = 5.0
-"""The clock of Slurm may differ by this time from the clock of a node."""
 
 
 def of_job_time(

@@ -42,7 +42,7 @@ class ObjectTable:
     `read` returns the value of a settled object, or raises the error of its task (`Reader.value_of`).
     """
 
-    def __init__(self, link: NodeLink, read: Callable[[Entry], Any]) -> None:
+    def __init__(self, link: NodeLink, read: Callable[..., Any]) -> None:
         self._link = link
         self.entries: dict[bytes, Entry] = {}
         """Objects by id. An object that never left its owner and fits into a message is not in the table."""
@@ -69,7 +69,7 @@ class ObjectTable:
         self.on_failure: list[Callable[[Entry], object]] = []  # called with each object that fails
         self.unread_errors = UnreadErrors(self.lock)
         self.delegated_tasks: list[DelegatedTasks] = []
-        self.read = read
+        self.read = read  # `Reader.value_of`
         self.read_parts: Callable[[Entry], tuple[bytes | memoryview, list[memoryview]]]  # `Reader.parts_of`
         self.futures = Futures(self, link)
         self._release: list[bytes] = []

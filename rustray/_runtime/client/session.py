@@ -94,7 +94,7 @@ class Session:
         requests = self.requests = Requests(link, reactor.wait, self.head)
         waits = self.waits = UserWaits(link, reactor, requests, hooks.lend, backend.wait, hooks.running)
 
-        objects = self.objects = ObjectTable(link, lambda entry: self.reader.value_of(entry))
+        objects = self.objects = ObjectTable(link, lambda *args: self.reader.value_of(*args))
         self.on_tick.append(lambda: objects.unread_errors.tick(clock.now()))
         self.questions.on(ReportUnread, lambda query, _answer: objects.unread_errors.on_forwarded(query))
         sharing = self.sharing = Sharing(link.send, objects)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 import traceback
 from collections import Counter
@@ -12,6 +13,7 @@ from rustray._base.errors.file_names import with_cell_names
 from rustray._base.model.rows import MapRow
 from rustray._base.model.runs import MAX_FAILURES, Failure, Run, RunDetails, RunReport, RunState, RunUsage
 from rustray._base.text.code import ErrorKind, kind_of, short_traceback
+from rustray._base.text.usage import NOTABLE_S
 from rustray._base.wire.messages.tasks import Notice, Printed
 from rustray._runtime.client.records import Sink, Task
 from rustray._runtime.client.session import Session
@@ -94,6 +96,7 @@ class RunTracker:
         self.progress = _NO_PROGRESS
         self.needs_inputs = False
         self.usage = RunUsage()
+        self._times = Counter[float]()  # the number of elements by their seconds, with three digits
         self._session = session
         self._layout = request.layout
         self._program = request.program
@@ -142,8 +145,32 @@ class RunTracker:
             usage = usage._replace(peak_input=source()[:LINE_CHARS])
         self.usage = self.usage.plus(usage)
 
+    def add_times(self, seconds: Sequence[float], source: Callable[[int], str]) -> None:
+        """Add the times of some finished elements. `source` returns the name of the input with this offset."""
+        longest_s = max(seconds, default=math.nan)
+        if math.isnan(longest_s):  # no worker has measured them
+            return
+        self._times[float(f"{longest_s:.3g}")] += 1
+        if others := len(seconds) - 1:  # only quick elements share a batch, so their mean is enough
+            self._times[float(f"{(sum(seconds) - longest_s) / others:.1g}")] += others
+        if longest_s > self.usage.longest_s:
+            name = source(seconds.index(longest_s))[:LINE_CHARS] if longest_s >= NOTABLE_S else ""
+            self.usage = self.usage._replace(longest_s=longest_s, longest_input=name)
+
+    def update_usual_time(self) -> None:
+        """Compute the median for `usage`. It is too slow to do after each batch."""
+        left = self._times.total() / 2
+        for seconds, count in sorted(self._times.items()):
+            left -= count
+            if left <= 0:
+                self.usage = self.usage._replace(usual_s=min(seconds, self.usage.longest_s))
+                return
+
     def count(self, *, done: int, failed: int, running: int) -> None:
         self.progress = self.progress | {"done": done, "failed": failed, "running": running}
+
+    def set_notes(self, notes: Sequence[str]) -> None:
+        self._notes = notes
 
     def end(self, status: Status, notes: Sequence[str] = ()) -> None:
         self._stop = None  # this callback would keep the job and its results alive

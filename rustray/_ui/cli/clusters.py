@@ -12,7 +12,7 @@ from rustray._base.text import counted
 from rustray._base.text.command_line import Parser
 from rustray._base.text.table import Column, Table
 from rustray._cluster.deploy import discovery, named_clusters, registry
-from rustray._cluster.deploy.cluster import end_in_order, read_logs, stop_on_server
+from rustray._cluster.deploy.cluster import cancel_orphaned_jobs, end_in_order, read_logs, stop_on_server
 from rustray._cluster.deploy.registry import Process
 from rustray._ui.cli.common import add_name
 
@@ -162,6 +162,8 @@ def run_stop(options: argparse.Namespace) -> int:
         print(stop_on_server(options.name))
         return 0
     if options.name is not None:
+        if options.name not in registry.clusters() and cancel_orphaned_jobs(options.name):
+            return 0
         cluster = named_clusters.find(options.name)
         processes: Sequence[Process] = cluster.processes
         killed = cluster.stop(options.drain)
@@ -171,9 +173,13 @@ def run_stop(options: argparse.Namespace) -> int:
         return _print_stopped(processes, killed, f" of the cluster {cluster.name!r}")
     processes = registry.processes() if options.all else _choose(options.address)
     if not processes:
+        cancel_orphaned_jobs()
         print("No cluster is running.")
         return 0
-    return _print_stopped(processes, end_in_order(processes, options.drain))
+    name = None if options.all else registry.cluster_of(processes[0].folder)
+    killed = end_in_order(processes, options.drain)
+    cancel_orphaned_jobs(name)
+    return _print_stopped(processes, killed)
 
 
 def _print_stopped(stopped: Sequence[Process], killed: Sequence[Process], of_cluster: str = "") -> int:

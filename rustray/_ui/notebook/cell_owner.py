@@ -71,7 +71,6 @@ class CellOwner(map_owner.ServerOwner):
 
     def _start(self, _session: Session, request: MapRequest, _state: MapState) -> CellOwner:
         self._request = dataclasses.replace(request, ranks=self._ranks)
-        self.card.is_sending = False
         return self
 
     def print_cache_notes(self) -> None:

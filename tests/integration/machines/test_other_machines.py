@@ -10,6 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -97,6 +98,19 @@ def test_files_follow_and_come_back(
     assert run("oct(os.stat(os.getcwd().partition('/files/')[0]).st_mode)") == "0o40700"
 
 
+def test_a_worker_keeps_its_cpu_while_it_waits_for_the_files(cluster: Cluster, project: Path) -> None:
+    rustray.init(cluster.address)
+
+    @rustray.remote(resources={"a": 0.1})
+    def interval() -> tuple[float, float]:
+        began = time.monotonic()
+        time.sleep(0.5)
+        return began, time.monotonic()
+
+    times = sorted(rustray.get([interval.remote() for _ in range(3)], timeout=WAIT_S))
+    assert times[0][1] <= times[1][0] and times[1][1] <= times[2][0]
+
+
 def test_the_driver_does_not_scan_for_each_written_file(
     cluster: Cluster, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -149,7 +163,12 @@ def test_what_cannot_follow_is_named(
     monkeypatch.setattr(folders, "MAX_FILE_BYTES", 100_000)
     Path("data/x.csv").write_bytes(bytes(100_001))
     with pytest.raises(FileNotFoundError, match=r"x\.csv was not sent: the limits"):
+        run("open('data/x.csv')")
+    with pytest.raises(FileNotFoundError, match=r"x\.csv was not sent: the limits"):
         run("[path.read_text() for path in Path('data').glob('*.csv')]")
+    printed = capsys.readouterr().err
+    assert printed.count("x.csv was not sent") == printed.count("A task lists a folder") == 1
+    assert run("1", node="b") == 1
     eventually(lambda: "x.csv was not sent" in capsys.readouterr().err)
     with pytest.raises(FileNotFoundError, match=r"a\.log is ignored.*rustrayignore"):
         run("open('a.log')")
@@ -196,9 +215,7 @@ def test_an_incomplete_folder_cannot_be_listed(
         Path("frames", str(number)).touch()
     rustray.init(cluster.address)
     for code in ("__import__('glob').glob('frames/*')", "list(Path().rglob('*'))", "open('frames/0')"):
-        with pytest.raises(
-            (FileNotFoundError, RuntimeEnvSetupError), match="frames.* was not sent.*working_dir"
-        ):
+        with pytest.raises((FileNotFoundError, RuntimeEnvSetupError), match="frames.* was not sent.*rsync"):
             run(code)
     assert run("os.listdir('data')") == ["x.csv"]
     assert run("len(os.listdir('frames'))", runtime_env={"working_dir": "."}) == 501

@@ -160,6 +160,19 @@ def test_a_run_is_saved_with_its_cpu_time_and_the_input_that_needs_the_most_memo
     assert re.search(r"CPU seconds, \d+ % busy, at most \d+ MiB \(large.csv\)", run._repr_html_())
 
 
+def test_a_run_is_saved_with_the_usual_and_the_longest_time_of_its_elements():
+    def fit(path):
+        time.sleep(2 if path == "slow.csv" else 0.001)
+        return 1 / (path != "bad.csv")  # a failure, so that this quick run is saved
+
+    rustray.map(fit, [*["quick.csv"] * 30, "slow.csv", "bad.csv"], name="timed", errors="keep")
+    usage = RunStore.here().find(run_named("timed", "failed").id).run.usage
+    assert usage.usual_s < usage.longest_s / 2 and usage.longest_s >= 2 and usage.longest_input == "slow.csv"
+    assert re.search(
+        r"time of an element: usually .* at most .* \(slow.csv\)", rustray.runs("timed")[0]._repr_html_()
+    )
+
+
 def test_the_usage_names_a_point_of_a_grid_and_counts_killed_tasks():
     def fit(size):
         if size == 0:

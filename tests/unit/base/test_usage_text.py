@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rustray._base.model.runs import RunUsage
-from rustray._base.text.usage import usage_text
+from rustray._base.text.usage import usage_lines, usage_text
 
 
 @pytest.mark.parametrize(
@@ -22,3 +22,10 @@ from rustray._base.text.usage import usage_text
 )
 def test_text(usage: RunUsage, text: str) -> None:
     assert usage_text(usage) == text
+
+
+def test_the_line_has_the_times_of_the_elements() -> None:
+    usage = RunUsage(3600, usual_s=3120, longest_s=7200, longest_input="run_013.csv")
+    assert usage_lines(usage, 9000) == [
+        "1.0 CPU hours; time of an element: usually 52 min, at most 2 h (run_013.csv)"
+    ]

@@ -87,7 +87,16 @@ def stop(pattern: str) -> int:
     commands = [
         [f"{folder}/python", "-P", "-m", "rustray", "stop", os.path.basename(folder)] for folder in folders
     ]
-    return sum(b"Stopped" in subprocess.run(command, stdout=subprocess.PIPE).stdout for command in commands)
+    count = 0
+    for command in commands:
+        for line in (
+            subprocess.run(command, stdout=subprocess.PIPE).stdout.decode(errors="replace").splitlines()
+        ):
+            if line.startswith("Stopped"):
+                count += 1
+            else:
+                send(note=line)
+    return count
 
 
 def run_command(build: str, words: List[str]) -> Message:

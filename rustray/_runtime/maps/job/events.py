@@ -36,6 +36,11 @@ class Tick:
 
 
 @dataclass(slots=True)
+class FirstElementBegun:
+    """The first worker has loaded the function and its variables."""
+
+
+@dataclass(slots=True)
 class BatchBegun:
     """The call of a batch has had the time to send its request. Only a map with `max_rate` gets this event."""
 
@@ -146,6 +151,7 @@ Event = (
     | Tick
     | BatchStalled
     | BatchAnswered
+    | FirstElementBegun
     | BatchBegun
     | BatchLost
     | ThreadsEnded

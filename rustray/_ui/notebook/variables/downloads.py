@@ -5,17 +5,14 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 from functools import partial
-from html import escape
 
 from rustray._base.errors import RustRayError
-from rustray._base.text import byte_size
 from rustray._base.wire.messages.queries import CountPulledBytes
 from rustray._runtime.cells.variables.buffers import Sources, objects_of
 from rustray._runtime.cells.variables.records import Extent
 from rustray._runtime.client.objects import ObjectRef, entries_of, fetch
 from rustray._runtime.client.session import current
-from rustray._runtime.console.bars import colour_bar, draw_bar, laid_out
-from rustray._ui.notebook.variables.slow_steps import Content, SlowStep
+from rustray._ui.notebook.variables.slow_steps import Content, SlowStep, transfer_bar
 
 ADVICE = "A cell with %%remote uses it on the cluster, without this download."
 
@@ -42,9 +39,4 @@ def _bar(label: str, sizes: dict[ObjectRef, int], arrived: set[ObjectRef]) -> Co
     done = sum(sizes[ref] for ref in arrived.copy())
     with contextlib.suppress(RustRayError):  # the main thread reports the end of the session
         done += current().requests.query(CountPulledBytes([ref.binary() for ref in sizes]))
-    done = min(done, total)  # an object may also contain buffers that are not needed
-    line = f"Fetching {label}: {byte_size(done)} of {byte_size(total)}"
-    return {
-        "text/plain": f"{line} │{draw_bar(done / total)}│\n{ADVICE}",
-        "text/html": laid_out(escape(line), colour_bar(total, done), f"<small>{ADVICE}</small>"),
-    }
+    return transfer_bar(f"Fetching {label}", done, total, ADVICE)

@@ -8,8 +8,10 @@ import uuid
 from collections.abc import Callable
 from html import escape
 
+from rustray._base.text import byte_size
 from rustray._integrations.ipykernel import kernel_shell
 from rustray._runtime.console import cells
+from rustray._runtime.console.bars import colour_bar, draw_bar, laid_out
 
 QUIET_S = 1.0
 UPDATE_S = 0.5
@@ -22,13 +24,26 @@ def preformatted(text: str) -> Content:
     return {"text/plain": text, "text/html": f"<pre>{escape(text)}</pre>"}
 
 
-class SlowStep:
-    """A temporary display in the running cell. It appears `QUIET_S` after `start`, and disappears after the block.
+def transfer_bar(title: str, done: int, total: int, advice: str) -> Content:
+    """Return a bar for `done` of `total` bytes. `done` may include other bytes, so it is limited to `total`."""
+    done = min(done, total)
+    line = f"{title}: {byte_size(done)} of {byte_size(total)}"
+    return {
+        "text/plain": f"{line} │{draw_bar(done / total)}│\n{advice}",
+        "text/html": laid_out(escape(line), colour_bar(total, done), f"<small>{advice}</small>"),
+    }
 
-    A thread shows it, because the main thread is waiting or unpickling.
+
+class SlowStep:
+    """A temporary display in the running cell. It appears `quiet_s` after `start`, and disappears after the block.
+
+    A thread shows it, because the main thread is waiting or unpickling. `id` is the id of the display.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, id: str = "", quiet_s: float = QUIET_S) -> None:
+        self._id = id
+        self._quiet_s = quiet_s
+        self.has_appeared = False
         self._shell = kernel_shell()
         self._cell = self._shell.get_parent() if self._shell is not None else {}
         self._has_ended = threading.Event()
@@ -49,9 +64,10 @@ class SlowStep:
         self._thread = thread
 
     def _show(self, content: Callable[[], Content]) -> None:
-        if self._has_ended.wait(QUIET_S):
+        if self._has_ended.wait(self._quiet_s):
             return
-        id = uuid.uuid4().hex
+        id = self._id or uuid.uuid4().hex
+        self.has_appeared = True
         self._publish("display_data", id, content())
         try:
             while not self._has_ended.wait(UPDATE_S):

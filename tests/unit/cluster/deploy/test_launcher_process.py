@@ -47,6 +47,9 @@ class Queue:
     def requested_size(self) -> dict[str, float]:
         return {}
 
+    def end_reasons(self) -> dict[str, str]:
+        return {}
+
     def close(self) -> None:
         pass
 

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import fcntl
 import itertools
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from rustray._cluster.deploy import launchers, slurm
+from rustray._base.system.processes import Machine
+from rustray._cluster.deploy import launcher_process, launchers, slurm
 from rustray._cluster.deploy.launcher_process import POLL_S
 from rustray._cluster.deploy.launchers import ClusterAccess, LaunchTarget
 from rustray._cluster.deploy.slurm import Slurm, reason_text
 from rustray.errors import ClusterStartError
+from tests.support.registry import register
 
 ROW = {"resources": {"CPU": 2.0}, "leases": 0, "pid": 1, "draining": False}
 
@@ -25,6 +29,7 @@ class Site:
         self.folder = folder
         self.now = 1e9
         self.states: dict[tuple[str, str], str] = {}
+        self.names: dict[str, str] = {}
         self.queries: list[float] = []
         self.is_down = False
         self._ids = map(str, itertools.count(1))
@@ -39,12 +44,15 @@ class Site:
         if command[0] == "sbatch":
             job = next(self._ids)
             self.states[cluster, job] = "PENDING"
+            self.names[job] = options["--job-name"]
             return f"Your account has 12 hours left\n{job};{cluster}".rstrip(";")
         if command[0] == "scancel":
             self.states |= {(cluster, job): "CANCELLED" for job in command if (cluster, job) in self.states}
             return ""
         self.queries.append(self.now)
         jobs = [job for job in options["--jobs"].split(",") if (cluster, job) in self.states]
+        if "--name" in options:
+            jobs = [job for job in jobs if self.names[job] in options["--name"].split(",")]
         if self.is_down or not jobs:
             raise ClusterStartError("Socket timed out" if self.is_down else "Invalid job id specified")
         return "CLUSTER: x\n" + "".join(f"{job}|{self.states[cluster, job]}|4|2-3|N/A|None\n" for job in jobs)
@@ -186,3 +194,75 @@ set -- /env/bin/python -m rustray start --address head:6380 \
 )
 def test_reasons_of_slurm_in_words(reason: str, text: str) -> None:
     assert reason_text(reason) == text
+
+
+@pytest.mark.usefixtures("runtime_folder")
+class TestKilledCluster:
+    @pytest.fixture(autouse=True)
+    def _own_home(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setenv("HOME", str(tmp_path))
+
+    def submit(
+        self, *arguments: str, has_head: bool = False, heads: Sequence[str] = ("198.51.100.1:6380",)
+    ) -> str:
+        """Submit three jobs for the cluster "work". Return the folder of its launcher."""
+        group = [register("head", is_running=has_head, cluster="work", heads=heads)]
+        folder = launcher_process._folder(launcher_process._id("work", group))
+        os.mkdir(folder)
+        launcher_process.create("work", group, "slurm", arguments).start(3, [])
+        return folder
+
+    def test_only_its_confirmed_jobs_are_cancelled(self, site: Site) -> None:
+        folder = self.submit()
+        site.states["", "1"] = "COMPLETED"
+        site.names["2"] = "another job with this id"
+        assert launcher_process.cancel_orphaned_jobs("wor") == []
+        (line,) = launcher_process.cancel_orphaned_jobs("work")
+        assert line == "Cancelled the Slurm jobs that the cluster 'work' had left: 3."
+        assert list(site.states.values()) == ["COMPLETED", "PENDING", "CANCELLED"]
+        assert not os.path.exists(folder)
+
+    def test_jobs_with_a_name_of_the_user_are_cancelled(self, site: Site) -> None:
+        self.submit("--job-name=sweep")
+        launcher_process.cancel_orphaned_jobs()
+        assert set(site.states.values()) == {"CANCELLED"}
+
+    def test_its_jobs_are_named_if_slurm_does_not_answer(self, site: Site) -> None:
+        self.submit()
+        site.is_down = True
+        (line,) = launcher_process.cancel_orphaned_jobs()
+        assert "jobs 1, 2, 3, but Socket timed out." in line
+        site.is_down = False
+        launcher_process.cancel_orphaned_jobs()
+        assert set(site.states.values()) == {"CANCELLED"}
+
+    @pytest.mark.parametrize("doubt", ["head", "launcher", "other login node", "heads elsewhere"])
+    def test_jobs_stay_if_the_cluster_may_be_running(
+        self, site: Site, monkeypatch: pytest.MonkeyPatch, doubt: str
+    ) -> None:
+        heads = ["198.51.100.1:6380", *(["198.51.100.2:6380"] if doubt == "heads elsewhere" else [])]
+        lock = os.open(self.submit(has_head=doubt == "head", heads=heads), os.O_RDONLY)
+        if doubt == "launcher":
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        if doubt == "other login node":
+            monkeypatch.setattr(slurm, "this_machine", lambda: Machine("login2", "boot namespace"))
+        lines = launcher_process.cancel_orphaned_jobs()
+        os.close(lock)
+        assert lines == [] and set(site.states.values()) == {"PENDING"}
+
+
+@pytest.mark.parametrize(
+    ("state", "reasons"),
+    [
+        ("PREEMPTED", ["preempted by another job"]),
+        ("PENDING", ["put into the queue again"]),
+        ("COMPLETED", []),
+    ],
+)
+def test_why_a_job_has_ended(site: Site, state: str, reasons: list[str]) -> None:
+    launcher = site.launcher("cpu")
+    launcher.start(2, [])
+    site.step(launcher, joined=["1"])
+    site.states["", "1"] = state
+    site.step(launcher)
+    assert launcher.end_reasons() == dict(zip("1", reasons, strict=False))

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from rustray._base.model.launches import Launch, LaunchedNode
+from rustray._base.model.launches import SILENT_S, Launch, LaunchedNode
 from rustray._base.text import clock, launch_lines, text_of
 from rustray._base.wire.messages.client_node import AddClass, ClassInfeasible, NeedLeases
 from rustray._base.wire.messages.queries import CompleteDescription, ListLaunches, ReportLaunches
-from rustray._cluster.head.launches import SILENT_S
 from tests.support.explained_facts import KEY, SPEC, WAITING
 from tests.support.head import DRIVER, Bench, ask_head, to_clients
 

@@ -48,7 +48,10 @@ def test_the_scheduler_receives_run_times_and_memory(bench: Bench, stepped: list
     assert stepped[0].predicted is None and bench.received() == []
     bench.send(MeasuredRunTimes([(KEY, 2, 6.0)]))
     bench.send(memory(1 << 20))
-    assert stepped[1:] == [events.EstimateChanged(KEY, 3.0, 0), events.EstimateChanged(KEY, 3.0, 1 << 20)]
+    assert stepped[1:] == [
+        events.EstimateChanged(KEY, 3.0, 0, 3.0),
+        events.EstimateChanged(KEY, 3.0, 1 << 20, 3.0),
+    ]
 
 
 def test_a_new_class_of_a_known_function_starts_with_its_estimate(bench: Bench, stepped: list[Any]) -> None:
@@ -66,7 +69,7 @@ def test_another_function_of_the_same_name_has_no_estimate(bench: Bench, stepped
     bench.send(AddClass(OTHER_KEY, {**SPEC, "function": b"g" * 16}, 1, DRIVER))
     assert bench.received() == [] and (stepped[-1].predicted, stepped[-1].predicted_memory) == (None, 0)
     bench.send(MeasuredRunTimes([(OTHER_KEY, 1, 0.001)]))
-    assert stepped[-1] == events.EstimateChanged(OTHER_KEY, 0.001, 0)
+    assert stepped[-1] == events.EstimateChanged(OTHER_KEY, 0.001, 0, 0.001)
     rows = bench.head.run_times.functions()
     assert [row["name"] for row in rows] == ["f", "f"], "the rows have the names"
     assert {row["run_s"] for row in rows} == {3.0, 0.001}
@@ -135,3 +138,12 @@ class TestEstimates:
         )
         reported.send(memory(1 << 61))
         assert reported.head.run_times.estimate({"function": KEY}) is None
+
+
+def test_only_its_own_tasks_keep_a_class_out_of_short_jobs(bench: Bench, stepped: list[Any]) -> None:
+    bench.send(AddClass(KEY, {**SPEC, "has_explicit_retries": True}, 1, DRIVER))
+    bench.send(MeasuredRunTimes([(KEY, 1, 3600.0)]))
+    assert stepped[-1].typical_s == 0, "its tasks may continue from checkpoints"
+    bench.send(AddClass(OTHER_KEY, SPEC, 1, DRIVER))
+    bench.send(MeasuredRunTimes([(OTHER_KEY, 1, 2.0)]))
+    assert (stepped[-1].run_s, stepped[-1].typical_s) == (1801.0, 2.0)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import pickle
+import threading
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -10,6 +12,9 @@ from typing import Any
 import pytest
 
 from rustray._runtime.client.node_link import Reply, UserWaits
+from rustray._runtime.client.objects import ObjectTable
+from rustray._runtime.client.records import VALUE, Entry
+from rustray._runtime.client.values import Reader
 
 
 class Node:
@@ -50,3 +55,46 @@ def test_slot_is_lent_if_the_store_does_not_have_the_object(
     node = Node(has_object)
     assert node.waits.wait(node.object, requested=requested)
     assert (node.lent, node.syncs) == (lent, syncs)
+
+
+def test_only_the_thread_that_waits_for_a_copy_keeps_the_slot() -> None:
+    node = Node(has_object=False)
+    with node.waits.keeping_slot():
+        with node.waits.keeping_slot():
+            pass
+        assert not node.waits.wait(node.object) and not node.lent
+        thread = threading.Thread(target=node.waits.wait, args=(node.object,))
+        thread.start()
+        thread.join()
+        assert node.lent == 1
+    node.waits.wait(Reply())
+    assert node.lent == 2
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_the_slot_is_kept_during_a_slow_copy_until_its_source_is_lost(is_lost: bool) -> None:
+    link: Any = SimpleNamespace(check_open=lambda: None, send=lambda *_messages: None)
+    table = ObjectTable(link, lambda _entry: None)
+    entry = table.entries[bytes(16)] = Entry(bytes(16), owned=False)
+    steps = []
+
+    def arrive() -> None:
+        table.on_object(entry.id, VALUE, pickle.dumps(7))
+
+    def is_missing(_query: object) -> bool:
+        steps.append("check")
+        if len(steps) == 3 and not is_lost:
+            arrive()
+        return len(steps) == 3 and is_lost
+
+    def lend() -> contextlib.nullcontext[None]:
+        steps.append("lend")
+        arrive()
+        return contextlib.nullcontext()
+
+    requests: Any = SimpleNamespace(query=is_missing, sync=lambda _timeout: None)
+    reactor: Any = SimpleNamespace(poll_now=None)
+    waits = UserWaits(link, reactor, requests, lend, lambda awaited, _timeout: awaited.ready)
+    reader = Reader(table, *[None] * 2, waits, lambda *_: "")  # type: ignore[arg-type]
+    assert reader.value_of(entry) == 7
+    assert steps == ["check"] * 3 + ["lend"] * is_lost

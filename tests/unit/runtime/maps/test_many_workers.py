@@ -16,9 +16,14 @@ from tests.support.map_world import ERROR, outcome_of
 
 
 def sweep(
-    *, cached: int = 0, group: int = 1, concurrency: int | None = None, max_rate: float | None = None
+    *,
+    cached: int = 0,
+    group: int = 1,
+    concurrency: int | None = None,
+    max_rate: float | None = None,
+    has_begun: bool = True,
 ) -> MapCore:
-    """Return a map of 6,000 inputs that has got its first worker at the time 0."""
+    """Return a map of 6,000 inputs whose first element has begun at the time 0."""
     plan = Plan[Chunk](may_batch=False, may_give_up=True, group=group, concurrency=concurrency)
     core = MapCore(plan, CallRules(max_rate=max_rate))
     inputs = range(6000)
@@ -27,7 +32,9 @@ def sweep(
         chunk.known.append(Piece(inputs[:cached], outcome_of(inputs[:cached]), 0, {}, Origin.CACHE))
     core.step(events.InputsAdded(chunk), -3600.0)
     core.step(events.Tick(workers=0), -3600.0)
-    core.step(events.Tick(workers=1), 0.0)
+    core.step(events.Tick(workers=1), -600.0)
+    if has_begun:
+        core.step(events.FirstElementBegun(), 0.0)
     return core
 
 
@@ -63,6 +70,20 @@ def test_a_slow_import_and_a_hanging_element_do_not_make_tiny_elements_look_long
     assert core.wanted_workers([], now=8.0) == 0
     finish(core, 3000, seconds=0.001)
     assert core.wanted_workers([20.0], now=30.0) == 1
+
+
+def test_workers_that_load_the_function_request_no_further_workers() -> None:
+    core = sweep(has_begun=False)
+    core.step(events.Tick(workers=4), -599.9)  # the other CPUs of the first node
+    assert len(core.plan.batches) == 10
+    core.step(events.Tick(workers=10), -500.0)  # the workers of new jobs
+    assert len(core.plan.batches) == 10
+    core.step(events.FirstElementBegun(), 0.0)
+    core.step(events.Tick(workers=10), 0.0)
+    assert len(core.plan.batches) == 22
+    finish(core, 1, seconds=5.0)
+    assert core.wanted_workers([], now=5.0) == 0
+    assert core.wanted_workers([], now=15.0) == 500
 
 
 def test_failed_elements_alone_request_no_workers() -> None:

@@ -136,6 +136,9 @@ def test_init_names_the_current_cluster(monkeypatch: pytest.MonkeyPatch, runtime
         f"{message}. The options were ignored."
     )
     assert connect.already_connected("g:1", has_options=False).startswith(f"{message}, not to g:1.")
+    on_server = SimpleNamespace(name="login", address="ssh://login?on=slurm&argument=--time=1")
+    monkeypatch.setattr(connect, "connected_cluster", lambda: on_server)
+    assert "run %rustray stop first" in connect.already_connected("ssh://login?on=slurm&argument=--time=2")
 
 
 @pytest.mark.parametrize(
