@@ -86,6 +86,14 @@ def test_workers_that_load_the_function_request_no_further_workers() -> None:
     assert core.wanted_workers([], now=15.0) == 500
 
 
+def test_workers_that_still_load_the_function_are_no_shortage() -> None:
+    core = sweep(concurrency=10, has_begun=False)
+    actions = []
+    for step in range(1, 40):  # a further worker arrives every half second
+        actions += core.step(events.Tick(workers=min(10, 1 + step)), -600.0 + step / 2)
+    assert not [action for action in actions if isinstance(action, events.Note)]
+
+
 def test_failed_elements_alone_request_no_workers() -> None:
     core = sweep()
     finish(core, 4, seconds=6.0, fails=True)
