@@ -284,6 +284,8 @@ class _FailOnLoggedError(logging.Handler):
             mock.patch.object(node_head, "DISCONNECTED_S", DISCONNECTED_S),
             mock.patch.object(neighbours, "IDLE_S", 1.0),
             mock.patch.object(node_process, "os", SimpleNamespace(getpid=lambda: 1, urandom=bytes)),
+            # A draining node looks for undelivered results on the disk, in a thread. The simulation has neither.
+            mock.patch.object(node_process.asyncio, "to_thread", mock.AsyncMock(return_value=False)),
             mock.patch.object(monitor, "Monitor", _Monitor),
             mock.patch.object(server, "NodeHost", VirtualHost),
             mock.patch.object(channels, "dial", self._cluster._dial),

@@ -250,15 +250,27 @@ def calls_during(work: Callable[[], object]) -> int:
 
 
 def test_flat_data_needs_no_call_for_each_item(load: Load) -> None:
-    module = load(LAB)
-    run(send(module.read))  # the first use imports and records modules
-    layers.remove_all()
-    module.DATA = {f"key {number}": number for number in range(10 * MANY)}
-    module.OTHER = {"inner": list(module.DATA), "set": set(module.DATA)}
-    tasks = []
-    assert calls_during(lambda: tasks.append(send(module.read))) < 5 * MANY
-    become_worker(module)
-    assert calls_during(lambda: run(tasks[0])) < 5 * MANY
+    """The calls also depend on the modules of other tests, which count as local. So only their growth is limited."""
+
+    def calls_of_driver_and_worker(size: int) -> tuple[int, int]:
+        module = load(LAB)
+        run(send(module.read))  # the first use imports and records modules
+        layers.remove_all()
+        module.DATA = {f"key {number}": number for number in range(size)}
+        module.OTHER = {"inner": list(module.DATA), "set": set(module.DATA)}
+        tasks = []
+        in_driver = calls_during(lambda: tasks.append(send(module.read)))
+        become_worker(module)
+        in_worker = calls_during(lambda: run(tasks[0]))
+        copies.leave()
+        layers.remove_all()
+        return in_driver, in_worker
+
+    calls_of_driver_and_worker(MANY)  # some work is done only once in a process
+    for small, large in zip(
+        calls_of_driver_and_worker(MANY), calls_of_driver_and_worker(11 * MANY), strict=True
+    ):
+        assert large - small < 5 * MANY
 
 
 @pytest.mark.parametrize("kind", [list, set, dict.fromkeys])
