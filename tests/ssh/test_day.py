@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from functools import partial
 
 import pytest
 
-from tests.ssh.hosts import ANN, PIP_INSTALL, Hosts, LaptopNotebook, VsCodeLaptopNotebook
+from tests.ssh.hosts import ANN, PIP_INSTALL, PYTHON, Hosts, LaptopNotebook, VsCodeLaptopNotebook
 from tests.support.day import Day
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -21,15 +22,22 @@ def library(hosts: Hosts) -> str:
     return "allocator"
 
 
+@pytest.fixture(scope="module")
+def server(hosts: Hosts) -> Iterator[str]:
+    """The address of a server that is cleaned afterwards, because another test needs it without an environment."""
+    yield "ssh://srv2"
+    hosts("run", "laptop", f"{PYTHON} -m rustray clean ssh://srv2")
+
+
 @pytest.mark.parametrize("front_end", [LaptopNotebook, VsCodeLaptopNotebook])
-def test_a_day(hosts: Hosts, library: str, front_end: type[LaptopNotebook]) -> None:
+def test_a_day(hosts: Hosts, server: str, library: str, front_end: type[LaptopNotebook]) -> None:
     name = f"day-{front_end.__name__}"
     shared = hosts.shared / name
     shared.mkdir()
     os.chown(shared, ANN, ANN)
     day = Day(
         partial(front_end, hosts, name),
-        "%rustray init ssh://srv2 --num-cpus 2",
+        f"%rustray init {server} --num-cpus 2",
         library,
         shared,
         f"/mnt/{name}",
