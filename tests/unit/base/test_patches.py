@@ -88,7 +88,6 @@ def test_no_other_file_patches_python(sources: dict[str, str]) -> None:
     assert {file for file, source in sources.items() if patch.search(source)} == {
         "_base/patches.py",
         "_cluster/node/warm_zygote.py",  # only during an import
-        "_integrations/file_events.py",  # adds a private name, which must outlive its patch
         "_pickling/serialization/local/importer.py",  # only during an import
         "_runtime/pools/running.py",  # only during the calls of a pool
         "_runtime/worker/process_exit.py",  # puts Python's own streams back

@@ -23,6 +23,7 @@ def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimpleNamespace]:
     made.threads = 3
     monkeypatch.setattr("threading.active_count", lambda: made.threads)
     made.tick = IdleSleep(echo.reactor, made.sent.append, lambda: made.work).tick
+    echo.reactor.needs_tick = lambda: False  # otherwise its own pauses would grow with the real time
     echo.reactor.had_events = True
     made.tick(100.0)
     yield made
