@@ -229,17 +229,15 @@ LAB = """
     FILLED = {}
     DATA = OTHER = None
 
+    class Row(list):
+        pass
+
+    class Word(str):
+        __slots__ = ()
+
     def read():
         return globals()
 """
-
-
-class Row(list[object]):
-    pass
-
-
-class Word(str):
-    __slots__ = ()
 
 
 def calls_during(work: Callable[[], object]) -> int:
@@ -287,17 +285,21 @@ def test_all_names_of_flat_data_have_one_object(load: Load, kind: Any) -> None:
     assert of_notebook is not variables["OTHER"]["equal"]
 
 
-@pytest.mark.parametrize("last", [None, Word("w"), Row([1]), 1j, (1, [2])])
-@pytest.mark.parametrize("kind", [list, Row])
-def test_the_items_of_large_data_keep_their_types(load: Load, kind: Any, last: object) -> None:
+@pytest.mark.parametrize("last", ["None", "Word('w')", "Row([1])", "1j", "(1, [2])"])
+@pytest.mark.parametrize("kind", ["list", "Row"])
+def test_the_items_of_large_data_keep_their_types(load: Load, kind: str, last: str) -> None:
+    """A class of this file would take the modules of the test suite along, whose code pytest has rewritten."""
     module = load(LAB)
     items = [1, 1.0, True, math.nan, -0.0, 10**30, "1", b"1", "\ud800", module.MISSING]
-    data = module.DATA = kind([*items * MANY, last])
+    cls, last_item = eval(f"{kind}, {last}", vars(module))
+    data = module.DATA = cls([*items * MANY, last_item])
     task = send(module.read)
     become_worker(module)
-    arrived = run(task)["DATA"]
-    assert type(arrived) is kind
-    assert list(map(type, arrived)) == list(map(type, data))
+    variables = run(task)
+    arrived = variables["DATA"]
+    cls, last_item = eval(f"{kind}, {last}", variables)  # the worker has imported its own classes
+    assert type(arrived) is cls
+    assert list(map(type, arrived)) == list(map(type, [*items * MANY, last_item]))
     assert list(map(repr, arrived)) == list(map(repr, data))
 
 
