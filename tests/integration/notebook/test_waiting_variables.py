@@ -286,3 +286,27 @@ def test_a_random_day_on_one_machine(notebook: Notebook) -> None:
 def test_a_random_day_with_a_second_node(two_nodes: Notebook, seed: int) -> None:
     with contextlib.closing(Notebook()) as oracle:
         compare_day(two_nodes, oracle, seed, count=90, lose_node=lambda: ok(two_nodes, LOSE_NODE))
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "%%remote\nlen(table)",
+        "%%remote --cache\nlen(table)",
+        "%%remote --map 'i in range(2)' --name saved\nlen(table)",
+        "%%remote --map 'i in range(2)' --cache\nsize(i)",
+        "rustray.map(functools.partial(len_of, table), range(2), cache=True);",
+        "rustray.get(rustray.remote(size).remote(0))",
+    ],
+)
+def test_del_frees_a_variable_that_a_cell_has_read(notebook: Notebook, cell: str) -> None:
+    """As in plain Python, it must not wait for the garbage collector, which an idle kernel does not start."""
+    ok(notebook, "import functools, gc, weakref, numpy as np\ntable = np.ones(500_000)")
+    ok(notebook, "def size(_): return len(table)\ndef len_of(array, _): return len(array)")
+    ok(notebook, "reference = weakref.ref(table)\ngc.disable()")
+    try:
+        ok(notebook, cell)
+        ok(notebook, "del table")
+        eventually(lambda: ok(notebook, "reference() is None") == "True")
+    finally:
+        ok(notebook, "gc.enable()")
