@@ -8,7 +8,8 @@ A *flat* container needs none of this, because it has no part that can change. S
 the edits refer to it by a number. A list of records is not flat: another variable may refer to one of its records.
 
 `marshal` would be a little faster. But its bytes depend on reference counts, so the same data could get another digest.
-A worker would then reset its modules.
+A worker would then reset its modules. A pickler without a memo saves a sixth of the CPU time. But it writes a string
+again for each use, so a column of a few long labels would grow a hundredfold, also in the worker's memory.
 """
 
 from __future__ import annotations
