@@ -40,9 +40,12 @@ def note_assignment(name: str, value: str, frame: FrameType | None) -> None:
     frames = _frames_of_import(frame)
     if not frames:
         return
-    file = frames[0].f_code.co_filename
-    if any(_contains(one.f_code.co_consts, name) for one in frames if one.f_code.co_filename == file):
-        _created[name] = _Creation(value, [(_module_of(one), one.f_code.co_filename) for one in frames])
+    codes = [caller.f_code for caller in frames]
+    of_same_file = [code for code in codes if code.co_filename == codes[0].co_filename]
+    is_named_in_code = any(_contains(code.co_consts, name) for code in of_same_file)
+    if is_named_in_code:
+        modules = [(_module_of(caller), caller.f_code.co_filename) for caller in frames]
+        _created[name] = _Creation(value, modules)
 
 
 def is_library_variable(name: str, value: str | None) -> bool:
