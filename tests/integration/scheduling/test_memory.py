@@ -5,6 +5,7 @@ The variables of a Slurm job give a cluster a small memory limit that does not d
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import re
@@ -25,14 +26,22 @@ MIB = 1 << 20
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def small_machine(monkeypatch):
+@contextlib.contextmanager
+def machine_with(free_mib, monkeypatch):
     monkeypatch.setenv("SLURM_JOB_ID", "1")
-    monkeypatch.setenv("SLURM_MEM_PER_NODE", str(700 + private_memory(os.getpid()) // MIB))
+    monkeypatch.setenv("SLURM_MEM_PER_NODE", str(free_mib + private_memory(os.getpid()) // MIB))
     monkeypatch.setenv("RUSTRAY_MEMORY_THRESHOLD", "1")
     rustray.init(num_cpus=4, num_gpus=1, object_store_memory="64MiB")
-    yield
-    rustray.shutdown()
+    try:
+        yield
+    finally:
+        rustray.shutdown()
+
+
+@pytest.fixture
+def small_machine(monkeypatch):
+    with machine_with(700, monkeypatch):
+        yield
 
 
 def get(refs):
@@ -74,12 +83,15 @@ def test_tasks_that_do_not_fit_together_run_two_at_a_time(small_machine, tmp_pat
 
 
 @pytest.mark.parametrize(("retries", "attempts"), [(0, 1), (-1, 2)])
-def test_a_task_that_does_not_fit_alone_fails_and_the_actor_stays(small_machine, tmp_path, retries, attempts):
-    model = Model.remote(400)
-    assert get(model.size.remote()) == 400
-    with pytest.raises(OutOfMemoryError, match="No other task used notable memory"):
-        get(hold.options(max_retries=retries).remote(350, tmp_path / "starts", Gate(tmp_path / "gate")))
-    assert len((tmp_path / "starts").read_text()) == attempts and get(model.size.remote()) == 400
+def test_a_task_that_does_not_fit_alone_fails_and_the_actor_stays(monkeypatch, tmp_path, retries, attempts):
+    # Earlier tests make this process grow. If it had half of the memory, the error would rightly blame it instead.
+    model_mib = max(400, private_memory(os.getpid()) // MIB)
+    with machine_with(model_mib + 300, monkeypatch):
+        model = Model.remote(model_mib)
+        assert get(model.size.remote()) == model_mib
+        with pytest.raises(OutOfMemoryError, match="No other task used notable memory"):
+            get(hold.options(max_retries=retries).remote(350, tmp_path / "starts", Gate(tmp_path / "gate")))
+        assert len((tmp_path / "starts").read_text()) == attempts and get(model.size.remote()) == model_mib
 
 
 def test_the_children_of_a_task_count(small_machine):
