@@ -91,13 +91,13 @@ def test_a_call_does_not_read_the_strings_again(monkeypatch: pytest.MonkeyPatch)
     array[:] = strings()
     assert not has_changed()
     hashed = bytearray()
-    update = changes._Hasher.update
+    update = changes._RestartingHash.update
 
     def record(hasher: Any, data: bytes) -> None:
         hashed.extend(data)
         update(hasher, data)
 
-    monkeypatch.setattr(changes._Hasher, "update", record)
+    monkeypatch.setattr(changes._RestartingHash, "update", record)
     monkeypatch.delattr(columns, "pickle")
     assert not has_changed()
     assert hashed and b"sample" not in hashed
