@@ -95,6 +95,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   Short work is repeated for 0.6 s in each process.
 - Compare values only within a row. The machine is virtual, and its speed varies by a factor of up to two.
   [results.json](results.json) has all samples, and the date and the versions of each row.
+- The rows of the README, of the first two tables, of the night and of the large dict are from RustRay 0.7. Most other
+  rows are from 0.6.
 - The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
   [delays each process of Ray](../findings/ray-starts-slowly-beside-jupyter-server.sh).
 - The environment does not have PyArrow, so pandas keeps each string as a Python object. Only the four rows of
