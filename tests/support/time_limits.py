@@ -31,7 +31,12 @@ def hold_the_lock(path=None):
     if path is not None:
         with open(path, "w") as file:
             file.write(str(subprocess.Popen(["sleep", "3600"]).pid))
-    ctypes.PyDLL(None).system(b"sleep 3600")
+    # A deadlock. A wait for a program would end when that program is killed, and could then outrun the worker's kill.
+    libc = ctypes.PyDLL(None)
+    mutex = ctypes.create_string_buffer(256)
+    libc.pthread_mutex_init(mutex, None)
+    libc.pthread_mutex_lock(mutex)
+    libc.pthread_mutex_lock(mutex)  # blocks
 
 def run_elements(*functions):
     hooks = rustray._runtime.client.session.current().hooks
@@ -149,7 +154,7 @@ class Kills:
     def test_compiled_code_is_killed_with_its_programs(self, tmp_path):
         path = tmp_path / "pid"
         error = timeout_of(rustray.remote(solver["hold_the_lock"]).options(timeout=1).remote(str(path)))
-        assert error.summary == f"timed out after 1 s, at solver.py:{line_of('PyDLL')} in hold_the_lock()"
+        assert error.summary == f"timed out after 1 s, at solver.py:{line_of('# blocks')} in hold_the_lock()"
         assert "killed" in str(error)
         eventually(lambda: has_ended(path))
 
