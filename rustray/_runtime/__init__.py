@@ -3,7 +3,8 @@
 - `api`: the public functions, such as `init`, `remote` and `get`.
 - `client`: tasks, leases, objects and actors, as their owner sees them.
 - `worker`: runs tasks and hosts actors.
-- `maps`, `cache`: `rustray.map`, and the keys of its cache and resume.
+- `maps`: `rustray.map`, with its cache and resume.
+- `fingerprints`: decides whether saved values are still valid.
 - `cells`: the cell server of a notebook, and the worker's side of `%%remote`.
 - `pools`: what `Pool`, `Executor` and the joblib backend share.
 - `workspaces`: processes that keep their variables.

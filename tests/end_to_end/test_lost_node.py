@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 import rustray
-from rustray._runtime.maps.history.segments import saved_addresses
+from rustray._runtime.maps.saved.writing.segments import saved_addresses
 from rustray._storage.durable.runs import RunStore
 from rustray._ui.notebook.run_list import RunList
 from rustray.errors import SessionError

@@ -101,7 +101,9 @@ def _check_function(function: object) -> None:
 
 def add_step(name: str, title: str, function: Callable[[], object], run_here: Callable[[], object]) -> None:
     """Call `run_here`, and let all workers call `function`. `Step` describes `name` and `title`."""
-    from rustray._runtime.cache.setup_keys import run_and_hash  # here, because workers do not need the cache
+    from rustray._runtime.fingerprints.values.setup_keys import (
+        run_and_hash,  # here, because workers do not need the cache
+    )
 
     folder = working_directory()
     # Workers start from the variables as they are before the step. But a module has no snapshot during its import.

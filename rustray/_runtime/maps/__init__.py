@@ -9,7 +9,7 @@
 The job runs in the *owner* of the tasks. The owner is the driver itself, or the cell server of a notebook, which
 survives a restart of the kernel. The owner never unpickles an input or a value.
 
-`history/` saves finished values. The driver, the job and the workers share it, and the modules beside these folders.
+`saved/` saves finished values. The driver, the job and the workers share it, and the modules beside these folders.
 Pools also use `plan` and `paces`.
 
 Start with `driver/run.py`, and then read `job/core.py`.

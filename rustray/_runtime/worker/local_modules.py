@@ -26,8 +26,8 @@ def install() -> None:
 
 def _around_import(module: ModuleType) -> contextlib.AbstractContextManager[object]:
     # Most workers import no local module, and must start quickly.
-    from rustray._runtime.cache.events import observations
-    from rustray._runtime.cache.imported import observing_import
+    from rustray._runtime.fingerprints.files.events import observations
+    from rustray._runtime.fingerprints.files.imported import observing_import
 
     # A Dask worker also runs the tasks of other programs. A thread of an element has no running task.
     is_ours = (_may_run_maps and running.get() is not None) or bool(observations())

@@ -37,7 +37,6 @@ from rustray._runtime.client.objects import (
 from rustray._runtime.client.records import ERROR, INTERRUPTED, VALUE, Entry, Sink, Task, inline
 from rustray._runtime.client.session import Session
 from rustray._runtime.client.tasks import TaskTemplate
-from rustray._runtime.maps.history.saver import RunSaver
 from rustray._runtime.maps.job.interface import SavingJob
 from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import (
@@ -52,6 +51,7 @@ from rustray._runtime.maps.records import (
     Status,
     decode,
 )
+from rustray._runtime.maps.saved.writing.saver import RunSaver
 from rustray._runtime.maps.tracker import RunTracker
 from rustray._runtime.workspaces.rank import UNASSIGNED
 

@@ -19,7 +19,6 @@ from rustray._base.text.documentation import docs_folder
 from rustray._runtime.api import core
 from rustray._runtime.api.connect import is_initialized
 from rustray._runtime.api.status import TIMELINE_FILE, status
-from rustray._runtime.cache import results
 from rustray._runtime.client.session import current_or_none
 from rustray._runtime.console.tracebacks import (
     format_frames,
@@ -28,6 +27,7 @@ from rustray._runtime.console.tracebacks import (
     rendered,
     running_shell,
 )
+from rustray._runtime.maps.saved import results
 from rustray._ui.notebook import commands, connect, get_command, runs_command
 from rustray._ui.notebook.adopt import adopt
 from rustray._ui.notebook.attach import attach

@@ -12,15 +12,15 @@ import pytest
 
 import rustray
 from rustray._base.system.files import devices_with_access_times
-from rustray._runtime.cache.stamps import FINE_TICK_S
+from rustray._runtime.fingerprints.files.stamps import FINE_TICK_S
 from rustray._runtime.maps import progress
 from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.driver.inputs import READ_S
-from rustray._runtime.maps.driver.reuse import UNSEEN
+from rustray._runtime.maps.saved.lookup.reuse import UNSEEN
 from tests.support import eventually, run_program
 from tests.support.data_files import write_number
 from tests.support.notes import notes_of
-from tests.unit.runtime.cache.programs import run
+from tests.unit.runtime.fingerprints.programs import run
 
 
 @pytest.fixture(autouse=True)

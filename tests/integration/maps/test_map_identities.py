@@ -17,7 +17,7 @@ from rustray._base.text.code import line_of
 from rustray._runtime.maps import progress
 from rustray._runtime.maps.records import Origin
 from tests.support import Gate
-from tests.unit.runtime.cache.programs import run
+from tests.unit.runtime.fingerprints.programs import run
 
 PROGRAM = """
 import dataclasses, functools

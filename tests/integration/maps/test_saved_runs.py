@@ -13,14 +13,14 @@ import pytest
 
 import rustray
 from rustray._runtime.maps import progress
-from rustray._runtime.maps.history import saver
+from rustray._runtime.maps.saved.writing import saver
 from rustray._storage.durable import record_file
 from rustray._storage.durable.runs import RunStore, read_all
 from rustray._ui.cli import main
 from rustray.errors import RustRayError
 from tests.support import Gate, eventually
 from tests.support.notes import notes_of
-from tests.unit.runtime.cache.programs import run
+from tests.unit.runtime.fingerprints.programs import run
 
 MB = 1_100_000
 
@@ -131,7 +131,7 @@ def test_a_success_with_resume_keeps_its_values_unless_it_was_cheap(
     monkeypatch.setattr(saver, "CHEAP_S", cheap_s)
     monkeypatch.setattr(saver, "QUICK_S", 1000.0)
     # Only in a script does each replicate keep its values. A process of pytest-xdist is no script.
-    monkeypatch.setattr("rustray._runtime.maps.driver.reuse.is_script", lambda: True)
+    monkeypatch.setattr("rustray._runtime.maps.saved.lookup.reuse.is_script", lambda: True)
     first, second = (sweep(f"os.urandom({MB})", resume=True) for _replicate in range(2))
     assert set(first).isdisjoint(second)
     assert megabytes() == kept

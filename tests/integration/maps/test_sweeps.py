@@ -21,7 +21,7 @@ from rustray._base.system.files import devices_with_access_times
 from rustray._runtime.maps import progress
 from rustray._runtime.maps.job import overwrites
 from tests.support.data_files import read_number, write_number
-from tests.unit.runtime.cache.programs import run
+from tests.unit.runtime.fingerprints.programs import run
 
 
 @dataclass(frozen=True)

@@ -26,7 +26,7 @@ from tests.support.notebook import Notebook
 
 SCRIPT = """
 import pathlib, sys, rustray
-from rustray._runtime.maps.history import saver
+from rustray._runtime.maps.saved.writing import saver
 from tests.support import Gate
 
 saver.QUICK_S = float(sys.argv[2])
@@ -40,7 +40,7 @@ from rustray._runtime.client.session import current
 
 def set_times(_store):
     from rustray._runtime.cells import delivery
-    from rustray._runtime.maps.history import saver
+    from rustray._runtime.maps.saved.writing import saver
 
     delivery.RECEIPT_S = {receipt_s}
     saver.QUICK_S = {quick_s}

@@ -16,7 +16,7 @@ import rustray
 from rustray.errors import RustRayError, SerializationError
 from tests.support import local_modules, run_program, ticks
 from tests.support.local_modules import Load, everywhere, module_numbers
-from tests.unit.runtime.cache.programs import run
+from tests.unit.runtime.fingerprints.programs import run
 
 folder = local_modules.folder
 load = local_modules.load

@@ -9,10 +9,10 @@ import pytest
 
 import rustray
 from rustray._runtime.maps import progress
-from rustray._runtime.maps.driver.reuse import UNSEEN
+from rustray._runtime.maps.saved.lookup.reuse import UNSEEN
 from tests.support import WAIT_S
 from tests.support.fixtures import cluster_fixture
-from tests.unit.runtime.cache.programs import run
+from tests.unit.runtime.fingerprints.programs import run
 
 pytestmark = pytest.mark.linux
 
@@ -25,7 +25,7 @@ def sleep(x):
     time.sleep(1.1)
 
 def sleep_unobserved(x):
-    from rustray._runtime.cache.events import unobserved
+    from rustray._runtime.fingerprints.files.events import unobserved
     with unobserved():  # as if a busy machine had paused the worker just before the element
         time.sleep(1.1)
 

@@ -34,8 +34,8 @@ from rustray._pickling.serialization.parts import (
     print_separation,
     with_possible_owners,
 )
-from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client import clock
+from rustray._runtime.fingerprints.values.fingerprints import Subject
 from rustray._runtime.maps.driver.input_changes import InputChanges
 from rustray._runtime.maps.records import Point
 

@@ -23,9 +23,9 @@ from rustray._base.text.code import line_of
 from rustray._base.wire.messages.tasks import CallBegun, Stall
 from rustray._integrations.settings.cell_settings import use_settings
 from rustray._pickling.serialization import Packed, deserialize
-from rustray._runtime.cache.observer import BatchFiles
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Running
+from rustray._runtime.fingerprints.files.observer import BatchFiles
 from rustray._runtime.maps.limits import SEND_S, SEND_TURNS, WARM_UP_S
 from rustray._runtime.maps.records import Elements, Item, Outcome, decode, encode, items_text
 from rustray._runtime.maps.worker.async_loop import (

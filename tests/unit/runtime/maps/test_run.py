@@ -15,19 +15,19 @@ import pytest
 
 import rustray
 from rustray._base.model.options import TaskOptions
-from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.node_backend import NodeBackend
 from rustray._runtime.client.session import Session
+from rustray._runtime.fingerprints.values.fingerprints import Subject
 from rustray._runtime.maps import progress
 from rustray._runtime.maps.driver import run as run_module
 from rustray._runtime.maps.driver.inputs import Inputs
 from rustray._runtime.maps.driver.options import MapOptions
 from rustray._runtime.maps.driver.run import MapRun
 from rustray._runtime.maps.driver.spec import OwnerSite, RunSpec, Work
-from rustray._runtime.maps.history.messages import NewHashes, Saved
 from rustray._runtime.maps.records import Chunk, Layout, Origin, Outcome, Piece, Report, Status
 from rustray._runtime.maps.results import MapResults
+from rustray._runtime.maps.saved.writing.messages import NewHashes, Saved
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.maps.tracker import Conclusion
 from rustray._runtime.maps.worker.batch import FunctionCaller

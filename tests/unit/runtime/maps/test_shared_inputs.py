@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from rustray._runtime.cache.fingerprints import Subject
 from rustray._runtime.cells.worker_cell import cell_tree, compiled
 from rustray._runtime.client import clock
+from rustray._runtime.fingerprints.values.fingerprints import Subject
 from rustray._runtime.maps.driver import shared_inputs
 from rustray._runtime.maps.driver.inputs import grid
 

@@ -1,0 +1,146 @@
+"""Describes the inputs of an iterator by their pickles, which is many times as fast as `ValueHasher`.
+
+An iterator may yield millions of small records, such as the reads of a FASTQ file. Each needs its key before the next
+one is read, although most runs are never resumed. Equal values may have different pickles, but then resume only
+computes the element again. Equal pickles must mean equal inputs, so this works only for a *self-contained* pickle.
+"""
+
+from __future__ import annotations
+
+import functools
+import pickle
+from collections import Counter
+from collections.abc import Callable
+from hashlib import sha256
+from io import BytesIO
+from types import BuiltinFunctionType, FunctionType, ModuleType
+from typing import Any
+
+from rustray._pickling.serialization.local import origins
+from rustray._pickling.serialization.pickler import ByValuePickler, dispatch_table
+from rustray._pickling.serialization.random_generators import GENERATORS
+from rustray._runtime.fingerprints.values import modules
+from rustray._runtime.fingerprints.values.fingerprints import Key
+from rustray._runtime.fingerprints.values.texts import MAX_PATH, without_tokens
+from rustray._runtime.fingerprints.values.values import DATA_CLASSES, FEW_STRINGS
+
+_UNSTABLE = frozenset({set, frozenset, object, pickle.PickleBuffer})
+"""The order of a set and the identity of a marker differ between processes. A buffer is not in the pickle."""
+_CODE = type, FunctionType, BuiltinFunctionType
+
+
+@functools.cache
+def _is_library(module: str) -> bool:
+    """Return whether the name of a class or function in this module says all about it, and hides no paths.
+
+    The user's own code may change between two runs. RustRay and cloudpickle restore code, refs and memory maps.
+    Arrays and tables store their strings as bytes.
+    """
+    top = module.partition(".")[0]
+    is_special = top in ("rustray", "cloudpickle") or any(name.startswith(f"{top}.") for name in DATA_CLASSES)
+    return not (is_special or modules.is_own(top))
+
+
+def _is_self_contained(value: Any) -> bool:
+    """Return whether the pickle of this object says all about it, if the pickles of its parts do."""
+    kind = type(value)
+    if issubclass(kind, _CODE):
+        return _is_library(str(value.__module__))
+    # A path is pickled in parts, and a callable object may wrap a function of the user.
+    if hasattr(kind, "__fspath__") or issubclass(kind, ModuleType) or callable(value):
+        return False
+    return _is_library(str(kind.__module__))
+
+
+def _has_reducer(kind: type) -> bool:
+    try:
+        dispatch_table[kind]
+    except KeyError:
+        return kind.__name__ in GENERATORS
+    return True
+
+
+class _Pickler(ByValuePickler):
+    """Pickles one input, and judges each object that is not built in.
+
+    Attributes
+    ----------
+    by_name
+        The classes and functions of libraries that earlier inputs have used, by id. Finding out that they are pickled
+        by name takes longer than the rest of a small input.
+    ordinary
+        The classes of libraries whose instances have needed no reducer of ours in earlier inputs.
+    names
+        The strings that the pickle has for classes and functions.
+    """
+
+    by_name: dict[int, object]
+    ordinary: set[type]
+    names: list[str]
+    is_self_contained = True
+
+    def reducer_override(self, value: Any) -> object:
+        if id(value) in self.by_name:
+            self.names += value.__module__, value.__qualname__
+            return NotImplemented
+        kind = type(value)
+        if kind in self.ordinary and id(value) not in origins.nodes:
+            return value.__reduce_ex__(5)
+        reduced = super().reducer_override(value)
+        if not _is_self_contained(value):
+            self.is_self_contained = False
+        elif reduced is NotImplemented and issubclass(kind, _CODE):
+            self.by_name[id(value)] = value
+            self.names += value.__module__, value.__qualname__
+        elif reduced is NotImplemented and not _has_reducer(kind):
+            self.ordinary.add(kind)
+        return reduced
+
+
+class InputPickler:
+    """Pickles the inputs of one map as usual, and gives the key of each pickle that is self-contained."""
+
+    def __init__(self) -> None:
+        self._by_name: dict[int, object] = {}
+        self._ordinary: set[type] = set()
+        self._key: Key | None = None
+
+    def dumps(self, value: object, buffer_callback: Callable[[pickle.PickleBuffer], object] | None) -> bytes:
+        """Do the same as `pickler.dumps`."""
+        out = BytesIO()
+        pickler = _Pickler(out, 5, buffer_callback=buffer_callback)
+        pickler.by_name = self._by_name
+        pickler.ordinary = self._ordinary
+        pickler.names = []
+        # The pickler calls this hook for each object. `append` returns None, so all are pickled as usual.
+        objects: list[Any] = []
+        pickler.persistent_id = objects.append
+        pickler.dump(value)
+        data = out.getvalue()
+        self._key = None
+        if pickler.is_self_contained:
+            # Most objects are numbers, and a loop in Python must not look at them twice.
+            objects = [part for part in objects if type(part) is not int and type(part) is not float]
+            if _UNSTABLE.isdisjoint(map(type, objects)):
+                self._key = Key(sha256(data).digest(), strings=_possible_paths(objects, pickler.names))
+        return data
+
+    def take_key(self) -> Key | None:
+        """Return the key of the last pickle. None if it is not self-contained, or if there is no new pickle."""
+        key = self._key
+        self._key = None
+        return key
+
+
+def _possible_paths(objects: list[Any], names: list[str]) -> list[str]:
+    """Return the strings among the objects of a pickle, as `ValueHasher.strings` would have them."""
+    counts = Counter([part for part in objects if type(part) is str])
+    # A plain word as a key names an attribute. A value may be the same word, and then its count is higher.
+    dicts = {id(part): part for part in objects if type(part) is dict}  # the pickle has each of them once
+    names += [key for part in dicts.values() for key in part if type(key) is str and key.isidentifier()]
+    for name in names:
+        counts[name] -= 1
+    paths = [string for string, count in counts.items() if count > 0 and len(string) <= MAX_PATH]
+    if len(paths) > FEW_STRINGS:
+        return without_tokens(paths)
+    return paths

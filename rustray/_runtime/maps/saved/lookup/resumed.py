@@ -1,0 +1,51 @@
+"""The note that says which saved values a map with `resume` uses."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from rustray._base.text import clock, counted
+from rustray._runtime.fingerprints.values.comparison import listed
+
+
+@dataclass
+class ResumedValues:
+    """Counts the values that a map has taken from earlier attempts.
+
+    Attributes
+    ----------
+    starts
+        The times at which these attempts have started.
+    overridden
+        The objections in spite of which "force" has kept values.
+    """
+
+    count: int = 0
+    from_earlier_code: int = 0
+    starts: set[float] = field(default_factory=set)
+    overridden: dict[str, None] = field(default_factory=dict)
+
+    def add(self, started: float, *, is_earlier_code: bool = False) -> None:
+        self.count += 1
+        self.starts.add(started)
+        if is_earlier_code:
+            self.from_earlier_code += 1
+
+    def clear(self) -> None:
+        self.count = 0
+        self.from_earlier_code = 0
+        self.starts.clear()
+        self.overridden.clear()
+
+    def note(self, *, has_script_died: bool) -> str:
+        source = f"the run of {clock(min(self.starts))}"
+        if len(self.starts) > 1:
+            source = f"{len(self.starts):,} runs since {clock(min(self.starts))}"
+        if has_script_died:
+            source += ", because that run of the script did not end normally"
+        note = f"Resumed {counted(self.count, 'value')} from {source}."
+        if self.from_earlier_code:
+            note += f" An earlier version of the code computed {self.from_earlier_code:,} of them."
+        if self.overridden:
+            note += f' "force" has kept values although {listed(list(self.overridden))}.'
+        return note

@@ -1,0 +1,334 @@
+"""Finds the values that a map need not compute. The package `writing` saves the values that it computes.
+
+There are three sources: `cached_values` is asked first, and then `earlier_values` or `given_values`.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Collection, Sequence
+from hashlib import sha256
+
+from rustray._base.errors import OptionError, ResumeError
+from rustray._runtime.fingerprints.files.events import observations
+from rustray._runtime.fingerprints.files.stamps import Stamps, Use
+from rustray._runtime.fingerprints.values.ignoring import check_names
+from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
+from rustray._runtime.maps.driver.options import Resume
+from rustray._runtime.maps.records import Chunk, Item, Origin, Outcome, Piece, Status
+from rustray._runtime.maps.saved.entries import SavedElement
+from rustray._runtime.maps.saved.lookup.cached_values import CachedValues, open_cache
+from rustray._runtime.maps.saved.lookup.describer import ChunkInputs, Describer, Send
+from rustray._runtime.maps.saved.lookup.earlier_values import EarlierValues
+from rustray._runtime.maps.saved.lookup.given_values import GivenValues
+from rustray._runtime.maps.saved.lookup.lookup import Lookup
+from rustray._runtime.maps.saved.lookup.resumed import ResumedValues
+from rustray._runtime.maps.saved.manifests import Continued
+from rustray._runtime.maps.saved.writing.cache import noting
+from rustray._runtime.maps.saved.writing.messages import Identity, NewHashes, WatchedFiles
+from rustray._runtime.maps.saved.writing.repairs import Attempt, can_be_repair
+from rustray._runtime.maps.saved.writing.saved import with_identities
+from rustray._runtime.maps.saved.writing.scripts import is_script
+from rustray._runtime.maps.saved.writing.segments import addresses_of
+from rustray._runtime.maps.state import MapState
+
+CACHED_CHUNK = 2000
+"""Looking for this many inputs in the cache takes about 25 ms."""
+UNSEEN = (
+    "Compiled code or a program has read files that RustRay cannot see. If they may change, name them in {}."
+)
+
+
+class Reuse:
+    """The look-up of saved values for one `MapRun`. It also gives the owner the hashes under which it saves new values.
+
+    Parameters
+    ----------
+    series
+        The name under which all attempts of this function or cell are stored.
+    can_defer_hashing
+        Whether the variables and the inputs stay as they are until the map's end. Then a quick map is never hashed.
+    calls_service
+        Whether a repeated call may cost money, as in an async map or with a rate limit.
+
+    Attributes
+    ----------
+    describe
+        The function that hashes an input as soon as it is read. None if hashing can wait.
+    """
+
+    def __init__(
+        self,
+        lookup: Lookup,
+        *,
+        resume: Resume,
+        uses_cache: bool,
+        series: str,
+        is_copy: bool,
+        is_blocking: bool,
+        can_defer_hashing: bool,
+        calls_service: bool,
+    ) -> None:
+        self.subject = lookup.subject
+        self._lookup = lookup
+        self._resumed = ResumedValues()
+        self._cached: CachedValues | None = None
+        self._earlier = EarlierValues(lookup, series, resume, self._resumed)
+        self._given: GivenValues | None = None
+        # The run time of a call of a service says nothing about its price. Only a blocking map saves at SIGTERM.
+        self._is_requested = self._earlier.is_requested or calls_service
+        self._is_urgent = calls_service or (self._earlier.is_requested and not is_blocking)
+        self._is_copy = is_copy
+        self._is_identified = False
+        self._describer = Describer(snapshot_s=lookup.state.elapsed_s)
+        # If an element of another map has started this one, it depends on the same files.
+        self._outer = [observation.files() for observation in observations()]
+        try:
+            self._open(resume, uses_cache=uses_cache)
+        except (OptionError, ResumeError):
+            lookup.splitter.undo()  # the corrected map must get the same streams
+            raise
+        self.chunk_size = CACHED_CHUNK if self._cached else MAX_CHUNK
+        self._describes_at_once = self._is_requested or self._cached is not None or not can_defer_hashing
+        self.describe = None
+        if uses_cache or resume or lookup.subject.depends_on or not can_defer_hashing:
+            self.describe = lookup.fingerprint().key
+
+    def _open(self, resume: Resume, *, uses_cache: bool) -> None:
+        """Find the sources of saved values. Raises OptionError and ResumeError."""
+        lookup = self._lookup
+        if self._earlier.is_requested:
+            self._earlier.prepare()  # this may change the seeds, on which the keys of the cache depend
+        if uses_cache:
+            with noting(lookup.note, "The cache is not used"):
+                self._cached = open_cache(lookup)
+        if isinstance(resume, MapState):
+            given = GivenValues(lookup, resume, self._resumed)
+            if given.has_values:
+                self._given = given
+        elif self._earlier.is_requested:
+            self._earlier.open(uses_cache=self._cached is not None)
+        if lookup.subject.ignore.names:
+            check_names(lookup.fingerprint(), lookup.state.layout.name)
+        self._earlier.report_refusal()
+
+    def note_success(self) -> None:
+        self._earlier.note_success()
+
+    @property
+    def has_earlier_values(self) -> bool:
+        """Whether `resume` has found saved values. Only then can `chunk` raise ResumeError."""
+        return self._earlier.runs.has_earlier
+
+    @property
+    def allows_repair(self) -> bool:
+        """Whether the values of this map will survive an edit of the code."""
+        state = self._lookup.state
+        return can_be_repair(
+            Attempt(
+                resumes=self._earlier.is_requested,
+                keeps_errors=state.layout.keeps_errors,
+                has_failed_element=bool(state.errors),
+            )
+        )
+
+    def chunk(self, indices: range, read: InputChunk) -> Chunk:
+        """Return the chunk for the next inputs, with the values that are known. Raises ResumeError."""
+        inputs = self._add_inputs(indices, read)
+        if self._cached or self._earlier.runs.has_earlier or self._given:
+            chunk = self._without_known(inputs, read)
+            if indices.stop == self._lookup.state.layout.expected:
+                self._note_resumed()
+        else:
+            chunk = Chunk(read.labels, [], indices, read.items, read.is_plain)
+            self._describer.add(inputs, {})
+
+        def send_with_chunk(description: NewHashes) -> bool:
+            chunk.description = description
+            return False
+
+        if self._describes_at_once:
+            self._describer.send(self._completing(send_with_chunk))
+        return chunk
+
+    def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
+        """Return the chunk without the inputs that have a value: from the cache, or else from an earlier run."""
+        indices = inputs.indices
+        keys = inputs.keys_of(indices)
+        if not inputs.is_numeric:
+            inputs.keys = keys
+        addresses = dict(
+            zip(indices, addresses_of(inputs.streams, indices, [key.name for key in keys]), strict=True)
+        )
+        cached: dict[int, SavedElement] = {}
+        if self._cached is not None:
+            with noting(self._lookup.note, "The cache is not used"):
+                cached = self._cached.take(inputs, keys, addresses)
+        known = self._pieces(Origin.CACHE, cached, inputs)
+        earlier: dict[int, SavedElement] = {}
+        if self._earlier.runs.has_earlier:
+            self._earlier.runs.discard(cached, addresses)
+            missing = {index: addresses[index] for index in indices if index not in cached}
+            by_index = dict(zip(indices, keys, strict=True))
+            for origin, records in self._earlier.take(missing, by_index, inputs.streams).items():
+                known += self._pieces(origin, records, inputs)
+                earlier |= records
+        self._describer.add(inputs, cached | earlier)
+        if self._given:
+            earlier = self._given.take(indices, read, cached)
+            known += self._pieces(Origin.RESUMED, earlier, inputs)
+        if known and (ignored := self.subject.ignore.names):
+            quoted = ", ".join(f"`{name}`" for name in ignored)
+            self._lookup.note(f"Saved values are used without comparing {quoted}.")
+        rest = [index for index in indices if index not in cached and index not in earlier]
+        items = [read.items[index - indices.start] for index in rest]
+        if self._cached is not None:
+            # Each look-up reads most blocks of the table. While all inputs are found, no worker waits for a larger one.
+            self.chunk_size = CACHED_CHUNK if rest else min(4 * self.chunk_size, MAX_CHUNK)
+        return Chunk(read.labels, known, rest, items, read.is_plain)
+
+    def _add_inputs(self, indices: range, read: InputChunk) -> ChunkInputs:
+        seeds = list(self._lookup.splitter.seeds.values())
+        streams = b""
+        if seeds or self.subject.values.get("the seed") is not None:
+            streams = sha256(ascii(seeds).encode()).digest()
+        inputs = ChunkInputs(
+            indices, streams, () if read.keys else read.values, read.keys, self._lookup.fingerprint
+        )
+        if self.subject.depends_on:  # even a number may have files
+            inputs.keys = inputs.keys_of(indices)
+        if self._outer and not inputs.is_numeric:
+            self._name_for_outer(self._lookup.paths_in(inputs.keys_of(indices)))
+        return inputs
+
+    def _note_resumed(self) -> None:
+        """Report the resumed values, once their number is known. For an iterator, that is at the end of the map."""
+        if self._resumed.count:
+            self._lookup.note(self._resumed.note(has_script_died=self._earlier.runs.has_used_orphan))
+            self._resumed.clear()
+
+    def _pieces(self, origin: Origin, records: dict[int, SavedElement], inputs: ChunkInputs) -> list[Piece]:
+        if not records:
+            return []
+        outcome = Outcome(seconds=array("d", [record.seconds for record in records.values()]))
+        for index, record in records.items():
+            value = record.value
+            if type(value) is Item:
+                outcome.size += value.size
+                (key,) = inputs.keys_of([index])
+                value = with_identities(
+                    value, key.identities or self._lookup.fingerprint().identities, is_saved=False
+                )
+            outcome.values.append(value)
+            if record.files.stamps:
+                self._pass_to_outer(record.files.stamps)
+            if record.drawn:
+                outcome.drawn[index] = record.drawn
+        indices = inputs.indices if list(records) == list(inputs.indices) else list(records)
+        return [Piece(indices, outcome, 0, {}, origin)]
+
+    def _pass_to_outer(self, stamps: Stamps) -> None:
+        for element in self._outer:
+            element.include(stamps)
+
+    def _name_for_outer(self, paths: Collection[str]) -> None:
+        use = Use.TREE if self.subject.depends_on else Use.PASSED
+        for element in self._outer:
+            for path in paths:
+                element.add(use, path)
+
+    def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
+        """Take ended elements. An element of an outer map depends on their files too."""
+        for _piece, outcome in pieces:
+            if self._outer and (report := outcome.reads) is not None:
+                for stamps in report.loaded, *report.own.values():
+                    self._pass_to_outer(stamps)
+                if report.kept is not None:
+                    self._pass_to_outer(report.kept.newest)
+
+    # -- the saved run ---------------------------------------------------------------------------------
+
+    @property
+    def has_undescribed(self) -> bool:
+        """Whether `describe_due` has hashes left to send."""
+        return not self._describer.is_empty
+
+    def describe_due(self, send: Send) -> None:
+        """Call this regularly while the map runs."""
+        self._describer.send_due(self._completing(send))
+
+    def save(self, send: Send) -> None:
+        """Save all finished elements, while others may still be running."""
+        self._describer.send(self._completing(send), count=self._ended_count(), saves_now=True)
+
+    def end(self, send: Send) -> None:
+        """Give the owner the hashes that it still needs."""
+        self._note_resumed()
+        state = self._lookup.state
+        send = self._completing(send)
+        is_left = state.report.status is Status.LEFT
+        if not self._describes_at_once and state.report.status is not Status.RUNNING:
+            with noting(state.note, "Not saved for resume"):
+                if is_left:
+                    self._describer.send(send)
+                elif state.is_success:
+                    # The inputs are hashed only if an unfinished attempt has the same variables.
+                    if state.report.uses_disk and self._describer.send(send, count=0):
+                        self._describer.send(send)
+                elif state.done:
+                    self._describer.send(send, count=self._ended_count())
+
+    def _ended_count(self) -> int:
+        """Return the index after the last ended element. Later inputs need no hashes yet."""
+        return max((indices[-1] + 1 for indices in self._lookup.state.order if indices), default=0)
+
+    def _completing(self, send: Send) -> Send:
+        """Wrap `send`, so that each description also carries the map's identity, cache keys and manifests."""
+
+        def complete(description: NewHashes) -> bool:
+            if not self._is_identified:
+                description.identity = self._identity()
+            if self._cached is not None:
+                description.cache_keys = self._cached.new_keys
+            description.exhausted = self._earlier.runs.exhausted()
+            if any(inputs.evidence for inputs in description.inputs):
+                description.continued = self._continued()
+            answer = send(description)
+            self._is_identified = True
+            if self._cached is not None:
+                self._cached.new_keys = {}
+            return answer
+
+        return complete
+
+    def _identity(self) -> Identity:
+        fingerprint = self._lookup.fingerprint()
+        return Identity(
+            signature=self._earlier.signature(),
+            cache=self._cached.cache if self._cached else None,
+            folder=self._lookup.folder,
+            strings=fingerprint.strings,
+            is_declared=self.subject.depends_on is not None,
+            identities=fingerprint.identities,
+            resumed=list(self._earlier.runs.accepted),
+            is_script=is_script(),
+            is_requested=self._is_requested,
+            is_urgent=self._is_urgent,
+            is_copy=self._is_copy,
+        )
+
+    def _continued(self) -> dict[bytes, Continued]:
+        """Return the manifests of all reused values. A cached map has the same manifest in the cache and in its run."""
+        continued = self._cached.manifests.continued.copy() if self._cached else {}
+        for key, of_run in self._earlier.runs.manifests.continued.items():
+            of_cache = continued.get(key, of_run)
+            newest = max(of_run.manifest, of_cache.manifest, key=lambda manifest: manifest.version)
+            continued[key] = Continued(newest, of_run.folders | of_cache.folders)
+        return continued
+
+    def show_files(self, files: WatchedFiles) -> None:
+        """Take the files that the owner has recorded for the values."""
+        self._lookup.state.set_watched(files.paths)
+        self._pass_to_outer(files.shared)
+        if files.may_miss_files:
+            self._lookup.note(UNSEEN.format(self._lookup.depends_on_option))

@@ -1,0 +1,116 @@
+"""Runs the file scans of resume and the cache, which must see the files as the map's tasks see them.
+
+A scan runs in this process if the tasks use the same files. Otherwise it runs in a task.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Any
+
+from rustray._base.model.options import TaskOptions
+from rustray._pickling.serialization import serialize_code
+from rustray._runtime.api import core
+from rustray._runtime.client.objects import ObjectRef, dismiss_error
+from rustray._runtime.client.process_context import Changes
+from rustray._runtime.client.scheduling_classes import ClassEnvironment, scheduling_class
+from rustray._runtime.client.session import Session
+from rustray._runtime.client.tasks import TaskTemplate
+from rustray._runtime.fingerprints.files.run_files import Look
+from rustray._runtime.fingerprints.files.stamps import Paths
+
+
+def works_in_copy(session: Session, options: TaskOptions) -> bool:
+    """Return whether tasks may work in copies of the driver's folder."""
+    if "working_dir" in (options.runtime_env or {}):
+        return True
+    if not session.backend.is_native:
+        return "engine_env" in session.info and "working_dir" in dict(session.info["engine_env"][0])
+    has_copy = (session.info.get("runtime_env") or {}).get("cwd")
+    has_machines = session.project.state is not None or session.info.get("on_gateway")
+    return bool(has_copy or has_machines)
+
+
+class LocalAccess:
+    """Runs each file scan at once in this process. `folder` is the working directory of the tasks."""
+
+    def __init__(self, folder: str = "") -> None:
+        self._paths = Paths(folder)
+
+    def start(self, look: Look) -> object:
+        return look(self._paths)
+
+    def is_ready(self, _started: object) -> bool:
+        return True
+
+    def result(self, started: object, timeout: float | None) -> Any:
+        return started
+
+
+class RemoteAccess:
+    """Runs each file scan in a task, because workers may see other files. The methods raise RustRayError."""
+
+    def __init__(
+        self,
+        session: Session,
+        options: TaskOptions,
+        environment: ClassEnvironment,
+        changes: Changes,
+        *,
+        is_copy: bool,
+    ) -> None:
+        # The task asks for no CPU, because the elements of the map may occupy all of them.
+        own_options = TaskOptions(
+            name="check files",
+            num_cpus=0,
+            runtime_env=options.runtime_env,
+            scheduling_strategy=options.scheduling_strategy,
+        )
+        self._session = session
+        self._class_of = functools.partial(
+            scheduling_class,
+            session,
+            name="check files",
+            options=own_options,
+            environment=environment,
+            changes=changes,
+        )
+        self._template = TaskTemplate(retries=own_options.max_retries)
+        self._is_copy = is_copy
+
+    def start(self, look: Look) -> object:
+        target = self._class_of(serialize_code(_look, "the check of files"))
+        return dismiss_error(self._session.tasks.submit(target, self._template, (look, self._is_copy), {}))
+
+    def is_ready(self, started: ObjectRef) -> bool:
+        ready, _waiting = core.wait([started], timeout=0)
+        return bool(ready)
+
+    def result(self, started: ObjectRef, timeout: float | None) -> Any:
+        return core.get(started, timeout=timeout)
+
+
+FileAccess = LocalAccess | RemoteAccess
+
+
+def file_access(
+    session: Session,
+    options: TaskOptions,
+    environment: ClassEnvironment,
+    changes: Changes,
+    folder: str = "",
+    *,
+    is_copy: bool,
+) -> FileAccess:
+    """Return the way to scan files for a map whose tasks have these options, environment and process context.
+
+    `folder` is the driver's working directory, if the driver is another process. `is_copy` means that the tasks may
+    work in copies of that folder.
+    """
+    if session.backend.is_native and not is_copy:
+        return LocalAccess(folder)
+    return RemoteAccess(session, options, environment, changes, is_copy=is_copy)
+
+
+def _look(look: Look, is_copy: bool) -> object:
+    return look(Paths(is_copy=is_copy, is_remote=True))

@@ -1,0 +1,155 @@
+"""Long lists of records are hashed in bulk. The reference is the visit of each value, which short lists get."""
+
+from __future__ import annotations
+
+import copy
+import marshal
+import sys
+from collections import OrderedDict
+from collections.abc import Iterator
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
+from decimal import Decimal
+from http import HTTPMethod, HTTPStatus
+from typing import Any
+from unittest.mock import patch
+from zoneinfo import ZoneInfo
+
+import pandas as pd
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from rustray._runtime.fingerprints.files.names import code_names
+from rustray._runtime.fingerprints.files.stamps import Paths, Use
+from rustray._runtime.fingerprints.values import values
+from rustray._runtime.fingerprints.values.parts import PartHasher
+from rustray._runtime.fingerprints.values.plain_data import find_plain_data
+from rustray._runtime.fingerprints.values.texts import LONG_COLUMN
+from tests.unit.runtime.fingerprints.programs import write
+
+ATOMS = [None, 0, False, 0.0, -0.0, 0j, 1, True, 1.0, 200, "", b"", "GET", b"GET", "plain", "\ud800"]
+LOOK_ALIKES = [HTTPStatus.OK, HTTPMethod.GET, range(0), frozenset(), ()]
+RECORDS = st.recursive(
+    st.sampled_from(ATOMS),
+    lambda parts: (
+        st.lists(parts, max_size=3)
+        | st.lists(parts, max_size=3).map(tuple)
+        | st.dictionaries(st.sampled_from(ATOMS), parts, max_size=3)
+    ),
+    max_leaves=4,
+)
+FEW_EXAMPLES = settings(max_examples=30, deadline=None, suppress_health_check=list(HealthCheck))
+
+
+def hashed(*variables: object, block: int = LONG_COLUMN) -> PartHasher:
+    hasher = PartHasher(with_versions=False, streams={})
+    for number, value in enumerate(variables):
+        hasher.add(f"variable {number}", value)
+    with patch.object(values, "LONG_COLUMN", block):
+        hasher.finish()
+    assert not hasher.doubt
+    return hasher
+
+
+def edits(value: Any) -> Iterator[object]:
+    """Yield values that differ from this one in a single place. Many of them are equal to it."""
+    if type(value) is dict:
+        yield from (dict(reversed(value.items())), OrderedDict(value), list(value.items()))
+        for key, item in value.items():
+            yield from (value | {key: edit} for edit in edits(item))
+            for edit in edits(key):
+                yield {edit if name is key else name: part for name, part in value.items()}
+    elif type(value) in (list, tuple):
+        kind = type(value)
+        yield from (list(value), tuple(value), value[::-1], kind([value[:1], *value[1:]]))
+        for at, item in enumerate(value):
+            yield from (kind([*value[:at], edit, *value[at + 1 :]]) for edit in edits(item))
+    else:
+        yield from ATOMS + LOOK_ALIKES
+
+
+@FEW_EXAMPLES
+@given(RECORDS, st.integers(0, 4))
+def test_bulk_separates_all_that_single_visits_separate(record: object, position: int) -> None:
+    references: dict[bytes, dict[str, bytes]] = {}
+    for edit in [record, *edits(record), bytearray(b"GET"), b"GET"]:
+        rows: list[object] = [[], [], [], []]
+        rows.insert(position, [edit])
+        reference = hashed(rows).variables
+        assert references.setdefault(hashed(rows, block=3).variables["variable 0"], reference) == reference
+
+
+@FEW_EXAMPLES
+@given(RECORDS)
+def test_the_sharing_of_strings_does_not_count(record: Any) -> None:
+    shared = [{"name": "name", "record": copy.deepcopy(record)} for _ in range(5)]
+    separate = marshal.loads(marshal.dumps(shared, 2))
+    assert separate[0]["name"] is not separate[1]["name"]
+    assert hashed(shared, block=3).parts == hashed(separate, block=3).parts
+
+
+def test_the_sharing_of_lists_counts_in_a_block_and_across_blocks_and_variables() -> None:
+    pairs = [(0, 0), *((first, second) for first in range(7) for second in range(first))]
+    digests = set()
+    for first, second in pairs:
+        rows: list[dict[str, object]] = [{"tags": []} for _ in range(7)]
+        rows[first]["tags"] = rows[second]["tags"]
+        digests.add(hashed(rows[0], rows[1:-1], rows[-1], block=3).finish())
+    assert len(digests) == len(pairs)
+
+
+def test_dates_are_hashed_in_bulk_with_all_their_details() -> None:
+    noon = datetime(2024, 5, 1, 12)
+    zones = [None, UTC, timezone(timedelta(), "GMT"), ZoneInfo("UTC"), ZoneInfo("Europe/Paris")]
+    times = [noon.replace(tzinfo=zone) for zone in zones]
+    items = [*times, *map(pd.Timestamp, times), pd.Timestamp(noon).as_unit("s"), pd.NaT, noon.replace(fold=1)]
+    items += [date(2024, 5, 1), time(12), timedelta(hours=12), Decimal("1.0"), Decimal("1.00")]
+    digests = set()
+    for item in items:
+        shared = [{"when": item} for _ in range(4)]
+        assert find_plain_data(shared) is not None
+        digests.add(digest := hashed(shared, block=3).finish())
+        assert hashed(list(map(copy.deepcopy, shared)), block=3).finish() == digest
+    assert len(digests) == len(items)
+
+
+def test_the_code_of_a_time_zone_counts() -> None:
+    def digest(hours: int) -> bytes:
+        zone = type(
+            "Zone", (tzinfo,), {"__module__": "__main__", "utcoffset": lambda *_: timedelta(hours=hours)}
+        )
+        return hashed([[time(12, tzinfo=zone())] for _ in range(4)], block=3).finish()
+
+    assert digest(1) == digest(1) != digest(2)
+
+
+def test_cycles_and_deep_records_are_hashed() -> None:
+    def digest(last: int) -> bytes:
+        deep: list[object] = [last]
+        for _ in range(3000):
+            deep = [deep]
+        rows: list[object] = [deep, [], []]
+        rows.append({"all": rows})
+        return hashed(rows, block=3).finish()
+
+    assert digest(1) == digest(1) != digest(2)
+
+
+def test_names_in_single_records_are_found_without_a_call_for_each_record(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    write({"value.txt": "", "key.txt": "", "name": ""})
+    monkeypatch.setenv("MODE", "fast")
+    rows: list[object] = [{"name": f"n{number}", "tags": []} for number in range(2 * LONG_COLUMN)]
+    rows[7] = {"tags": [("value.txt", "MODE")]}
+    rows[-1] = {"key.txt": 1}
+    events: list[str] = []
+    sys.setprofile(lambda _frame, event, _argument: events.append(event))
+    try:
+        hasher = hashed(rows)
+    finally:
+        sys.setprofile(None)
+    assert events.count("call") < len(rows)
+    assert "the environment variable `MODE`" in hasher.parts
+    (names,) = code_names(Paths(), [hasher.strings])
+    assert set(names.files) == {(Use.PASSED, "value.txt"), (Use.PASSED, "key.txt")}
