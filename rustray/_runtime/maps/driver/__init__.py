@@ -1,4 +1,4 @@
 """The part of a map that runs in the driver. It pickles the inputs, reuses saved values and shows the progress.
 
-Start with `spec.RunSpec`. Then read the three phases of a run: `request`, `feeder` and `run`.
+Start with `new_run`, which builds a `spec.RunSpec`. Then read the three phases of a run: `request`, `feeder` and `run`.
 """
