@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rustray._runtime.maps import progress
-from rustray._runtime.maps.saved.lookup.reuse import UNSEEN
+from rustray._runtime.maps.saved.lookup.map_values import UNSEEN
 
 
 def notes_of(results: Any) -> list[str]:

@@ -22,7 +22,7 @@ from rustray._runtime.console.output import RecentOutput, TaskLog
 from rustray._runtime.maps.job.interface import RunJob
 from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import Item, Layout, Report, RunIdentity, Status
-from rustray._runtime.maps.saved.writing.loading import load_run
+from rustray._runtime.maps.saved.owner import load_run
 from rustray._runtime.worker.channel import ResultSender, running
 from rustray._storage.durable.runs import RECEIVED, RELEASED, RunFolder, StoredRun
 

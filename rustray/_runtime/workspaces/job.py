@@ -51,7 +51,7 @@ from rustray._runtime.maps.records import (
     Status,
     decode,
 )
-from rustray._runtime.maps.saved.writing.saver import RunSaver
+from rustray._runtime.maps.saved.owner import RunSaver
 from rustray._runtime.maps.tracker import RunTracker
 from rustray._runtime.workspaces.rank import UNASSIGNED
 

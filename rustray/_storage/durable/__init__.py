@@ -1,7 +1,7 @@
 """The durable store: the values of one user on one machine that outlive all clusters.
 
 Start with `store`, which contains the files of named values. `results` stores cached results, and `runs` stores the
-saved runs of cells and maps.
+saved runs of cells and maps. `access` reaches these two on another machine.
 """
 
 from __future__ import annotations

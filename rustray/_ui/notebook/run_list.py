@@ -21,8 +21,8 @@ from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import Item, Status, decode
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.saved.writing.loading import LoadedRun, load_run
-from rustray._runtime.maps.saved.writing.resume import StoreAccess, in_local_store
 from rustray._runtime.maps.state import MapState
+from rustray._storage.durable.access import StoreAccess, in_local_store
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
 from rustray._ui.dashboard.runs import RunView, state_text, summary
 

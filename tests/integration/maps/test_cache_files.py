@@ -16,7 +16,7 @@ from rustray._runtime.fingerprints.files.stamps import FINE_TICK_S
 from rustray._runtime.maps import progress
 from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.driver.inputs import READ_S
-from rustray._runtime.maps.saved.lookup.reuse import UNSEEN
+from rustray._runtime.maps.saved.lookup.map_values import UNSEEN
 from tests.support import eventually, run_program
 from tests.support.data_files import write_number
 from tests.support.notes import notes_of

@@ -147,7 +147,7 @@ def test_new_inputs_at_the_start_of_a_long_list_wait_for_the_check(monkeypatch: 
     sweep("6 // add(x)", setup=setup)
     Path("table.csv").write_text("")
     # Each input is a chunk, and has time to run before the next one is read. Its row would hide the loss.
-    monkeypatch.setattr("rustray._runtime.maps.saved.lookup.reuse.MAX_CHUNK", 1)
+    monkeypatch.setattr("rustray._runtime.maps.saved.lookup.map_values.MAX_CHUNK", 1)
     receive = MapRun.receive
     monkeypatch.setattr(MapRun, "receive", lambda self, _timeout: receive(self, 0.1))
     inputs = [1000, 2000, 3000, 1, 2]

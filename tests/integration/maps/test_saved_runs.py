@@ -131,7 +131,7 @@ def test_a_success_with_resume_keeps_its_values_unless_it_was_cheap(
     monkeypatch.setattr(saver, "CHEAP_S", cheap_s)
     monkeypatch.setattr(saver, "QUICK_S", 1000.0)
     # Only in a script does each replicate keep its values. A process of pytest-xdist is no script.
-    monkeypatch.setattr("rustray._runtime.maps.saved.lookup.reuse.is_script", lambda: True)
+    monkeypatch.setattr("rustray._runtime.maps.saved.lookup.map_values.is_script", lambda: True)
     first, second = (sweep(f"os.urandom({MB})", resume=True) for _replicate in range(2))
     assert set(first).isdisjoint(second)
     assert megabytes() == kept

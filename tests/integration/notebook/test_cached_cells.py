@@ -199,8 +199,9 @@ def test_a_cell_runs_if_its_content_is_lost(notebook: Notebook) -> None:
     succeed(notebook, cell)
     succeed(
         notebook,
-        "from unittest import mock\nfrom rustray._runtime.maps.driver import cell_reuse\nHit = cell_reuse.CellHit\n"
-        "other = mock.patch.object(cell_reuse, 'CellHit', lambda *parts: Hit(*parts)._replace(token=b''))\n"
+        "from unittest import mock\nfrom rustray._runtime.maps.saved.lookup import cell_values\n"
+        "Hit = cell_values.CellHit\n"
+        "other = mock.patch.object(cell_values, 'CellHit', lambda *parts: Hit(*parts)._replace(token=b''))\n"
         "other.start()\ndel lost",
     )
     try:

@@ -10,8 +10,8 @@ from rustray._runtime.client.cancellation import Stopped
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.console.output import TaskLog
 from rustray._runtime.maps.records import Chunk, Layout, Report, Rows
-from rustray._runtime.maps.saved.writing.messages import NewHashes, Saved
-from rustray._runtime.maps.saved.writing.saver import RunSaver
+from rustray._runtime.maps.saved.owner import RunSaver
+from rustray._runtime.maps.saved.records import NewHashes, Saved
 from rustray._runtime.maps.tracker import Conclusion, RunTracker
 
 

@@ -25,7 +25,6 @@ from rustray._integrations.settings.cell_settings import use_settings
 from rustray._pickling.serialization import Packed, deserialize
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Running
-from rustray._runtime.fingerprints.files.observer import BatchFiles
 from rustray._runtime.maps.limits import SEND_S, SEND_TURNS, WARM_UP_S
 from rustray._runtime.maps.records import Elements, Item, Outcome, decode, encode, items_text
 from rustray._runtime.maps.worker.async_loop import (
@@ -126,12 +125,12 @@ class AsyncHost:
     ) -> tuple[Outcome, BaseException | None]:
         """Make the call while its files are observed. Return its outcome, and its error if it has raised one."""
         loaded = self._loaded
-        assert loaded.observer is not None and loaded.loads is not None
+        assert loaded.files is not None
         items = loaded.items_of(elements, source)
         task.input = items_text(items)
         if len(items) == 1:
             task.only_element = elements.indices[0]
-        files = BatchFiles(loaded.observer, overlaps=True)
+        files = loaded.files.new_batch(overlaps=True)
         element = AsyncElement(self._pool, on_sharing=files.share)
         current_element.set(element)
         error = None
@@ -157,7 +156,7 @@ class AsyncHost:
         task.elements = count
         outcome.seconds = array("d", [(perf_counter() - began) / count]) * count
         files.end_group(range(count), reason="")
-        outcome.reads = files.report(range(count), loaded.loads.has_changed)
+        outcome.reads = files.report(range(count), loaded.files.has_changed)
         if perf_counter() >= self._next_search:
             self._next_search = perf_counter() + SEARCH_EVERY_S
             outcome.changed = loaded.copy.change()

@@ -27,7 +27,7 @@ from rustray._runtime.maps.driver.run import MapRun
 from rustray._runtime.maps.driver.spec import OwnerSite, RunSpec, Work
 from rustray._runtime.maps.records import Chunk, Layout, Origin, Outcome, Piece, Report, Status
 from rustray._runtime.maps.results import MapResults
-from rustray._runtime.maps.saved.writing.messages import NewHashes, Saved
+from rustray._runtime.maps.saved.records import NewHashes, Saved
 from rustray._runtime.maps.state import MapState
 from rustray._runtime.maps.tracker import Conclusion
 from rustray._runtime.maps.worker.batch import FunctionCaller

@@ -1,4 +1,4 @@
 """Finds the values that a map need not compute, in the driver.
 
-Start with `reuse`.
+Start with `map_values`.
 """

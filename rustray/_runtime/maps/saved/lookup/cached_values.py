@@ -20,10 +20,11 @@ from rustray._runtime.fingerprints.values.fingerprints import IGNORE_PART, KEY_B
 from rustray._runtime.fingerprints.values.ignoring import changes_to_itself
 from rustray._runtime.maps.saved.entries import MapCache, SavedElement
 from rustray._runtime.maps.saved.lookup.describer import ChunkInputs
-from rustray._runtime.maps.saved.lookup.lookup import Lookup, in_store
+from rustray._runtime.maps.saved.lookup.lookup import Lookup
 from rustray._runtime.maps.saved.manifests import Manifests
 from rustray._runtime.maps.saved.writing.cache import NOT_SAVED
 from rustray._runtime.maps.saved.writing.segments import addresses_of
+from rustray._storage.durable.access import in_store
 
 LIBRARY_OBJECT = (
     " A library's object may contain a random name, a time or a counter. If you have not changed it, create it in the "

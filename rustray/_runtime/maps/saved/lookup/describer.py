@@ -17,8 +17,8 @@ from rustray._base.model.atoms import NUMBERS
 from rustray._runtime.client.clock import SLOW_SHARE
 from rustray._runtime.fingerprints.values.fingerprints import Fingerprint, Key
 from rustray._runtime.maps.saved.entries import SavedElement
+from rustray._runtime.maps.saved.records import InputKeys, NewHashes
 from rustray._runtime.maps.saved.writing import saver
-from rustray._runtime.maps.saved.writing.messages import InputKeys, NewHashes
 
 HASHING_S = 0.05
 """The CPU time for hashing inputs between two saves."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, TypeVar
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 from rustray._base.model.options import TaskOptions
 from rustray._runtime.fingerprints.files.run_files import Look
@@ -18,20 +18,8 @@ from rustray._runtime.maps.random_numbers import Splitter
 from rustray._runtime.maps.saved.entries import SavedElement
 from rustray._runtime.maps.saved.manifests import Manifests
 from rustray._runtime.maps.saved.writing.file_access import FileAccess
-from rustray._runtime.maps.saved.writing.resume import StoreAccess
 from rustray._runtime.maps.state import MapState
-from rustray._storage.durable.runs import RunStore
-
-T = TypeVar("T")
-
-
-def in_store(store: StoreAccess, function: Callable[..., T], *args: object) -> T:
-    """Call a function on the machine that has the runs, and so also the cache."""
-    return store(functools.partial(_without_runs, functools.partial(function, *args)))
-
-
-def _without_runs(function: Callable[[], T], _runs: RunStore) -> T:
-    return function()
+from rustray._storage.durable.access import StoreAccess
 
 
 class Lookup:

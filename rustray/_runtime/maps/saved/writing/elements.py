@@ -30,11 +30,11 @@ from rustray._runtime.maps.records import (
     needs_cluster,
 )
 from rustray._runtime.maps.saved.entries import new_value_id
+from rustray._runtime.maps.saved.records import Identity, NewHashes, WatchedFiles
 from rustray._runtime.maps.saved.writing import segments
 from rustray._runtime.maps.saved.writing.cache import CacheSink
 from rustray._runtime.maps.saved.writing.cell_results import CellRecorder, stored_item
 from rustray._runtime.maps.saved.writing.file_access import FileAccess
-from rustray._runtime.maps.saved.writing.messages import Identity, NewHashes, WatchedFiles
 from rustray._runtime.maps.saved.writing.saved import Finished, Stamped
 from rustray._runtime.maps.saved.writing.segments import Attachment, ValueSegment
 from rustray._runtime.maps.saved.writing.stamping import Stamper

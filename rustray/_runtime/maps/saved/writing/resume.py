@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from hashlib import sha256
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple
 
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.fingerprints.files.verdicts import SAME, Manifest, State, Verdict, worst
@@ -29,6 +29,7 @@ from rustray._runtime.maps.saved.writing.repairs import Attempt, can_be_repair
 from rustray._runtime.maps.saved.writing.saved import with_identities
 from rustray._runtime.maps.saved.writing.scripts import this_script
 from rustray._runtime.maps.saved.writing.segments import ValueSegment
+from rustray._storage.durable.access import StoreAccess
 from rustray._storage.durable.record_file import FileRecord
 from rustray._storage.durable.runs import (
     ACCEPTED,
@@ -44,22 +45,11 @@ from rustray._storage.durable.runs import (
     series_of,
 )
 
-T = TypeVar("T")
 OTHER_GENERATORS = (
     "a random generator or a seed was added or removed, and each value belongs to its random numbers"
 )
 OTHER_POSITIONS = "the inputs have other positions, which select their random numbers"
 UPGRADE = "the upgrade of RustRay since that run has changed how data is compared"
-
-
-class StoreAccess(Protocol):
-    """Calls a function on the machine that has the runs. Raises OSError and RustRayError."""
-
-    def __call__(self, function: Callable[[RunStore], T], /) -> T: ...
-
-
-def in_local_store(function: Callable[[RunStore], T], /) -> T:
-    return function(RunStore.here())
 
 
 def _edited_parts(before: Signature, now: Signature) -> list[str]:

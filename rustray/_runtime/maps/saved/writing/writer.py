@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from rustray._base import config
 from rustray._base.text import byte_size
 from rustray._runtime.maps.records import Layout
-from rustray._runtime.maps.saved.writing.messages import Destination
+from rustray._runtime.maps.saved.records import Destination
 from rustray._runtime.maps.tracker import RunTracker
 from rustray._storage.durable import record_file
 from rustray._storage.durable.record_file import FileRecord

@@ -4,7 +4,7 @@ Its fingerprint and its files are compared in the same way as for a map. Two thi
 
 1. The cell continues the notebook's global random generators, and only its worker sees which of them it uses. So their
    states cannot be a part of the key. They are compared after the look-up, like files.
-2. The driver reads only the summary of the cell (`history.cell_results`). After a hit, it still sends the whole cell,
+2. The driver reads only the summary of the cell (`writing.cell_results`). After a hit, it still sends the whole cell,
    together with the `CellHit`. So the cell server can run the cell if the cache has just lost its results.
 """
 
@@ -12,52 +12,39 @@ from __future__ import annotations
 
 import shlex
 from array import array
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from hashlib import sha256
-from typing import Any, NamedTuple
+from typing import Any
 
 from rustray._base.text import clock, short_duration
+from rustray._runtime.client.session import Session
 from rustray._runtime.fingerprints.files.verdicts import SAME, Verdict
 from rustray._runtime.fingerprints.values.fingerprints import KEY_BYTES, Key
 from rustray._runtime.maps.driver.inputs import InputChunk
 from rustray._runtime.maps.driver.options import Resume
+from rustray._runtime.maps.driver.spec import RunSpec
 from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece
 from rustray._runtime.maps.saved.entries import SavedElement
 from rustray._runtime.maps.saved.lookup.cached_values import CachedValues
 from rustray._runtime.maps.saved.lookup.describer import ChunkInputs
-from rustray._runtime.maps.saved.lookup.lookup import in_store
-from rustray._runtime.maps.saved.lookup.reuse import UNSEEN, Reuse
+from rustray._runtime.maps.saved.lookup.map_values import UNSEEN, SavedMapValues
+from rustray._runtime.maps.saved.records import HitNote, Identity
 from rustray._runtime.maps.saved.writing.cache import noting
 from rustray._runtime.maps.saved.writing.cell_results import CellHit, CellSummary
-from rustray._runtime.maps.saved.writing.messages import Identity
+from rustray._storage.durable.access import in_store
 
 
-class HitNote(str):
-    """The note that the results of a cell come from the cache. Unlike the other notes, it is not a warning."""
+class SavedCellValues(SavedMapValues):
+    """The `SavedValues` of a cell with `--cache` and without `--map`."""
 
-
-class CachedCell(NamedTuple):
-    """The details that the cache needs about a cell with `--cache` and without `--map`.
-
-    Attributes
-    ----------
-    name
-        Its name in `rustray cache`. Unlike the number of a cell, it stays the same after a restart.
-    global_generators
-        The hash of the present state of each global generator, by its name for `--ignore`.
-    """
-
-    name: str
-    global_generators: Mapping[str, bytes]
-
-
-class CellReuse(Reuse):
-    """The look-up of one cell in the cache. The arguments after `cell` are passed to `Reuse`."""
-
-    def __init__(self, cell: CachedCell, *args: Any, **kwargs: Any) -> None:
-        self._cell = cell
+    def __init__(self, session: Session, spec: RunSpec, *args: Any, **kwargs: Any) -> None:
+        assert spec.work.cached_cell is not None
+        self._cell = spec.work.cached_cell
         self._notes_of_hit: list[str] = []
-        super().__init__(*args, **kwargs)
+        super().__init__(session, spec, *args, **kwargs)
+
+    def _can_defer_hashing(self, spec: RunSpec) -> bool:
+        return False  # one call of the cell server does all
 
     def _open(self, resume: Resume, *, uses_cache: bool) -> None:
         self._lookup.fingerprint().ignorable.update(self._cell.global_generators)

@@ -1,4 +1,4 @@
-"""What the driver and the owner of the tasks send each other about saving a run."""
+"""The records that enter and leave this package. The driver and the owner of the tasks send most of them."""
 
 from __future__ import annotations
 
@@ -13,6 +13,25 @@ from rustray._runtime.fingerprints.values.texts import Strings
 from rustray._runtime.maps.saved.entries import MapCache
 from rustray._runtime.maps.saved.manifests import Continued
 from rustray._storage.durable.runs import RunStore, Signature
+
+
+class HitNote(str):
+    """The note that the results of a cell come from the cache. Unlike the other notes, it is not a warning."""
+
+
+class CachedCell(NamedTuple):
+    """The details that the cache needs about a cell with `--cache` and without `--map`.
+
+    Attributes
+    ----------
+    name
+        Its name in `rustray cache`. Unlike the number of a cell, it stays the same after a restart.
+    global_generators
+        The hash of the present state of each global generator, by its name for `--ignore`.
+    """
+
+    name: str
+    global_generators: Mapping[str, bytes]
 
 
 class Destination(NamedTuple):

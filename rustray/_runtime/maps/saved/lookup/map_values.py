@@ -5,16 +5,23 @@ There are three sources: `cached_values` is asked first, and then `earlier_value
 
 from __future__ import annotations
 
+import contextlib
+import os
+import signal
+import threading
 from array import array
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from hashlib import sha256
 
 from rustray._base.errors import OptionError, ResumeError
+from rustray._base.system.signals import signal_handlers
+from rustray._runtime.client.session import Session
 from rustray._runtime.fingerprints.files.events import observations
 from rustray._runtime.fingerprints.files.stamps import Stamps, Use
 from rustray._runtime.fingerprints.values.ignoring import check_names
 from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.driver.options import Resume
+from rustray._runtime.maps.driver.spec import RunSpec
 from rustray._runtime.maps.records import Chunk, Item, Origin, Outcome, Piece, Status
 from rustray._runtime.maps.saved.entries import SavedElement
 from rustray._runtime.maps.saved.lookup.cached_values import CachedValues, open_cache
@@ -22,11 +29,11 @@ from rustray._runtime.maps.saved.lookup.describer import ChunkInputs, Describer,
 from rustray._runtime.maps.saved.lookup.earlier_values import EarlierValues
 from rustray._runtime.maps.saved.lookup.given_values import GivenValues
 from rustray._runtime.maps.saved.lookup.lookup import Lookup
+from rustray._runtime.maps.saved.lookup.resume_hint import resume_hint
 from rustray._runtime.maps.saved.lookup.resumed import ResumedValues
 from rustray._runtime.maps.saved.manifests import Continued
+from rustray._runtime.maps.saved.records import Destination, Identity, NewHashes, Saved
 from rustray._runtime.maps.saved.writing.cache import noting
-from rustray._runtime.maps.saved.writing.messages import Identity, NewHashes, WatchedFiles
-from rustray._runtime.maps.saved.writing.repairs import Attempt, can_be_repair
 from rustray._runtime.maps.saved.writing.saved import with_identities
 from rustray._runtime.maps.saved.writing.scripts import is_script
 from rustray._runtime.maps.saved.writing.segments import addresses_of
@@ -34,50 +41,50 @@ from rustray._runtime.maps.state import MapState
 
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 25 ms."""
+TERMINATE_S = 10.0
+"""After SIGTERM, a map has this long to save its run."""
 UNSEEN = (
     "Compiled code or a program has read files that RustRay cannot see. If they may change, name them in {}."
 )
 
 
-class Reuse:
-    """The look-up of saved values for one `MapRun`. It also gives the owner the hashes under which it saves new values.
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
 
-    Parameters
-    ----------
-    series
-        The name under which all attempts of this function or cell are stored.
-    can_defer_hashing
-        Whether the variables and the inputs stay as they are until the map's end. Then a quick map is never hashed.
-    calls_service
-        Whether a repeated call may cost money, as in an async map or with a rate limit.
 
-    Attributes
-    ----------
-    describe
-        The function that hashes an input as soon as it is read. None if hashing can wait.
+class SavedMapValues:
+    """The `SavedValues` of a map. That protocol describes the public methods.
+
+    `calls_service` means that a repeated call may cost money, as in an async map or with a rate limit. This object
+    does not keep `spec`.
     """
 
     def __init__(
         self,
+        session: Session,
+        spec: RunSpec,
         lookup: Lookup,
+        destination: Destination,
         *,
-        resume: Resume,
-        uses_cache: bool,
-        series: str,
+        run_id: str,
         is_copy: bool,
-        is_blocking: bool,
-        can_defer_hashing: bool,
         calls_service: bool,
     ) -> None:
+        resume = spec.map_options.resume
+        uses_cache = spec.options.cache
+        self._session = session
+        self._store = destination.store
+        self._run_id = run_id
+        self._is_terminated = False
         self.subject = lookup.subject
         self._lookup = lookup
         self._resumed = ResumedValues()
         self._cached: CachedValues | None = None
-        self._earlier = EarlierValues(lookup, series, resume, self._resumed)
+        self._earlier = EarlierValues(lookup, destination.series, resume, self._resumed)
         self._given: GivenValues | None = None
         # The run time of a call of a service says nothing about its price. Only a blocking map saves at SIGTERM.
         self._is_requested = self._earlier.is_requested or calls_service
-        self._is_urgent = calls_service or (self._earlier.is_requested and not is_blocking)
+        self._is_urgent = calls_service or (self._earlier.is_requested and not spec.map_options.block)
         self._is_copy = is_copy
         self._is_identified = False
         self._describer = Describer(snapshot_s=lookup.state.elapsed_s)
@@ -89,10 +96,18 @@ class Reuse:
             lookup.splitter.undo()  # the corrected map must get the same streams
             raise
         self.chunk_size = CACHED_CHUNK if self._cached else MAX_CHUNK
+        can_defer_hashing = self._can_defer_hashing(spec)
         self._describes_at_once = self._is_requested or self._cached is not None or not can_defer_hashing
-        self.describe = None
         if uses_cache or resume or lookup.subject.depends_on or not can_defer_hashing:
-            self.describe = lookup.fingerprint().key
+            spec.inputs.describe = lookup.fingerprint().key
+
+    def _can_defer_hashing(self, spec: RunSpec) -> bool:
+        """Return whether the variables and the inputs stay as they are. Then a quick map is never hashed.
+
+        Resume needs the variables as they were at the start. We can hash them later only if none of the user's code
+        runs in the meantime: neither an iterator, nor the main thread.
+        """
+        return spec.map_options.block and spec.inputs.total is not None and _is_main_thread()
 
     def _open(self, resume: Resume, *, uses_cache: bool) -> None:
         """Find the sources of saved values. Raises OptionError and ResumeError."""
@@ -112,28 +127,11 @@ class Reuse:
             check_names(lookup.fingerprint(), lookup.state.layout.name)
         self._earlier.report_refusal()
 
-    def note_success(self) -> None:
-        self._earlier.note_success()
-
     @property
-    def has_earlier_values(self) -> bool:
-        """Whether `resume` has found saved values. Only then can `chunk` raise ResumeError."""
+    def may_refuse(self) -> bool:
         return self._earlier.runs.has_earlier
 
-    @property
-    def allows_repair(self) -> bool:
-        """Whether the values of this map will survive an edit of the code."""
-        state = self._lookup.state
-        return can_be_repair(
-            Attempt(
-                resumes=self._earlier.is_requested,
-                keeps_errors=state.layout.keeps_errors,
-                has_failed_element=bool(state.errors),
-            )
-        )
-
     def chunk(self, indices: range, read: InputChunk) -> Chunk:
-        """Return the chunk for the next inputs, with the values that are known. Raises ResumeError."""
         inputs = self._add_inputs(indices, read)
         if self._cached or self._earlier.runs.has_earlier or self._given:
             chunk = self._without_known(inputs, read)
@@ -249,20 +247,39 @@ class Reuse:
     # -- the saved run ---------------------------------------------------------------------------------
 
     @property
-    def has_undescribed(self) -> bool:
-        """Whether `describe_due` has hashes left to send."""
+    def has_unsent_hashes(self) -> bool:
         return not self._describer.is_empty
 
-    def describe_due(self, send: Send) -> None:
-        """Call this regularly while the map runs."""
-        self._describer.send_due(self._completing(send))
+    def after_report(self, status: Status, send: Send) -> None:
+        if status is Status.RUNNING:
+            self._describer.send_due(self._completing(send))
+        self._end_if_terminated(send)
 
-    def save(self, send: Send) -> None:
-        """Save all finished elements, while others may still be running."""
-        self._describer.send(self._completing(send), count=self._ended_count(), saves_now=True)
+    @contextlib.contextmanager
+    def saving_at_sigterm(self, send: Send) -> Iterator[None]:
+        """Let SIGTERM end the driver only after `after_report` has saved the run. Slurm ends a job in this way."""
+
+        def on_signal(_number: int, _frame: object) -> None:
+            # The handler may have interrupted a save, so it cannot save itself.
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            self._is_terminated = True
+            threading.Timer(TERMINATE_S, os.kill, (os.getpid(), signal.SIGTERM)).start()
+
+        is_ours = not self._session.is_worker and _is_main_thread()
+        is_free = signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+        try:
+            with signal_handlers({signal.SIGTERM: on_signal} if is_ours and is_free else {}):
+                yield
+        finally:
+            self._end_if_terminated(send)
+
+    def _end_if_terminated(self, send: Send) -> None:
+        """After SIGTERM, save all finished elements, while others may still be running. Then end this process."""
+        if self._is_terminated:
+            self._describer.send(self._completing(send), count=self._ended_count(), saves_now=True)
+            signal.raise_signal(signal.SIGTERM)
 
     def end(self, send: Send) -> None:
-        """Give the owner the hashes that it still needs."""
         self._note_resumed()
         state = self._lookup.state
         send = self._completing(send)
@@ -326,9 +343,22 @@ class Reuse:
             continued[key] = Continued(newest, of_run.folders | of_cache.folders)
         return continued
 
-    def show_files(self, files: WatchedFiles) -> None:
-        """Take the files that the owner has recorded for the values."""
-        self._lookup.state.set_watched(files.paths)
-        self._pass_to_outer(files.shared)
-        if files.may_miss_files:
-            self._lookup.note(UNSEEN.format(self._lookup.depends_on_option))
+    def conclude(self, saved: Saved) -> None:
+        state = self._lookup.state
+        if (files := saved.files) is not None:
+            state.set_watched(files.paths)
+            self._pass_to_outer(files.shared)
+            if files.may_miss_files:
+                self._lookup.note(UNSEEN.format(self._lookup.depends_on_option))
+        if state.is_success:
+            self._earlier.note_success()
+        elif state.done and state.report.status is not Status.LEFT and state.layout.kind.is_saved:
+            hint = resume_hint(
+                self._session,
+                self._lookup,
+                self._store,
+                self._run_id,
+                resumes=self._earlier.is_requested,
+                can_resume=saved.can_resume,
+            )
+            state.set_resume_hint(hint)

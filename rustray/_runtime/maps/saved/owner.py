@@ -1,0 +1,6 @@
+"""The owner's interface to saved values. A `RunSaver` writes one run, and `load_run` reads it for a later kernel."""
+
+from rustray._runtime.maps.saved.writing.loading import load_run
+from rustray._runtime.maps.saved.writing.saver import RunSaver
+
+__all__ = ["RunSaver", "load_run"]

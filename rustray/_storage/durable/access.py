@@ -1,0 +1,30 @@
+"""Reaches the saved runs and the cache, which may be on another machine than the driver."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Protocol, TypeVar
+
+from rustray._storage.durable.runs import RunStore
+
+T = TypeVar("T")
+
+
+class StoreAccess(Protocol):
+    """Calls a function on the machine that has the runs. Raises OSError and RustRayError."""
+
+    def __call__(self, function: Callable[[RunStore], T], /) -> T: ...
+
+
+def in_local_store(function: Callable[[RunStore], T], /) -> T:
+    return function(RunStore.here())
+
+
+def in_store(store: StoreAccess, function: Callable[..., T], *args: object) -> T:
+    """Call a function on the machine that has the runs, and so also the cache."""
+    return store(functools.partial(_without_runs, functools.partial(function, *args)))
+
+
+def _without_runs(function: Callable[[], T], _runs: RunStore) -> T:
+    return function()
