@@ -10,7 +10,7 @@ import matplotlib
 
 from rustray._base import patches
 from rustray._base.system.modules import imported
-from rustray._integrations import Settings, SettingsAccess
+from rustray._integrations import NotSendable, Reduced, Reducer, Settings, SettingsAccess
 
 BACKEND = "module://rustray._integrations.matplotlib_backend"
 INLINE = "matplotlib_inline.backend_inline"
@@ -21,6 +21,21 @@ _COLOUR_MAP: Final = "image.cmap"
 
 _parameters: Any = matplotlib.rcParams
 _LEFT_OUT = [name for name in _parameters.validate if name.startswith(_NOT_THE_LOOK)]
+
+
+def find_reducer(kind: type) -> Reducer | None:
+    is_report = any(
+        base.__name__ == "PdfPages" for base in kind.__mro__
+    )  # the backends pdf and pgf each have one
+    return _refuse_pages if is_report else None
+
+
+def _refuse_pages(_pages: object) -> Reduced:
+    """A `PdfPages` opens its file only at the first page. So it has a pickle, but nobody would close the copies."""
+    raise NotSendable(
+        "a PdfPages is an open file, which belongs to its process. Return the figures, and save them in your program. "
+        "Or give each task its own file."
+    )
 
 
 def set_up_worker() -> None:

@@ -16,6 +16,7 @@ from rustray._pickling.serialization.copies import workspace_globals
 from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.cells.variables.digests import digest
 from rustray._runtime.cells.variables.sharing import report_separation
+from rustray._runtime.cells.wanted import unpacked
 from rustray._runtime.cells.worker_cell import (
     VALUE_NAME,
     compiled,
@@ -75,7 +76,7 @@ class WorkspaceCell(CellCall):
             del variables  # the traceback of a failed cell keeps this frame
             value = workspace_globals.pop(VALUE_NAME, rank.UNASSIGNED)
             is_drawing = show_figures(value)
-        self.results = [self._result(value, is_drawing), *self.results[1:]]
+        self.results = [self._result(value, is_drawing), *self._variables(value)]
         if value is not None and value is not rank.UNASSIGNED:
             vars(builtins)["_"] = value  # as at Python's prompt
         own = rank.own_names()
@@ -94,6 +95,12 @@ class WorkspaceCell(CellCall):
             ):
                 importlib.reload(module.module)
         execute(self._code, workspace_globals, local)
+
+    def _variables(self, value: object) -> list[object]:
+        """Return the variables of `-o`. The job gives the value to a single name that no rank has."""
+        missing = [name for name in self._cell.from_value if name not in workspace_globals]
+        parts = dict(zip(missing, unpacked(value, missing), strict=True)) if len(missing) > 1 else {}
+        return [parts.get(name, workspace_globals.get(name, rank.UNASSIGNED)) for name in self._cell.wanted]
 
     def _result(self, value: object, is_drawing: bool) -> object:
         # A variable of `-o` that no rank has gets the value. Then it must be the real value, or an error.

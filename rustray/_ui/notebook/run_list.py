@@ -316,5 +316,5 @@ def ended_elements(loaded: LoadedRun) -> MapState:
             errors={positions[index]: error for index, error in piece.errors.items()},
         )
         state.add_piece(moved, decode(piece.outcome))
-    state.end(Status.DONE)
+    state.end(Status.REFUSED if loaded.report.status is Status.REFUSED else Status.DONE)
     return state

@@ -60,7 +60,7 @@ def assign_saved(name: str, space: dict[str, Any], session: Session) -> bool:
         variables = [name]
     for variable in variables:
         space[variable] = MapResults[Any](state, state.layout.outputs.index(variable, 1))._as_list()
-    if not variables:
+    if not variables or state.layout.collected is not None:
         named_cells(space)[name] = MapResults[Any](state)._as_list()
     assigned = ", ".join(variables) or f"{CELLS}[{name!r}]"
     lines = [f"Fetched from the saved run of {clock(run.started)}: {assigned}."]

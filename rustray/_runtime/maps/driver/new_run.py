@@ -32,6 +32,8 @@ def new_run(
     outputs: tuple[str, ...] = (),
     may_skip: bool = False,
     first_line: str = "",
+    collected: tuple[str, ...] | None = None,
+    loop: str = "",
     quiet_s: float = 0.0,
     starting: Callable[[Layout], AbstractContextManager[MapCard | None]] = lambda _layout: nullcontext(),
 ) -> MapRun:
@@ -64,6 +66,8 @@ def new_run(
         expected=inputs.expected,
         batch_size=map_options.batch_size,
         first_line=first_line,
+        collected=collected,
+        loop=loop,
     )
     spec = RunSpec(
         work,

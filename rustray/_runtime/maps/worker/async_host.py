@@ -134,6 +134,7 @@ class AsyncHost:
         element = AsyncElement(self._pool, on_sharing=files.share)
         current_element.set(element)
         error = None
+        loaded.copy.begin_batch()
         began = perf_counter()
         try:
             with use_settings(loaded.settings), files.element(lambda: 0), self._reporting(task):
@@ -157,6 +158,7 @@ class AsyncHost:
         outcome.seconds = array("d", [(perf_counter() - began) / count]) * count
         files.end_group(range(count), reason="")
         outcome.reads = files.report(range(count), loaded.files.has_changed)
+        loaded.copy.end_batch(outcome)
         if perf_counter() >= self._next_search:
             self._next_search = perf_counter() + SEARCH_EVERY_S
             outcome.changed = loaded.copy.change()

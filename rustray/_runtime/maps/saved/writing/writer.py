@@ -30,6 +30,8 @@ _LAYOUT_FIELDS = (
     "keeps_errors",
     "expected",
     "is_background_cell",
+    "collected",
+    "loop",
 )
 
 
