@@ -21,9 +21,9 @@ from tests.support.notebook import Notebook
 pytestmark = pytest.mark.slow
 
 RESTART = "Now restart the kernel"
-TESTED_APART = {"ssh", "sweep", "migrate", "variables"}  # in tests/ssh, and below
+TESTED_APART = {"loops", "ssh", "sweep", "migrate", "variables"}  # in tests/ssh, and below
 SCRIPTS = sorted(page for page in (ROOT / "docs/guide").glob("*.md") if page.stem not in TESTED_APART)
-SCRIPTS += [ROOT / "docs/models.md", ROOT / "docs/runtime-env.md"]
+SCRIPTS += [ROOT / "docs/models.md", ROOT / "docs/runtime-env.md", ROOT / "docs/testing.md"]
 
 
 def cells_of(page: str) -> list[tuple[str, str]]:
@@ -49,6 +49,7 @@ def run_cells(notebook: Notebook, text: str) -> None:
     "name",
     [
         "tutorial",
+        "guide/loops",
         "guide/migrate",
         "guide/sweep",
         "guide/variables",
