@@ -26,9 +26,9 @@ jobs:
           python-version: "3.14"
       - name: Check that the tag equals the version
         run: |
-          version=$(python -c 'import tomllib; print(tomllib.load(open("pyproject.toml", "rb"))["project"]["version"])')
+          version=$(sed -n 's/^__version__ = "\(.*\)"$/\1/p' rustray/__init__.py)
           if [ "$GITHUB_REF_NAME" != "v$version" ]; then
-            echo "The tag is $GITHUB_REF_NAME, but pyproject.toml has the version $version."
+            echo "The tag is $GITHUB_REF_NAME, but rustray/__init__.py has the version $version."
             exit 1
           fi
       - run: python -m pip install -c constraints.txt twine uv

@@ -35,9 +35,11 @@ from sklearn.model_selection import cross_val_score
 X, y = load_digits(return_X_y=True)
 sizes = range(1, 101)"""
 MAP = """\
-%%remote --map 'trees in sizes' -o scores
-forest = RandomForestClassifier(n_estimators=trees)
-cross_val_score(forest, X, y).mean()"""
+%%remote --map --name forests
+scores = []
+for trees in sizes:
+    forest = RandomForestClassifier(trees, random_state=0)
+    scores.append(cross_val_score(forest, X, y).mean())"""
 MOSTLY_DONE = re.compile(r"\b[6-9]\d of 100")
 
 SHOW_DASHBOARD = """async name => {

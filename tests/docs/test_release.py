@@ -12,9 +12,9 @@ from tests.support.readme import first_example
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 
 
-def test_the_version_is_the_same_everywhere() -> None:
+def test_the_changelog_has_the_version() -> None:
     releases = re.findall(r"^## \[(\d.*)\]", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
-    assert PROJECT["version"] == rustray.__version__ == releases[0]
+    assert rustray.__version__ == releases[0]
 
 
 def test_the_description_has_the_first_example_and_no_relative_links() -> None:

@@ -74,6 +74,16 @@ def test_the_script(tmp_path: Path) -> None:
     assert set(promised) <= set(output)
 
 
+def repaired(loop: str) -> str:
+    """Return the loop of the README for files with any header. Each iteration that runs prints a word."""
+    return loop.replace("data.y", "data.iloc[:, 0]") + "\n    print('computing')"
+
+
+def test_a_loop_that_would_give_other_values_is_refused(notebook: Notebook) -> None:
+    shown = notebook.run("%%remote --map\nu = 1\nfor step in range(3):\n    u = 2 * u")
+    assert "line 4 reads the `u` of an earlier iteration" in shown.text["stderr"]
+
+
 def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     files = [str(tmp_path / f"data/run_{number}.csv") for number in range(3)]
@@ -81,7 +91,7 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
         Path(file).write_text(content)
     succeed(notebook, f"import pandas as pd\nfiles = {files!r}")
     magic, body = example("%%remote --map").split("\n", 1)
-    fixed = "print('computing')\n" + body.replace("data.y", "data.iloc[:, 0]")
+    fixed = repaired(body)
 
     def computed(option: str) -> int:
         return succeed(notebook, f"{magic} {option}\n{fixed}").text["stdout"].count("computing")
@@ -90,23 +100,22 @@ def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path)
     assert "2 of 3 done, 1 failed" in failed.card
     assert "run_1.csv" in failed.card + failed.error
     notebook.wait_until(lambda: "AttributeError" in (notebook.run("%rustray runs fits").value or ""))
-    rows = succeed(notebook, "print(fits.to_pandas()[['path', 'mean']].values.tolist())").text["stdout"]
-    assert rows.strip() == str([[files[0], 1.0], [files[1], float("nan")], [files[2], 3.0]])
+    assert succeed(notebook, "means").value == "[]"
     assert computed("--resume") == 1
-    assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[1.0, 2.0, 3.0]"
+    assert succeed(notebook, "list(map(float, means))").value == "[1.0, 2.0, 3.0]"
 
     computed("--cache")
     Path(files[0]).write_text("y\n10\n")
     assert computed("--cache") == 1
-    assert succeed(notebook, "fits.to_pandas()['mean'].tolist()").value == "[10.0, 2.0, 3.0]"
+    assert succeed(notebook, "list(map(float, means))").value == "[10.0, 2.0, 3.0]"
 
 
 NOTES_OF_THE_DAY = {
     "RustRay is ready with CPUS, after TIME.",
     "Fetched from CELL: model.",
-    "data/run_1.csv AttributeError: 'DataFrame' object has no attribute 'y', at CELL:3",
+    "data/run_1.csv AttributeError: 'DataFrame' object has no attribute 'y', at CELL:5",
     "To compute only the rest, run it again with --resume. You may edit the code first.",
-    "fits has the 2 finished values.",
+    "Nothing is written into means. To write the results of the 2 finished iterations: %rustray get fits",
     "Resumed 2 values from the run of TIME. An earlier version of the code computed 2 of them.",
     "This is the cluster of the previous kernel. To get its results: %rustray attach",
     "rustray: From the cache: computed on TIME, in TIME.",
@@ -123,7 +132,7 @@ def notes_in(notebook: Notebook) -> set[str]:
         lines += "".join(shown.text.values()).splitlines()
         lines += shown.error.partition("\n-----")[0].splitlines()[1:]
         for card in shown.cards.values():
-            lines += [line for line in card.splitlines()[1:] if not re.match(r"  (done|failed) after ", line)]
+            lines += [line for line in card.splitlines()[1:] if not re.match(r"  (for .*: )?(done|failed) after ", line)]
     of_cells_and_ipython = re.compile(r"\) computing$|^/|already loaded|%reload_ext")
     lines = [line for line in lines if not of_cells_and_ipython.search(line)]
     lines = [re.sub(r"[\d.]+ (ms|s|min( \d+ s)?)\b|\w{3} \d+ \d\d:\d\d:\d\d", "TIME", line) for line in lines]
@@ -135,7 +144,7 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
     """This notebook has its own cluster, which stops in the evening."""
     init, first_cell = first_example()
     magic, body = example("%%remote --map").split("\n", 1)
-    fixed = f"{magic} --resume --cache\nprint('computing')\n" + body.replace("data.y", "data.iloc[:, 0]")
+    fixed = f"{magic} --resume --cache\n{repaired(body)}"
     (tmp_path / "data").mkdir()
     for number, header in enumerate("yYy"):
         (tmp_path / f"data/run_{number}.csv").write_text(f"{header}\n{number}\n")
@@ -177,7 +186,7 @@ def test_a_day_with_the_examples(tmp_path: Path) -> None:
         (tmp_path / "data/run_3.csv").write_text("y\n3\n")
         succeed(tomorrow, beginning)
         assert succeed(tomorrow, fixed).text["stdout"].count("computing") == 1
-        assert succeed(tomorrow, "fits.to_pandas()['mean'].tolist()").value == "[0.0, 1.0, 2.0, 3.0]"
+        assert succeed(tomorrow, "list(map(float, means))").value == "[0.0, 1.0, 2.0, 3.0]"
         succeed(tomorrow, "%rustray shutdown")
         notes |= notes_in(tomorrow)
     assert notes == NOTES_OF_THE_DAY, "\n".join(sorted(notes))

@@ -65,6 +65,14 @@ def test_a_loop_shows_its_progress(notebook: Notebook) -> None:
     assert "4 of 4 done" in shown.card
 
 
+def test_a_plain_loop(notebook: Notebook) -> None:
+    cell = "ys, total = [], 0.0\nfor x in range(40):\n    ys.append((x, str(x)))\n    total += x / 7"
+    expected = notebook.run(f"{cell}\nys, total").value
+    assert notebook.run(f"%%remote --map\n{cell}\nys, total").value == expected
+    refused = notebook.run("%%remote --map\nfor x in range(4):\n    list.append(ys, x)")
+    assert "The loop has changed `ys`" in refused.text["stderr"]
+
+
 def test_the_dashboard_shows_nodes_resources_and_tasks(notebook: Notebook) -> None:
     notebook.run("@rustray.remote\ndef brief():\n    time.sleep(0.2)\nrustray.get(brief.remote())")
     shown = notebook.run("panels = rustray.dashboard('nodes', 'resources', 'tasks')\npanels")

@@ -63,7 +63,7 @@ def test_the_sweep(notebook: Notebook, tmp_path: Path) -> None:
     assert "1 computed" in notebook.run(fixed).card
     (tmp_path / "run_0.csv").write_text("y\n10\n")
     assert "1 computed" in notebook.run(fixed).card
-    assert value_of(notebook, "fits.to_pandas()['mean'].tolist()") == "[10.0, 1.0, 2.0]"
+    assert value_of(notebook, "list(map(float, means))") == "[10.0, 1.0, 2.0]"
     assert "AttributeError" in value_of(notebook, "%rustray runs")
 
 

@@ -35,6 +35,13 @@ def descend(weight, step):
 """
 REPAIRED_MODEL = MODEL.replace("(size - 7)", "(size - 7 or 1)")
 SWEEP = "%%remote --map 'size in range(12)' -o sweep{}\ndecay(size)"
+LOOP = """%%remote --map{}
+rates, labels = [], {{}}
+for size in range(5, 9):
+    printed = !echo {{prefix}}-{{size}}
+    labels[size] = printed[0]
+    rates.append(1 / (size - 7{}))
+"""
 TRAINER = """%%actor trainer
 class Trainer:
     step, weight = 0, 0.0
@@ -107,6 +114,7 @@ class Day:
         try:
             succeed(notebook, self._first_cell)
             self._sweep(notebook)
+            self._loop(notebook)
             self._train(notebook)
             self._restart(notebook)
             self._leave_for_the_night(notebook)
@@ -131,6 +139,16 @@ class Day:
         resumed = succeed(notebook, SWEEP.format(" --resume"))
         assert "11 kept from before the code changed, 1 computed" in resumed.card, resumed
         assert printed(notebook, "list(sweep)") == plain_python("[decay(size) for size in range(12)]")
+
+    def _loop(self, notebook: Notebook) -> None:
+        succeed(notebook, "prefix = 'run'")
+        failed = notebook.run(LOOP.format("", ""))
+        assert failed.kind == "MapError" and "3 of 4 done, 1 failed" in failed.card, failed
+        assert printed(notebook, "rates, labels") == "[] {}\n"
+        resumed = succeed(notebook, LOOP.format(" --resume", " or 1"))
+        assert "3 kept from before the code changed, 1 computed" in resumed.card, resumed
+        read = succeed(notebook, "%%remote\nprint(rates, *labels.values())")
+        assert read.text["stdout"] == "[-0.5, -1.0, 1.0, 1.0] run-5 run-6 run-7 run-8\n"
 
     def _train(self, notebook: Notebook) -> None:
         succeed(notebook, TRAINER)
