@@ -132,7 +132,11 @@ def notes_in(notebook: Notebook) -> set[str]:
         lines += "".join(shown.text.values()).splitlines()
         lines += shown.error.partition("\n-----")[0].splitlines()[1:]
         for card in shown.cards.values():
-            lines += [line for line in card.splitlines()[1:] if not re.match(r"  (for .*: )?(done|failed) after ", line)]
+            lines += [
+                line
+                for line in card.splitlines()[1:]
+                if not re.match(r"  (for .*: )?(done|failed) after ", line)
+            ]
     of_cells_and_ipython = re.compile(r"\) computing$|^/|already loaded|%reload_ext")
     lines = [line for line in lines if not of_cells_and_ipython.search(line)]
     lines = [re.sub(r"[\d.]+ (ms|s|min( \d+ s)?)\b|\w{3} \d+ \d\d:\d\d:\d\d", "TIME", line) for line in lines]

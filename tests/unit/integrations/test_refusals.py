@@ -122,3 +122,13 @@ def test_hdf5_files_that_the_receiver_cannot_open_again(tmp_path: Path) -> None:
         assert_refused(file, "no longer the file")
     with pytest.raises(DeserializationError, match="has changed"):
         deserialize(packed.pickle)
+
+
+def test_the_pages_of_a_pdf_are_an_open_file(tmp_path: Path) -> None:
+    from matplotlib.backends.backend_pdf import PdfPages
+    from matplotlib.figure import Figure
+
+    with PdfPages(tmp_path / "report.pdf") as pages:
+        with pytest.raises(SerializationError, match="a PdfPages is an open file"):
+            serialize(pages)
+        pages.savefig(deserialize(*serialize(Figure())[:2]))
