@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 import struct
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
@@ -14,6 +16,7 @@ from rustray._base.model.ids import make_object_id, node_client
 from rustray._base.wire.codec import decoder_of, encode
 from rustray._base.wire.messages import Message, client_node, messages_of, node_head
 from rustray._base.wire.messages.directions import ClientToNode, HeadToNode, NodeToNode, StoreToStore
+from rustray._base.wire.messages.node_node import EndRelay, RelayData
 from rustray._base.wire.messages.queries import LoseObject
 from rustray._cluster.node.agent import NodeAgent
 from rustray._cluster.node.clients import Client, WorkerProcess
@@ -318,3 +321,38 @@ def test_a_lease_that_the_head_grants_at_once_uses_the_returned_worker(agent: No
     head.answer = answer
     handle_message(agent, one, client_node.ReturnLease(1))
     assert agent.leases.here[2].worker is worker
+
+
+def test_the_end_of_an_idle_lease_does_not_overtake_its_results(
+    agent: NodeAgent, neighbours: Connected
+) -> None:
+    """Otherwise the client would take these tasks as unanswered, and run them again."""
+    driver(agent, 1)
+    remote = node_client(2) + 5
+    worker = lend(agent, remote, 70)
+    neighbours.receive(2, client_node.ReturnLease(70, remote))
+    client = agent.clients.connected[worker.client]
+    unread = [client_node.LeaseIdle(71, has_backlog=False)]
+
+    class IdleWorker(Sent):
+        """Answers its tasks at once. The node has not read its `LeaseIdle` yet."""
+
+        def send(self, *messages: Any, fds: Sequence[int] = ()) -> None:
+            if isinstance(messages[0], client_node.Serve):
+                os.write(fds[0], b"results")
+
+        def receive_all(self) -> None:
+            while unread and 71 in worker.relays:
+                handle_message(agent, client, unread.pop())
+
+    async def relay_results() -> None:
+        agent.relays.read_all(worker.relays[71])
+        await asyncio.sleep(0)
+
+    client.peer = IdleWorker()  # type: ignore[assignment]
+    assert lend(agent, remote, 71) is worker
+    neighbours.sent.clear()
+    agent._loop.run_until_complete(relay_results())
+    data, end = (message for _node, message in neighbours.sent)
+    assert isinstance(data, RelayData) and data.data == b"results"
+    assert isinstance(end, EndRelay) and isinstance(end.message, client_node.LeaseLost)
