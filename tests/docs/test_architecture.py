@@ -24,8 +24,8 @@ def test_each_path_exists() -> None:
 
 
 def test_each_term_has_its_file_and_its_test() -> None:
-    section = (ROOT / "ARCHITECTURE.md").read_text().split("## The terms of the design")[1].split("\n## ")[0]
-    rows = re.findall(r"^\| [^|]+ \| (`.+?`) \| `(.+?)` \|", section, re.MULTILINE)
+    page = (ROOT / "docs/internals/terms.md").read_text()
+    rows = re.findall(r"^\| [^|]+ \| (`.+?`) \| `(.+?)` \|", page, re.MULTILINE)
     assert len(rows) > 20
     for files, test in rows:
         assert all((ROOT / "rustray" / file).is_file() for file in re.findall("`(.+?)`", files)), files

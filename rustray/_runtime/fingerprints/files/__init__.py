@@ -7,4 +7,17 @@ Start with `observer`.
   `imported` has the local modules of the worker.
 - In the owner: `run_files` adds the files that `names` or `dependencies` suggest, with `ownership` and
   `listings`. `verdicts` later compares all of them with the present state.
+
+**Why each map observes files, even without the cache.** A saved value is outdated if a file that its element has read
+has changed. Users add `resume=True` only after a failure, often after they have repaired a data file. By then, the
+elements have run, and it is too late to ask which files they have read. So the first run must record this.
+
+The simpler design needs no observer: it looks for strings that name files. Our first design did only that, and resume
+checked the files in the inputs. This misses a path that no string of the program names, such as one that an element
+reads from another file. Nor does a string show whether its file is an input or an output. Strings still count
+(`names`), because compiled code opens files without an event.
+
+All maps pay for this, also those that never fail. Python cannot remove an audit hook, so a worker keeps it. Each file
+that an element opens gets a stamp, which takes some tens of microseconds on a local disk. After a batch has read files,
+the worker also searches its variables for their content. A cell with neither `--map` nor `--cache` is not observed.
 """

@@ -1,7 +1,18 @@
 """Decides which values of earlier runs `resume` keeps. `writing.resume` finds them.
 
-Resume accepts an edit of the code that can be a repair (`history.repairs`). In a case of doubt, it raises ResumeError,
-so that the user decides and no value is lost.
+In a case of doubt, resume raises ResumeError, so that the user decides and no value is lost.
+
+**Why resume compares variables, and not code.** A map fails at its last inputs, and the user repairs the function. The
+finished values should survive this edit. The cache cannot keep them, because its key includes the code.
+
+The simpler design compares nothing: it finds the failed run by the name of its function, and keeps the values of equal
+inputs. Our first design did this, and so a changed global variable counted as a repair. But a loop over a parameter
+changes exactly such a variable. After one failed map, the next map got values that belonged to another parameter.
+So resume compares the variables that both versions of the code read, and the files. A change there is no repair.
+
+The cost is that resume trusts the user about the code. A corrected formula looks like a repair, and then the results
+mix two versions. `writing.repairs` therefore refuses an edit that cannot be a repair, and the card counts the values
+from before the edit. A variable that does not affect the values also prevents a resume, until `ignore` names it.
 """
 
 from __future__ import annotations
