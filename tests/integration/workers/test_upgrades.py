@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import shutil
 import textwrap
 from pathlib import Path
 
 import pytest
 
-from tests.support import WAIT_S, run_program
+from tests.support import ROOT, WAIT_S, run_program
 
 pytestmark = pytest.mark.timeout(10 * WAIT_S)
 
@@ -83,3 +84,17 @@ def test_a_warm_zygote_ends_with_the_packages_of_its_parent(tmp_path: Path) -> N
         assert warm.in_later_worker(lambda: ("library" in sys.modules, look()[0])) == (True, 20)
         """,
     )
+
+
+def test_the_old_zygote_continues_after_an_upgrade_of_rustray(tmp_path: Path) -> None:
+    shutil.copytree(ROOT / "rustray", tmp_path / "copy/rustray")
+    program = """
+        assert "copy" in Path(rustray.__file__).parts
+        rustray.init(num_cpus=1)
+        before = warm.in_new_worker(look)
+        install(second, "early", "2.0", "VERSION = 20")
+        Path(rustray.__file__).with_name("added.py").touch()
+        assert warm.in_later_worker(look) == before
+        """
+    use_copy = "import os, sys\nsys.path.insert(0, os.path.abspath('copy'))\n"
+    run_program(use_copy + START + textwrap.dedent(program), folder=tmp_path, timeout=3 * WAIT_S)
