@@ -14,7 +14,7 @@ import cloudpickle
 import numpy as np
 import pytest
 
-from rustray._pickling.serialization import deserialize, markers, serialize_code
+from rustray._pickling.serialization import deserialize, global_names, markers, serialize_code
 
 
 def there_and_back(value: Any) -> Any:
@@ -63,7 +63,28 @@ def test_a_label_names_no_variable(text: str) -> None:
 def test_sql_names_a_table_wherever_its_text_is(expression: str, names: set[str]) -> None:
     sales = pytest.importorskip("pandas").DataFrame({"a": [1]})
     texts = {"QUERY": "select * from sales", "TITLE": "Rows from sales"}
-    assert sent_names(f"def f(): return {expression}", sales=sales, **texts) == names
+    assert sent_names(f"def f(): return duckdb.sql({expression})", sales=sales, **texts) == names
+
+
+@pytest.mark.parametrize(
+    ("imported", "source", "is_sent"),
+    [
+        ("", "def f(db): db.execute(QUERY)", False),
+        ("", "def f(spark): spark.sql(QUERY)", False),
+        ("polars", "def f(db): pl.read_database(QUERY, db)", False),
+        ("duckdb", "def f(db): db.execute(QUERY)", True),
+        ("polars", "def f(): pl.SQLContext(register_globals=True).execute(QUERY)", True),
+        ("polars", "def ask(text): pl.sql(text)\ndef f(): ask(QUERY)", True),
+        ("", "def ask(text): import duckdb; f()\ndef f(): ask(QUERY)", True),
+    ],
+)
+def test_sql_names_a_table_only_for_duckdb_and_polars(
+    monkeypatch: pytest.MonkeyPatch, imported: str, source: str, is_sent: bool
+) -> None:
+    sales = pytest.importorskip("pandas").DataFrame({"a": [1]})
+    function = defined(source, sales=sales, QUERY="select * from sales")
+    monkeypatch.setattr(global_names, "sys", SimpleNamespace(modules={imported}))
+    assert ("sales" in global_names.global_names(function).mentioned) == is_sent
 
 
 def test_a_docstring_names_no_variable() -> None:

@@ -336,7 +336,7 @@ def test_an_object_of_a_library_needs_a_setup_step(monkeypatch: pytest.MonkeyPat
 
 def test_sql_in_a_function_names_only_tables() -> None:
     names: dict[str, Any] = {"__name__": "__main__", "sales": "not loaded yet", "data": [1], "year": 2026}
-    exec("def query(): return 'select * from sales, data, arrow where year > 0'", names)
+    exec("def query(): return duckdb.sql('select * from sales, data, arrow where year > 0')", names)
 
     def sent() -> set[str]:
         return there_and_back(names["query"]).__globals__.keys() & {"sales", "data", "arrow", "year"}
