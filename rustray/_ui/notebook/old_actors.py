@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
+from typing import TypeGuard
 
 from rustray._base.errors import ActorAlreadyExistsError, ActorNotFoundError, OptionError
 from rustray._base.model.options import ActorOptions
@@ -19,11 +20,15 @@ EXIT_S = 5.0
 """Seconds for which the old actor may finish the calls of other processes and close its files. Then it is killed."""
 
 
+def is_running_actor(session: Session, value: object) -> TypeGuard[ActorHandle]:
+    return isinstance(value, ActorHandle) and value._session is session and value._channel.dead is None
+
+
 def find_blocking_actor(
     session: Session, old: object, variable: str, new: ActorOptions
 ) -> ActorHandle | None:
     """Return `old`, the value of `variable`, if it must stop first. Raise OptionError if only the user may stop it."""
-    if not isinstance(old, ActorHandle) or old._session is not session or old._channel.dead is not None:
+    if not is_running_actor(session, old):
         return None
     options = session.actors.cell_options.get(old._channel.key)
     if options is None or options._variable != variable:

@@ -309,6 +309,15 @@ def test_an_edited_cell_replaces_its_actor_unless_it_has_a_mistake(notebook: Not
     notebook.run("rustray.kill(model)\nrustray.kill(taken)")
 
 
+def test_a_failed_constructor_names_the_old_actor(notebook: Notebook) -> None:
+    cell = "%%actor store {}\nclass Store:\n    def __init__(self):\n        1 / {}"
+    assert "old actor" not in notebook.run(cell.format("", 0)).error
+    notebook.run(cell.format("--name store", 1))
+    error = notebook.run(cell.format("", 0)).error
+    assert "ZeroDivisionError" in error and "rustray.kill(store)" in error
+    assert "old actor" not in notebook.run(cell.format("--name store", 0)).error, "the cell has stopped it"
+
+
 def test_a_busy_or_detached_actor_needs_kill(notebook: Notebook, tmp_path: Path) -> None:
     notebook.make_gate(tmp_path / "gate")
     notebook.run(TRAINER.format("--name kept"))
