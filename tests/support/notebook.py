@@ -69,9 +69,11 @@ class Notebook:
     Attributes
     ----------
     cell_s: timeout for a cell, in seconds.
+    is_console: whether the requests look like the requests of Spyder and qtconsole.
     """
 
     def __init__(self, **environment: str) -> None:
+        self.is_console = False
         self.shown: dict[str, Shown] = {}
         self.cell_s = CELL_S
         self._start_kernel(environment)
@@ -113,7 +115,17 @@ class Notebook:
         """Start a cell, and return its id."""
         # After an error, ipykernel 6.17 drops waiting cells. With a busy thread, it continues to do so for a moment
         # after it has reported "idle".
-        cell: str = self.client.execute(source, stop_on_error=False)
+        content = {
+            "code": source,
+            "silent": False,
+            "allow_stdin": self.client.allow_stdin,
+            "stop_on_error": False,
+        }
+        request = self.client.session.msg("execute_request", content)
+        if not self.is_console:
+            request["header"]["msg_id"] = str(uuid.uuid4())  # as a browser does
+        self.client.shell_channel.send(request)
+        cell: str = request["header"]["msg_id"]
         self.shown[cell] = Shown()
         return cell
 

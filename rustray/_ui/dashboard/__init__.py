@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from rustray._base.errors import SessionError
-from rustray._integrations.ipykernel import kernel_shell
+from rustray._integrations.ipykernel import is_batch_run, is_console, kernel_shell
 from rustray._integrations.vscode_displays import after_display
 from rustray._ui.dashboard.feed import PANELS, check_panels
 
@@ -52,7 +52,7 @@ def show(*panels: str) -> Dashboard:
 def _loading_note() -> Iterator[None]:
     """Show a note while a kernel creates its first dashboard, because the import of Bokeh takes seconds."""
     shell = kernel_shell()
-    if f"{__name__}.widget" in sys.modules or shell is None:
+    if f"{__name__}.widget" in sys.modules or shell is None or is_batch_run() or is_console():
         yield
         return
     from IPython.display import display

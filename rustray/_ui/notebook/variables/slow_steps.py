@@ -9,7 +9,7 @@ from collections.abc import Callable
 from html import escape
 
 from rustray._base.text import byte_size
-from rustray._integrations.ipykernel import kernel_shell
+from rustray._integrations.ipykernel import is_batch_run, kernel_shell
 from rustray._runtime.console import cells
 from rustray._runtime.console.bars import colour_bar, draw_bar, laid_out
 
@@ -38,12 +38,14 @@ class SlowStep:
     """A temporary display in the running cell. It appears `quiet_s` after `start`, and disappears after the block.
 
     A thread shows it, because the main thread is waiting or unpickling. `id` is the id of the display.
+    A batch run gets no display. An empty one would stay in the document, and take the caption of a figure in Quarto.
     """
 
     def __init__(self, id: str = "", quiet_s: float = QUIET_S) -> None:
         self._id = id
         self._quiet_s = quiet_s
         self.has_appeared = False
+        self._is_watched = not is_batch_run()
         self._shell = kernel_shell()
         self._cell = self._shell.get_parent() if self._shell is not None else {}
         self._has_ended = threading.Event()
@@ -64,7 +66,7 @@ class SlowStep:
         self._thread = thread
 
     def _show(self, content: Callable[[], Content]) -> None:
-        if self._has_ended.wait(self._quiet_s):
+        if not self._is_watched or self._has_ended.wait(self._quiet_s):
             return
         id = self._id or uuid.uuid4().hex
         self.has_appeared = True

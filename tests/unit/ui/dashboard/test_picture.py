@@ -44,6 +44,20 @@ def test_many_quick_cells_keep_the_limit_and_the_last_cell_gets_its_update() -> 
     assert sent == [0, 0.1, 0.2, 2, 6, 10, 14, 18, 22]
 
 
+def test_long_work_gets_fewer_updates_except_for_a_failure_and_its_end() -> None:
+    schedule = Schedule()
+    sent = []
+    for second in range(0, 120, 2):
+        has_work = second < 112
+        state = min(second, 112)
+        events = second >= 102, has_work
+        schedule.on_own_work(second)
+        if schedule.on_data(second, state, has_work=has_work, after_cell=False, events=events):
+            schedule.on_sent(second, state, size=100, events=events)
+            sent.append(second)
+    assert sent[:3] == [0, 2, 4] and sent[-6:] == [96, 100, 102, 106, 110, 112]
+
+
 def test_a_page_with_plots_gets_only_the_outcome() -> None:
     assert seconds_with_updates(Schedule(has_plots=True), work_s=5, size=100) == [5]
 
