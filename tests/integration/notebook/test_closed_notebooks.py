@@ -35,13 +35,16 @@ def test_background_work_outlives_its_notebook(runtime_folder: Path, tmp_path: P
     eventually(lambda: state_of("unwanted") == state_of("blocking") == "stopped")
     assert state_of("training") == state_of("squares") == "running"
     with closing(Notebook(**environment)) as notebook:
-        assert "training (running), squares (running)" in notebook.run(NAMED).text["stdout"]
+        printed = notebook.run(f"{OPEN} --name night").text["stdout"]
+        assert "training (running), squares (running)" in printed and "running already" not in printed
+        assert "CPUs stays 4" in notebook.run("%rustray init --name night --num-cpus 2").text["stdout"]
         notebook.run("%%remote -b --map 'n in [1]' --name later\ntime.sleep(3600)")
         assert "end unfinished: later." in notebook.run("%rustray shutdown").text["stderr"]
         assert state_of("later") == "stopped"
         gate.open()
         eventually(lambda: not current().requests.query(ListActorNames(namespace)))
-        printed = notebook.run(NAMED).text["stdout"]
+        printed = notebook.run("%rustray init --name night --num-cpus 2").text["stdout"]
+        assert "CPUs stays 4" in printed
         assert "training (done)" in printed and "squares (done)" in printed
         notebook.run("%rustray attach")
         assert notebook.run("%rustray get model\nmodel, list(squares)").value == "(42, [9])"
@@ -98,6 +101,29 @@ def test_run_all_does_not_repeat_the_background_work_of_an_ended_kernel(
         notebook.wait_until(lambda: notebook.run(NAMED_CELL).cards)
         gate.open()
         assert notebook.run("len(peeked.wait())").value == "4"
+
+
+def test_run_all_does_not_repeat_the_background_work_of_its_own_kernel(
+    notebook: Notebook, tmp_path: Path
+) -> None:
+    notebook.run(f"{WORK}\ninputs, seed, name = [1, 2], 1, None")
+    gate = notebook.make_gate(tmp_path / "gate")
+    call = "rustray.map(fit, inputs, block=False, num_cpus=0.01, max_concurrency=1, seed=seed, name=name);"
+    try:
+        for cell in MAP.format("inputs"), CELL, NAMED_CELL, call:
+            assert notebook.run(cell).cards
+            shown = notebook.run(cell)
+            text = shown.error + shown.text["stderr"]
+            assert "has not started" in text and "--name" in text and not shown.cards, cell
+        for change in "rate = 0.2", "inputs = [1, 3]", "seed = 2", "name = 'second'":
+            notebook.run(change)
+            assert notebook.run(call).cards, change
+        assert len(notebook.run(f"for _ in range(2): {call.replace('=name', '=None')}").cards) == 2
+    finally:
+        gate.open()
+    assert not notebook.run(re.findall(r"%rustray get \w+", text)[0]).error
+    notebook.run("%rustray get")
+    assert notebook.run(call).cards, "the earlier run has ended"
 
 
 def test_a_shutdown_stops_background_work(tmp_path: Path) -> None:

@@ -87,6 +87,7 @@ def test_a_magic_without_a_command_prints_all_commands(
         ({"has_previous": True, "name": "old"}, ("old",), "old"),
         ({"address": "h:1"}, ("old",), "h:1"),
         ({"name": "old"}, ("old", "new"), "old"),
+        ({"name": "old", "num_cpus": 2}, ("old",), "old"),
         ({"name": "mine", "num_cpus": 2}, ("old",), ""),
         ({"name": "old", "new": True}, ("old",), ""),  # fails later, because the name is taken
     ],
@@ -100,7 +101,7 @@ def test_init_connects_to_a_running_cluster_or_starts_one(
 
 @pytest.mark.parametrize(
     "given",
-    [{"address": "h:1", "num_cpus": 2}, {"address": "h:1", "new": True}, {"name": "old", "num_cpus": 2}],
+    [{"address": "h:1", "num_cpus": 2}, {"address": "h:1", "new": True}],
 )
 def test_init_refuses_contradicting_options(given: dict[str, Any]) -> None:
     options: dict[str, Any] = {"address": "", "name": "", "new": False, "num_cpus": None, **given}
