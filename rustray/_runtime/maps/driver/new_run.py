@@ -53,7 +53,7 @@ def new_run(
         from rustray._runtime.cells.map_owner import in_cell_server
 
         if repeated is None:
-            identity = map_identity(options.name, work)
+            identity = map_identity(options.name, work, map_options.seed)
             check_duplicates(session, identity, inputs, is_blocking=map_options.block)
         site = in_cell_server(session)
     layout = Layout(

@@ -31,10 +31,10 @@ def shown(monkeypatch: pytest.MonkeyPatch) -> CountingCard:
     return made
 
 
-@pytest.mark.parametrize(("age_s", "pause_s"), [(1, 0.5), (60, 3), (3600, 5)])
+@pytest.mark.parametrize(("age_s", "pause_s"), [(1, card.NEWS_S), (60, 3), (3600, 5)])
 def test_the_pause_grows_with_the_age_of_the_run(shown: CountingCard, age_s: float, pause_s: float) -> None:
     shown.state.elapsed_s = age_s
-    assert shown.pause_s == pause_s
+    assert shown.pause_s == pytest.approx(pause_s)
 
 
 def test_notes_and_new_kinds_of_failures_do_not_wait(shown: CountingCard) -> None:
