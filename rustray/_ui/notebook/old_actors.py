@@ -20,7 +20,7 @@ EXIT_S = 5.0
 """Seconds for which the old actor may finish the calls of other processes and close its files. Then it is killed."""
 
 
-def is_running_actor(session: Session, value: object) -> TypeGuard[ActorHandle]:
+def is_running_actor(value: object, session: Session) -> TypeGuard[ActorHandle]:
     return isinstance(value, ActorHandle) and value._session is session and value._channel.dead is None
 
 
@@ -28,7 +28,7 @@ def find_blocking_actor(
     session: Session, old: object, variable: str, new: ActorOptions
 ) -> ActorHandle | None:
     """Return `old`, the value of `variable`, if it must stop first. Raise OptionError if only the user may stop it."""
-    if not is_running_actor(session, old):
+    if not is_running_actor(old, session):
         return None
     options = session.actors.cell_options.get(old._channel.key)
     if options is None or options._variable != variable:
