@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import operator
 import os
 import sys
 from pathlib import Path
@@ -339,3 +340,27 @@ def test_the_old_function_of_an_edited_and_reloaded_module_is_watched(load: Load
     importlib.reload(module)
     task = rustray.remote(old)
     assert rustray.get([task.remote(0) for old.__defaults__[0][0] in (2, 3)]) == [2, 3]
+
+
+INSTANCES = """
+import dataclasses
+import {0} as lab
+class Caller:
+    def run(self): return lab.solve(10)
+class Derived(lab.Base): pass
+@dataclasses.dataclass
+class Record(lab.Base):
+    x: int = 0
+"""
+SOLVER = "SCALE = 1\ndef solve(x): return x * SCALE\nclass Base:\n    def run(self): return solve(10)"
+
+
+@pytest.mark.parametrize("name", ["Caller", "Derived", "Record"])
+def test_an_instance_of_a_class_of_the_notebook_brings_the_edits(load: Load, name: str) -> None:
+    lab = load(SOLVER)
+    instance = run(INSTANCES.format(lab.__name__))[name]()
+    call = operator.methodcaller("run")
+    task = rustray.remote(lambda value: call(value))
+    for lab.SCALE in (1, 2, 3):
+        assert rustray.map(call, [instance], progress=False) == [instance.run()]
+        assert rustray.get(task.remote(instance)) == instance.run()
