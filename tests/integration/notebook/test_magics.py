@@ -113,6 +113,50 @@ def test_magics_in_functions_and_classes(notebook: Notebook) -> None:
     assert notebook.run("local('here')").value == "['here']"
 
 
+COMMANDS = """
+import xml.dom.minidom
+outdir = "results"
+def command(x):
+    lines = !echo {outdir}/run_{x}.txt $outdir/$x {xml.dom.minidom.Node.TEXT_NODE}
+    return lines[0]
+class Simulator:
+    def run(self, x):
+        def inner(y):
+            lines = !echo {outdir}/run_{y}.txt $outdir/$y 3
+            return lines[0]
+        return inner(x)
+"""
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "%%remote\nseen = command(1)",
+        "%%remote\n(seen,) = !echo {outdir}/run_1.txt {outdir}/1 3 | awk '{{print}}'",
+        "%%remote --map 'x in [1]' -o lines --cache\ncommand(x)\n---\n(seen,) = lines",
+        "(seen,) = rustray.map(Simulator().run, [1], cache=True)",
+        "seen = rustray.get(rustray.remote(command).remote(1))",
+        "seen = rustray.get(rustray.remote(Simulator).remote().run.remote(1))",
+    ],
+)
+def test_a_shell_command_gets_its_variables(notebook: Notebook, source: str) -> None:
+    notebook.run(COMMANDS)
+    for outdir in "first", "second":
+        notebook.run(f"outdir = {outdir!r}")
+        for cell in source.split("\n---\n"):
+            assert notebook.run(cell).error == ""
+        assert notebook.run("seen").value == repr(f"{outdir}/run_1.txt {outdir}/1 3")
+
+
+def test_a_shell_command_does_not_run_without_its_variable(notebook: Notebook) -> None:
+    notebook.run("guard = threading.Lock()\ndef guarded(x):\n    !echo started $guard")
+    for source in "%%remote\n!echo started $guard", "%%remote\nguarded(1)", "rustray.map(guarded, [1])":
+        shown = notebook.run(source)
+        assert shown.kind == "SerializationError" and "guard" in shown.error
+        assert "started" not in shown.text["stdout"]
+    assert notebook.run("%%remote\n!echo guard").text["stdout"].split() == ["guard"]
+
+
 @pytest.mark.parametrize(
     ("source", "message"),
     [
