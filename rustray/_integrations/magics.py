@@ -11,7 +11,9 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import getopt
 import re
+import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -57,6 +59,20 @@ def read_magic(method: str, texts: Sequence[str]) -> MagicCode:
             else:
                 code.statements.extend(statements)
     return code
+
+
+def shared_script(line: str) -> str | None:
+    """Return the file of `%run LINE` if it runs with the caller's variables, as with `-i` or for a notebook."""
+    try:
+        options, arguments = getopt.getopt(shlex.split(line), "nidtN:b:pD:l:rs:T:em:G")
+    except (getopt.GetoptError, ValueError):  # the magic reports it
+        return None
+    flags = dict(options)
+    if "-m" in flags or not arguments:
+        return None
+    if "-i" in flags or arguments[0].lower().endswith((".ipy", ".ipynb")):
+        return arguments[0]
+    return None
 
 
 def _expanded_fields(line: str) -> list[ast.stmt]:

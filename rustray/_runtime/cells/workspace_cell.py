@@ -49,6 +49,7 @@ class WorkspaceCell(CellCall):
         if "get_ipython()" in cell.source:  # all cells share one shell, which keeps its extensions
             shell = workspace_globals.setdefault(SHELL_NAME, workspace_globals["get_ipython"]())
             workspace_globals["get_ipython"] = shell.get_ipython
+            shell.is_workspace = True
         # As in a kernel. SymPy's `init_printing` finds the formatters in this way.
         if not hasattr(builtins, "get_ipython"):
             patches.replace(builtins, "get_ipython", display_shell)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from tests.support import ROOT, eventually
+from tests.support import ROOT, eventually, magics
 from tests.support.notebook import OPEN, STOPPED, Notebook
 
 FOLDER = Path(sys.prefix) / "colab"
@@ -159,3 +159,11 @@ def test_a_restarted_kernel_finds_its_cells(notebook: Notebook, tmp_path: Path) 
         notebook.run("rustray.get([rustray_cells[name] for name in ('fit', 'waited')])").value == "[42, 43]"
     )
     notebook.wait_until(lambda: "fit: done after" in list(cards.values())[1])
+
+
+def test_magics_give_the_results_of_the_kernel(notebook: Notebook, tmp_path: Path) -> None:
+    magics.prepare(notebook, tmp_path)
+    for code, result in (magics.MAGICS | magics.ONLY_IN_CELLS).items():
+        magics.compare(notebook, code, result, in_function=False)
+    for code, result in magics.MAGICS.items():
+        magics.compare(notebook, code, result, in_function=True)
