@@ -54,6 +54,14 @@ def is_mapped_at(fd: int, address: int) -> bool:
     return _file_at(lines, address) == _file_at(lines, probe_address)
 
 
+def mapped_code() -> set[str]:
+    """Return the paths of the programs and libraries that this process has loaded. Only Linux lists them."""
+    with contextlib.suppress(OSError), open(_MAPS, "rb") as file:
+        rows = [line.rstrip(b"\n").split(maxsplit=5) for line in file]
+        return {os.fsdecode(row[-1]) for row in rows if b"x" in row[1] and row[-1].startswith(b"/")}
+    return set()
+
+
 def _file_at(lines: list[bytes], address: int) -> tuple[bytes, bytes] | None:
     for line in lines:
         span, _permissions, _offset, device, inode = line.split()[:5]

@@ -1,4 +1,4 @@
-"""Reports the packages that pip has replaced since the driver imported them.
+"""Reports the packages that pip has replaced, and the libraries that were built again, since the driver loaded them.
 
 The driver keeps the old code, but new workers import the new code. A call and a task then give different values.
 
@@ -8,6 +8,7 @@ It is not enough to compare the installed versions before and after: `%pip insta
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Sequence
 
@@ -15,6 +16,7 @@ from rustray._base import patches
 from rustray._base.runtime_env import versions
 from rustray._base.system.files import module_path
 from rustray._base.system.modules import ipython_shell
+from rustray._pickling.serialization.compiled_libraries import LoadedLibraries
 from rustray._pickling.serialization.modules import installation_state, is_installed, variables_of
 
 
@@ -26,6 +28,8 @@ class ImportedVersions:
         self._installed: dict[str, versions.Package] = {}
         self._at_import: dict[str, dict[str, versions.Package]] = {}
         self._checked: object = None
+        self._upgrades: set[str] = set()
+        self._libraries = LoadedLibraries()
         self._reported: set[str] = set()
 
     def install(self) -> None:
@@ -33,6 +37,8 @@ class ImportedVersions:
         unseen = dict.fromkeys(filter(_is_outermost, sys.modules.copy()), self._installed_now())
         self._at_import = unseen | self._at_import
         patches.add_import_hook(self)
+        self._libraries.add_imported()
+        self._libraries.install()
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> None:
         if _is_outermost(name):
@@ -48,10 +54,12 @@ class ImportedVersions:
 
     def report_upgrades(self) -> None:
         """Print one line if imported packages have got other versions. A change is reported only once."""
-        if not self._at_import or (installed := self._installed_now()) is self._checked:
+        if not self._at_import:
             return
-        self._checked = installed
-        changes = self._changes(installed)
+        if (installed := self._installed_now()) is not self._checked:
+            self._checked = installed
+            self._upgrades = self._changes(installed)
+        changes = self._upgrades.union(map(os.path.basename, self._libraries.replaced()))
         if changes <= self._reported:
             return
         self._reported = changes

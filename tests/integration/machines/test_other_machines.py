@@ -28,6 +28,7 @@ from rustray.errors import RuntimeEnvSetupError
 from rustray.testing import Cluster, Host
 from rustray.util import state
 from tests.support import WAIT_S, Gate, eventually
+from tests.support.compiler import build, needs_compiler
 from tests.support.notebook import Notebook
 
 pytestmark = pytest.mark.linux
@@ -410,3 +411,11 @@ def test_a_map_continues_without_the_notebook(cluster: Cluster, project: Path, t
         assert [path.read_text() for path in project.glob("out*")] == ["1"] * 4
     finally:
         notebook.close()
+
+
+@needs_compiler
+def test_a_rebuilt_library_is_used_at_once(cluster: Cluster, project: Path) -> None:
+    rustray.init(cluster.address)
+    for number in (1, 2, 3):
+        build(project / "fast.so", f"int value() {{ return {number}; }}")
+        assert run(f"__import__('ctypes').CDLL('./fast.so').value(), {number}") == (number, number)
