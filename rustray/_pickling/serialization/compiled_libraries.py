@@ -1,7 +1,7 @@
 """Notices which of the user's compiled libraries this process loads, and whether they were built again since.
 
 A process cannot load a library again. After a new build of `fast.so`, a warm worker would compute with the old code,
-and the cache would save its values for the new file. So a worker checks its libraries at the start of each lease, and
+and the cache would save its values for the new file. So a worker checks its libraries when tasks arrive, and
 ends if one has changed. This is the rule for `pip install`, extended to files that pip does not manage.
 
 The node could read the worker's mappings instead. But only Linux lists them, and each lease would pay for it. On
@@ -60,7 +60,7 @@ class LoadedLibraries:
         on_load: Callable[[], None] = lambda: None,
         unobserved: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext,
     ) -> None:
-        self._versions: dict[str, str] = {}
+        self.versions: dict[str, str] = {}
         self._on_load = on_load
         self._unobserved = unobserved
         self._loaded_names: set[str] = set()
@@ -92,9 +92,7 @@ class LoadedLibraries:
 
     def replaced(self) -> list[str]:
         """Return the paths that now have another build. A deleted file does not count: JIT compilers delete theirs."""
-        return [
-            path for path, loaded in self._versions.copy().items() if _version(path) not in (None, loaded)
-        ]
+        return [path for path, loaded in self.versions.copy().items() if _version(path) not in (None, loaded)]
 
     @contextlib.contextmanager
     def _loading(self, module: str, name: str) -> Iterator[None]:
@@ -118,6 +116,6 @@ class LoadedLibraries:
                     self._add(linked, _version(linked))
 
     def _add(self, path: str, version: str | None) -> None:
-        if version is not None and path not in self._versions:
-            self._versions[path] = version
+        if version is not None and path not in self.versions:
+            self.versions[path] = version
             self._on_load()
