@@ -364,3 +364,17 @@ def test_an_instance_of_a_class_of_the_notebook_brings_the_edits(load: Load, nam
     for lab.SCALE in (1, 2, 3):
         assert rustray.map(call, [instance], progress=False) == [instance.run()]
         assert rustray.get(task.remote(instance)) == instance.run()
+
+
+@pytest.mark.parametrize("name", ["Caller", "Derived", "Record"])
+def test_an_instance_gives_the_local_value_after_a_reload(load: Load, name: str) -> None:
+    lab = load(SOLVER.replace("return solve(10)", "return 10 * SCALE"))
+    instance = run(INSTANCES.format(lab.__name__))[name]()
+    task = rustray.remote(lambda value: value.run())
+    for scale in (1, 20, 300):
+        Path(lab.__file__).write_text(SOLVER.replace("= 1", f"= {scale}"))
+        for edited in (lab.SCALE, -scale):
+            lab.SCALE = edited
+            assert rustray.get([task.remote(instance) for _ in range(8)]) == [instance.run()] * 8
+            assert rustray.map(lambda value: value.run(), [instance], progress=False) == [instance.run()]
+        importlib.reload(lab)
