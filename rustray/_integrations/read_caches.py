@@ -6,6 +6,7 @@ This file imports none of the libraries.
 from __future__ import annotations
 
 import functools
+from typing import Any
 
 _BY_MODULE = {
     "networkx.classes.": ("__networkx_cache__",),
@@ -29,3 +30,15 @@ def cache_attributes(kind: type) -> frozenset[str]:
             if str(base.__module__).startswith(prefix):
                 names.update(caches)
     return frozenset(names)
+
+
+def canonical_parts(value: Any) -> tuple[object, ...] | None:
+    """Return the content of a compressed sparse matrix of SciPy, or None for any other value.
+
+    `spsolve` and many other functions sort the indices of their argument in place, which changes no entry.
+    """
+    if not (str(type(value).__module__).startswith("scipy.sparse.") and hasattr(value, "sort_indices")):
+        return None
+    matrix = value.copy()
+    matrix.sum_duplicates()
+    return matrix.shape, matrix.data, matrix.indices, matrix.indptr
