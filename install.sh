@@ -89,15 +89,17 @@ pip_install() {
     "$venv/bin/python" -m pip install $quiet --disable-pip-version-check --no-compile "$@"
 }
 
-# install EXTRAS: installs RustRay with these extras, unless they are installed and their description has not changed.
-# JupyterLab's sidebar is a part of the description, because it is copied into the environment.
+# install EXTRAS [GROUP...]: installs RustRay with these extras and dependency groups, unless they are installed and their
+# description has not changed. JupyterLab's sidebar is a part of the description, because it is copied into the environment.
 install() {
-    local stamp="$venv/installed-$1" checksum
+    local stamp="$venv/installed $*" wanted=(-e ".[$1]") group checksum
+    for group in "${@:2}"; do wanted+=(--group "$group"); done
     checksum=$(cat pyproject.toml constraints.txt jupyter_ext/rustray_jupyter/labextension/package.json | cksum)
     create_venv
     if [ "$(cat "$stamp" 2>/dev/null)" != "$checksum" ]; then
-        say "Installing RustRay with $1"
-        pip_install -c constraints.txt -e ".[$1]"
+        say "Installing RustRay with $*"
+        if [ $# -gt 1 ]; then pip_install "pip>=25.1"; fi  # older versions have no --group
+        pip_install -c constraints.txt "${wanted[@]}"
         printf '%s' "$checksum" >"$stamp"
     fi
     "$venv/bin/python" -m compileall -qq rustray
@@ -234,18 +236,18 @@ case "$*" in
         say "To use RustRay in JupyterLab: ./install.sh && $venv/bin/jupyter rustray start --lab"
         ;;
     docs)
-        install docs
+        install notebook docs
         exec "$venv/bin/mkdocs" serve
         ;;
     test)
         say "With the installation, these tests take about 5 minutes on two cores, and up to 15 on a slow machine."
-        install test
+        install jupyter test
         add_chromium
         # Each process of pytest collects all tests again. For these short tests, more than two would not pay off.
         "$venv/bin/python" -m pytest "${in_parallel[@]}" -n 2 -m "not slow" "${first_folders[@]}"
         ;;
     "test more")
-        install test-more,lint,docs
+        install jupyter,examples test-more lint docs
         add_old_versions bokeh
         add_chromium
         run_tests -m "not slow" "${first_folders[@]/#/--ignore=}"
@@ -254,8 +256,8 @@ case "$*" in
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
             || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
-        add_pytorch  # first, because the extra `libraries` would bring the default build
-        install test-more,lint,docs,libraries,test-engines,release
+        add_pytorch  # first, because the group `libraries` would bring the default build
+        install jupyter,examples,engines test-more lint docs libraries test-engines release
         add_old_versions bokeh
         add_old_versions colab
         add_old_versions lowest

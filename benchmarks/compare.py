@@ -7,7 +7,7 @@
     python benchmarks/compare.py --rounds 0                # only writes the pages, after an edit of rows.py
 
 After each group of rows, results.json, RESULTS.md and the table in README.md are written, so you can stop at any time.
-`pip install -e ".[bench]"` installs the other systems. The benchmarks need Linux.
+`pip install -e ".[examples]" --group bench` installs the other systems. The benchmarks need Linux.
 """
 
 from __future__ import annotations
@@ -177,7 +177,7 @@ def main() -> None:
     if options.rounds == 0:
         save(results)
         return
-    # PyArrow is not in the extra `bench`, because it changes how pandas stores the strings of all other rows.
+    # PyArrow is not in the group `bench`, because it changes how pandas stores the strings of all other rows.
     if any(row.group == "text" for row in rows) and util.find_spec("pyarrow") is None:
         print(
             "The group text is left out. To measure it, install pyarrow and use --only text", file=sys.stderr
@@ -185,11 +185,11 @@ def main() -> None:
         rows = [row for row in rows if row.group != "text"]
     for library in ("dask", "ray", "frisky"):
         if any(library in row.sides for row in rows) and util.find_spec(library) is None:
-            parser.error(f'{library} is not installed. Run: pip install -e ".[bench]"')
+            parser.error(f'{library} is not installed. Run: pip install -e ".[examples]" --group bench')
     if options.size == 1 and any("ray" in row.sides for row in rows) and util.find_spec("rfc3987_syntax"):
         parser.error(
             "JupyterLab has installed rfc3987-syntax, which delays each process of Ray by seconds. "
-            'For a fair comparison, use a new environment: pip install -e ".[bench]"'
+            'For a fair comparison, use a new environment: pip install -e ".[examples]" --group bench'
         )
     compileall.compile_dir(HERE.parent / "rustray", quiet=2)  # so that it does not compile while it starts
 

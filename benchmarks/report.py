@@ -83,7 +83,7 @@ METHOD = """\
 ## Method
 
 ```
-pip install -e ".[bench]"
+pip install -e ".[examples]" --group bench
 python benchmarks/compare.py                        # all rows; the first round takes about 30 minutes
 python benchmarks/compare.py --only chain,stencil   # some rows; the others keep their values
 ```

@@ -35,7 +35,7 @@ jobs:
         with:
           python-version: "3.14"  # older versions measure no branches
       - run: python -m venv .venv
-      - run: .venv/bin/pip install -c constraints.txt -e ".[test-more,lint,docs]"
+      - run: .venv/bin/pip install -c constraints.txt -e ".[jupyter,examples]" --group test-more --group lint --group docs
       - run: .venv/bin/python -m tests.coverage -n 4 --dist loadfile --max-worker-restart=0 -m "not slow"
       - run: .venv/bin/coverage html --fail-under=0
       - uses: actions/upload-artifact@v4
