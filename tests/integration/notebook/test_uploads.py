@@ -17,12 +17,14 @@ rustray.init(cluster.address)
 """
 # The second large array waits for the test, as on a slow link.
 SLOW_LINK = """import time
+from rustray._runtime.client import repeated_parts
+repeated_parts.KEEP_BYTES = 20 << 20
 keep, calls = CellClient.keep, []
-def slow_keep(client, packed):
-    calls.append(packed)
+def slow_keep(client, values):
+    calls.append(values)
     while len(calls) == 2 and not os.path.exists({path!r}):
         time.sleep(0.05)
-    return keep(client, packed)
+    return keep(client, values)
 CellClient.keep = slow_keep
 """
 
