@@ -3,6 +3,7 @@
 - `patches`: the one way to change Python and other libraries.
 - `advice`: the one way to warn the user.
 - `config`, `logs`: all settings; RustRay's own log.
+- `runtime_folder`: the private folder of sockets, tokens and logs.
 - `system`: all that differs between Linux and macOS.
 - `errors`: exceptions and remote tracebacks.
 - `model`: plain values, such as ids, resources and options.

@@ -35,6 +35,7 @@ from rustray._base import logs
 from rustray._base.errors import ClusterStartError, OptionError, RustRayError
 from rustray._base.model.launches import LABEL, Launch, LaunchedNode
 from rustray._base.model.rows import NodeRow
+from rustray._base.runtime_folder import runtime_folder
 from rustray._base.system.files import write_private
 from rustray._base.system.processes import set_process_title
 from rustray._base.text import counted
@@ -239,7 +240,7 @@ def cancel_orphaned_jobs(name: str | None = None) -> list[str]:
         if any(process.role == "head" and process.is_running for process in group)
     }
     lines = []
-    for path in sorted(Path(registry.runtime_folder()).glob(f"launch-*/{JOBS}")):
+    for path in sorted(Path(runtime_folder()).glob(f"launch-*/{JOBS}")):
         folder = str(path.parent)
         cluster_id = path.parent.name.removeprefix("launch-")
         title = cluster_id.rpartition("-")[0]
@@ -297,7 +298,7 @@ def options_text(on: str, maximum: int, arguments: Sequence[str]) -> str:
 
 
 def _folder(cluster_id: str) -> str:
-    return os.path.join(registry.runtime_folder(), f"launch-{cluster_id}")
+    return os.path.join(runtime_folder(), f"launch-{cluster_id}")
 
 
 def _read_wanted(folder: str) -> dict[str, _Wanted]:

@@ -16,7 +16,6 @@ import json
 import os
 import re
 import shutil
-import stat
 import tempfile
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -25,6 +24,7 @@ from typing import Any, NamedTuple, TypedDict
 from rustray._base import config
 from rustray._base.errors import ClusterStartError, OptionError
 from rustray._base.model.option_checks import suggestion
+from rustray._base.runtime_folder import runtime_folder
 from rustray._base.system.files import file_lock, write_private
 from rustray._base.system.processes import Machine, create_time, this_machine
 from rustray._base.wire.security import Certificates, has_certificates
@@ -371,20 +371,6 @@ def locked(name: str, timeout: float, problem: str) -> Iterator[None]:
                 f"{problem}, and has not finished after {timeout:g} s. Find this program with: fuser {path}"
             ) from None
         yield
-
-
-def runtime_folder() -> str:
-    """Return the folder of all session folders: $RUSTRAY_RUNTIME_DIR, or a folder in the temporary directory."""
-    folder = config.RUNTIME_DIR.get() or os.path.join(tempfile.gettempdir(), f"rustray-{os.getuid()}")
-    with contextlib.suppress(FileExistsError):  # the check below reports it
-        os.makedirs(folder, mode=0o700, exist_ok=True)
-    status = os.lstat(folder)  # do not follow links, because their owner can change them
-    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid() or status.st_mode & 0o077:
-        raise ClusterStartError(
-            f"{folder} contains the sockets and tokens of your clusters. It must be a folder, not a link, that only "
-            "you can access (mode 0700). Correct its owner and mode, or set RUSTRAY_RUNTIME_DIR to another folder."
-        )
-    return folder
 
 
 def new_session_folder() -> str:

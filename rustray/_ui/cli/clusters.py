@@ -39,7 +39,7 @@ def add_commands(parser: Parser) -> None:
     clean = parser.add_command(
         "clean",
         run_clean,
-        "Remove what rustray.init() has installed on a server.",
+        "Remove what rustray.init() has installed on a server, and the cached copies of transferred data.",
         "Results and files that tasks have written stay. Stop the clusters first: rustray stop ssh://HOST",
     )
     clean.add_argument("address", metavar="ssh://HOST", help="the server")

@@ -69,7 +69,9 @@ def main() -> None:
         if request["action"] == "stop":
             return send(result={"stopped": stop(request["cluster"])})
         if request["action"] == "clean":
-            return send(result={"removed": clean(), "data": DATA if os.path.isdir(DATA) else ""})
+            return send(
+                result={"removed": clean(request["module"]), "data": DATA if os.path.isdir(DATA) else ""}
+            )
         if request["action"] == "command":
             return send(result=run_command(request["build"], request["words"]))
         if request["action"] != "rejoin":
@@ -119,8 +121,8 @@ def run_command(build: str, words: List[str]) -> Message:
     return {"status": process.returncode, "stdout": stdout, "stderr": stderr}
 
 
-def clean() -> List[str]:
-    """Remove what `prepare` has installed, and return the paths. Raises SetupError while a cluster is running."""
+def clean(store_module: str) -> List[str]:
+    """Remove the installation and the stored chunks, and return the paths. Raises SetupError while a cluster runs."""
     if not os.path.isdir(ROOT):
         return []
     with locked():
@@ -131,12 +133,25 @@ def clean() -> List[str]:
                 raise SetupError(
                     "a cluster is running, so nothing was removed. Stop it first with 'rustray stop'."
                 )
+        stores = [folder for path in paths for folder in _remove_chunks(path, store_module)]
         for path in paths:
             if os.path.isdir(path):
                 shutil.rmtree(path)
             else:
                 os.unlink(path)
-    return paths
+    return paths + stores
+
+
+def _remove_chunks(folder: str, store_module: str) -> List[str]:
+    """Let the build in this folder remove its chunks, because the settings decide where they are."""
+    script = os.path.join(folder, "python")
+    if not os.path.exists(script):
+        return []
+    # A build without this module fails, and has stored no chunks.
+    answer = subprocess.run(
+        [script, "-P", "-m", store_module], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+    )
+    return [line for line in os.fsdecode(answer.stdout).splitlines() if line.startswith("/")]
 
 
 def _is_installed(path: str) -> bool:

@@ -24,6 +24,7 @@ REQUIREMENTS = (
     "prometheus-client>=0.17.0",
     "protobuf>=4.25.1",
     "psutil>=5.9.4",
+    "pyfastcdc==0.3.1",
     "rich>=13.7.0",
     "setproctitle>=1.3.7; sys_platform == 'linux'",
     "xxhash>=3.4.1",

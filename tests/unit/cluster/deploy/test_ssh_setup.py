@@ -178,7 +178,7 @@ def test_an_existing_environment_gets_only_missing_and_old_dependencies() -> Non
         ("cryptography", "grpcio", "packaging", "pathspec", "protobuf", "psutil", "rich"), "99"
     )
     versions["backports.zstd"] = "99"
-    versions |= {"nvidia-ml-py": "99", "prometheus-client": "99", "xxhash": "99"}
+    versions |= {"nvidia-ml-py": "99", "prometheus-client": "99", "pyfastcdc": "0.3.1", "xxhash": "99"}
     plan = packages.plan_for_existing(MAC, versions | {"PySyncObj": "0.3.17", "cloudpickle": "2.2"})
     assert [text.partition("<")[0].partition(">")[0] for text in plan["additions"]] == [
         "cloudpickle",
@@ -270,7 +270,7 @@ def test_clean_removes_only_an_unused_installation(tmp_path: Path, monkeypatch: 
     for answer in (f"echo '{json.dumps([{'name': cluster}])}'", "exit 1"):
         bootstrap.write(script, f"#!/bin/sh\n{answer}".encode(), 0o700)
         with pytest.raises(bootstrap.SetupError, match="nothing was removed"):
-            bootstrap.clean()
-    bootstrap.write(script, b"#!/bin/sh\necho []", 0o700)
-    assert len(bootstrap.clean()) == len(ours)
+            bootstrap.clean("store")
+    bootstrap.write(script, b'#!/bin/sh\n[ "$3" = store ] && echo /chunks || echo []', 0o700)
+    assert bootstrap.clean("store")[len(ours) :] == ["/chunks"]
     assert sorted(os.listdir(tmp_path)) == ["env-00000000", "env-mine", "lock", "lock.holder"]
