@@ -133,6 +133,8 @@ class Launch(NamedTuple):
         "slurm" or "ssh".
     ended
         Why the latest jobs have ended unexpectedly, in words, by their id.
+    given_up
+        The ids of the jobs that were released because they had too little time left, since the launcher was last idle.
     """
 
     on: str
@@ -145,6 +147,7 @@ class Launch(NamedTuple):
     machines: int = 1
     kind: str = "slurm"
     ended: dict[str, str] = {}
+    given_up: tuple[str, ...] = ()
 
     @property
     def has_gpus(self) -> bool:

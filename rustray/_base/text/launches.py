@@ -1,4 +1,4 @@
-"""The error for work that fits in no job of any launcher."""
+"""Texts for work that does not fit in the jobs of launchers, because of its size or its duration."""
 
 from __future__ import annotations
 
@@ -6,7 +6,17 @@ from collections.abc import Sequence
 
 from rustray._base.model.launches import Launch, SlotDemand, choose_launcher, sbatch_option
 from rustray._base.model.resources import GPU, MEMORY, offered_memory
-from rustray._base.text import amounts
+from rustray._base.text import amounts, counted
+
+
+def given_up_lines(launches: Sequence[Launch]) -> list[str]:
+    """Return a line for each launcher that has ended jobs early. Otherwise nothing explains the wait for a new job."""
+    return [
+        f"Gave up {counted(len(launch.given_up), 'job')} on {launch.on} (last: job {launch.given_up[-1]}), because the "
+        "next task would not have finished within the time limit. A longer --time for sbatch needs fewer jobs."
+        for launch in launches
+        if launch.given_up
+    ]
 
 
 def too_large_text(launches: Sequence[Launch], demand: SlotDemand) -> str:

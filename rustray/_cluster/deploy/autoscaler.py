@@ -95,6 +95,7 @@ class Autoscaler:
         self.idle_s = IDLE_S
         self._joined: dict[str, bool] = {}  # whether each known node has joined the cluster
         self._draining: set[str] = set()
+        self._given_up: dict[str, None] = {}  # an ordered set: see `Launch.given_up`
         self._idle_since: dict[str, float] = {}
         self._waiting_since: float | None = None
         self._requested = dict(requested or {})
@@ -119,6 +120,7 @@ class Autoscaler:
         """Learn from the launcher's present nodes. Return its report with the size and the limits."""
         self._measure(launch.nodes)
         launch = launch._replace(minimum=self.minimum, maximum=self.maximum, machines=self._machines)
+        launch = launch._replace(given_up=tuple(self._given_up))
         if self._is_measured:
             return launch._replace(size=dict(self._largest), is_measured=True)
         return launch._replace(size=self._requested)
@@ -149,6 +151,8 @@ class Autoscaler:
             self._waiting_since = None
         elif self._waiting_since is None:
             self._waiting_since = now
+        if not waiting and not any(node.leases for node in nodes):
+            self._given_up.clear()
         is_late = self._waiting_since is not None and now - self._waiting_since >= WAIT_S
         for node in active:
             if node.leases or _may_serve(node, waiting):
@@ -159,6 +163,7 @@ class Autoscaler:
         expiring = [node.id for node in active if _is_expiring(node, waiting)]
         if expiring and now >= self._drain_at:
             self._draining.update(expiring)
+            self._given_up |= dict.fromkeys(expiring)
             return ScalingPlan(drain=tuple(expiring), failed=failed)
         wanted = len(active) + (self._missing(active, waiting) if is_late else 0)
         missing = min(max(wanted, self.minimum), self.maximum) - len(active)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from rustray._base.text.launches import given_up_lines
 from rustray._cluster.deploy.autoscaler import (
     IDLE_S,
     MIN_PAUSE_S,
@@ -136,3 +137,18 @@ def test_the_next_host_may_be_larger() -> None:
     scaler = Autoscaler(0, 2, samples=2)
     assert late_step(scaler, [joined("a")], tasks(1, cpus=8.0)).start == 1
     assert scaler.describe(Launch("ssh:a,b", [joined("a"), joined("b")])).is_measured
+
+
+def test_a_job_that_was_given_up_is_reported_until_the_work_has_ended() -> None:
+    autoscaler = Autoscaler(minimum=0, maximum=1)
+
+    def lines_after(nodes: list[LaunchedNode], waiting: list[SlotDemand]) -> str:
+        autoscaler.step(0.0, nodes, waiting)
+        return "".join(given_up_lines([autoscaler.describe(Launch("slurm", nodes))]))
+
+    too_long = [SlotDemand(1, {"CPU": 1.0}, too_short=("7",))]
+    assert not lines_after([joined("7", leases=1)], too_long)
+    assert lines_after([joined("7")], too_long).startswith("Gave up 1 job on slurm (last: job 7), because")
+    assert lines_after([pending("8")], tasks(1))
+    assert lines_after([joined("8", leases=1)], [])
+    assert not lines_after([joined("8")], [])

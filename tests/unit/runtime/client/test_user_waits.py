@@ -11,9 +11,12 @@ from typing import Any
 
 import pytest
 
+from rustray._base.errors import ObjectLostError
+from rustray._base.errors.error_packing import pack_error
 from rustray._runtime.client.node_link import Reply, UserWaits
 from rustray._runtime.client.objects import ObjectTable
-from rustray._runtime.client.records import VALUE, Entry
+from rustray._runtime.client.records import ERROR, VALUE, Entry
+from rustray._runtime.client.repeated_parts import load_stored
 from rustray._runtime.client.values import Reader
 
 
@@ -98,3 +101,30 @@ def test_the_slot_is_kept_during_a_slow_copy_until_its_source_is_lost(is_lost: b
     reader = Reader(table, *[None] * 2, waits, lambda *_: "")  # type: ignore[arg-type]
     assert reader.value_of(entry) == 7
     assert steps == ["check"] * 3 + ["lend"] * is_lost
+
+
+@pytest.mark.parametrize("read", ["load_stored", "read_parts"])
+def test_the_slot_is_kept_while_a_busy_node_locates_a_stored_variable(read: str) -> None:
+    link: Any = SimpleNamespace(check_open=lambda: None, send=lambda *_messages: None)
+    table = ObjectTable(link, lambda *arguments: reader.value_of(*arguments))
+    entry = table.entries[bytes(16)] = Entry(bytes(16), owned=False)
+    lent = []
+
+    def wait(awaited: Any, timeout: float | None) -> bool:
+        if timeout is None:  # the node answers later than any time limit
+            table.on_object(entry.id, ERROR, pack_error(ObjectLostError("it has arrived"), "task"))
+        return awaited.ready
+
+    def lend() -> contextlib.nullcontext[None]:
+        lent.append(True)
+        return contextlib.nullcontext()
+
+    requests: Any = SimpleNamespace(query=lambda _is_missing: True, sync=lambda _timeout: None)
+    waits = UserWaits(link, SimpleNamespace(poll_now=None), requests, lend, wait)  # type: ignore[arg-type]
+    reader = Reader(table, *[None] * 2, waits, lambda *_: "")  # type: ignore[arg-type]
+    with pytest.raises(ObjectLostError, match="it has arrived"):
+        if read == "load_stored":
+            load_stored(SimpleNamespace(_table=table, _entry=entry))  # type: ignore[arg-type]
+        else:
+            reader.parts_of(entry)
+    assert not lent
