@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import random
 
 import pytest
 
 from rustray._base.wire import channels, compression
 from rustray._base.wire.channels import dial
+from rustray._base.wire.deduplication import protocol
 from rustray._base.wire.messages.node_node import ObjectChunk
 from tests.support.channel_ends import HELLO, SECURITY, TIMEOUT_S, End, Server, run, until
 
@@ -21,6 +23,7 @@ RANDOM = random.Random(0).randbytes(len(REPEATED))
 def test_both_directions_are_compressed_between_machines(
     link: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    monkeypatch.setattr(protocol, "MIN_BYTES", math.inf)  # only compression makes the batches smaller
     if "ssh" not in link:
         monkeypatch.setattr(compression, "LATE_S", -1.0)  # each link is slow
     if link in ("network", "no library"):

@@ -105,9 +105,9 @@ class DeduplicatingLink(PlainLink):
             case Request():
                 answer = self._sender.on_request(time.monotonic(), packet)
             case Chunks():
-                new = self._receiver.on_chunks(time.monotonic(), packet, link_bytes)
+                chunks = self._receiver.on_chunks(time.monotonic(), packet, link_bytes)
                 if self._store is not None:
-                    await asyncio.to_thread(self._store.add, new)
+                    await asyncio.to_thread(self._store.add, chunks)
         if answer is not None:
             self.answers.append(msgspec.msgpack.encode(answer))
         return self._receiver.take_batches()

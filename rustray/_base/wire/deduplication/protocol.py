@@ -119,16 +119,15 @@ class Receiver:
         return request
 
     def on_chunks(self, now: float, packet: Chunks, link_bytes: int) -> dict[Hash, Chunk]:
-        """Return the new chunks, for the store. `link_bytes` is the size of the packet after compression."""
+        """Return all chunks of the batch, for the store. `link_bytes` is the packet's size after compression."""
         # `take_batches` has taken all complete batches before this one.
         batch = self._batches[0] if self._batches else None
         if not isinstance(batch, _Offered) or len(packet.chunks) != len(batch.missing):
             raise InvalidFrame("chunks have arrived that were not requested")
-        new: dict[Hash, Chunk] = dict(zip(batch.missing, packet.chunks, strict=True))
-        batch.chunks |= new
+        batch.chunks.update(zip(batch.missing, packet.chunks, strict=True))
         batch.missing = []
         self._is_fast |= link_bytes > FAST_BYTES_PER_S * (now - batch.requested_at)
-        return new
+        return batch.chunks
 
     def take_batches(self) -> list[bytes]:
         """Return the complete batches that follow no incomplete batch. Call this after each packet."""

@@ -77,7 +77,7 @@ class ChunkStore:
                 chunks = _read_chunks(path, wanted)
                 found |= chunks
                 if len(chunks) < len(wanted):
-                    self._forget(path)  # so that `add` stores the damaged chunks again
+                    self._forget(path)  # so that `add` stores the chunks of this batch again
                     _remove(path)
         return found
 

@@ -12,6 +12,7 @@ import pytest
 
 import rustray
 from rustray._base.errors.error_packing import pack_system_error
+from rustray._base.model.launches import Launch
 from rustray._base.model.runs import Run
 from rustray._base.wire.messages.tasks import Printed
 from rustray._runtime.maps import progress
@@ -115,6 +116,12 @@ def test_missing_prints_are_mentioned_only_if_elements_print():
     assert "prints" not in repr(MapCard(state, "id"))
     state.add_output(Printed("stdout", "step\n", pid=1, element=5))
     assert "prints" in repr(MapCard(state, "id"))
+
+
+def test_the_card_names_a_job_that_was_given_up():
+    card = MapCard(new_state(GRID), "id")
+    card._on_launches([Launch("slurm", [], given_up=("7", "9"))])
+    assert "Gave up 2 jobs on slurm (last: job 9)" in repr(card)
 
 
 def test_an_attached_map_names_the_place_of_its_results():
