@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     import distributed.deploy.cluster
 
     from rustray._cluster.deploy.job_cluster import JobCluster
+    from rustray._cluster.deploy.ssh.login import SshCluster
 
 CONNECT_TIMEOUT_S = 30.0
 IGNORED_INIT = frozenset(
@@ -275,7 +276,7 @@ def init(  # noqa: C901 (one branch for each argument and each kind of address)
             if logging_config is not None:
                 logging_config.apply()
             return _context(session)
-        update_packages = None
+        remote = None
         if address is None and not needs_new_cluster and (machines := batch_jobs.own_machines()) > 1:
             from rustray._cluster.deploy import job_cluster
 
@@ -296,7 +297,6 @@ def init(  # noqa: C901 (one branch for each argument and each kind of address)
             remote = SshCluster(ssh_address)
             _server = remote.start_gateway()
             path = _server.socket
-            update_packages = None if remote.target.python else remote.update_packages
         else:
             path = discovery.find_node(address) or ""  # type: ignore[arg-type, unused-ignore]
             if not path:
@@ -310,7 +310,7 @@ def init(  # noqa: C901 (one branch for each argument and each kind of address)
                 name=job_name,
                 log_to_driver=log_to_driver,
                 terms=terms,
-                update_packages=update_packages,
+                remote=remote,
             )
         except BaseException:
             if _server is not None:
@@ -415,7 +415,7 @@ def _connect(
     *,
     log_to_driver: bool,
     terms: dict[str, float],
-    update_packages: Callable[[], int] | None = None,
+    remote: SshCluster | None = None,
 ) -> Session:
     raise_file_limit()  # not earlier, because the workers of a new server need the original limit
     node = DriverNode(path, None if _server is None else _server.exit_reason)
@@ -449,7 +449,8 @@ def _connect(
     logs.debug("connected to %s as client %d of job %d", path, session.client, session.info["job"])
     session.process_context = process_context
     session.has_own_server = _server is not None
-    session.code.modules.update_packages = update_packages
+    if remote is not None and not remote.target.python:
+        session.code.modules.update_packages = remote.update_packages
     session.on_tick.append(ImportReporter(session.send, process_context).tick)
     imported_versions.install()
     if reconnects:
@@ -467,7 +468,7 @@ def _connect(
         from rustray._runtime.project.program import ProgramFiles  # an embedded server has no other machines
 
         output.on_written = session.project.on_written
-        files = ProgramFiles(session)
+        files = ProgramFiles(session, None if remote is None else remote.target.copy_command)
     _attach(session, log_to_driver)
     if files is not None:
         files.resume()

@@ -29,6 +29,7 @@ class File(NamedTuple):
     """A version of a file. Without a `digest`, its content is not synced, and `note` gives the reason.
 
     `is_written`: the file server received it from a task. `copy`: the id of the copy in which a task wrote it.
+    `stays_at`: the path on its node, if a task has written it, and it is too large to be synced.
     """
 
     digest: str
@@ -37,6 +38,7 @@ class File(NamedTuple):
     note: str = ""
     is_written: bool = False
     copy: str = ""
+    stays_at: str = ""
 
 
 class Written(NamedTuple):

@@ -97,6 +97,47 @@ def test_a_waiting_variable_hides_the_magic_of_its_name(far: Notebook) -> None:
     ok(far, "del history, run")
 
 
+@pytest.mark.parametrize(
+    ("cell", "name"),
+    [("field", "field"), ("other = field + 0\nother", "other"), ("field + 0", "rustray_value")],
+)
+def test_a_large_last_value_is_displayed_and_waits(far: Notebook, cell: str, name: str) -> None:
+    shown = far.run(f"%%remote\n{cell}")
+    assert len(shown.displays) == 1 and "execute_result" not in shown.order
+    assert shown.value.startswith("array([2")
+    assert shown.text["stderr"].count("rustray:") == 1
+    assert shown.text["stderr"].endswith(f"%rustray get {name}\n")
+    assert not is_in_kernel(far, name)
+    assert ok(far, f"%rustray get {name}\n{name}.shape, int({name}[-1])") == "((500000,), 2)"
+    ok(far, f"del {name}")
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "%%remote\nfield[:3] + 0",
+        "%%remote\nfew = field[:3] + 0\nfew",
+        "%%remote --name look\nfield + 0",
+        "%%remote -o few\nfew = 1\nfield + 0",
+        "%%remote --cache\nfield + 0",
+    ],
+)
+def test_other_last_values_arrive(far: Notebook, cell: str) -> None:
+    shown = far.run(cell)
+    assert "execute_result" in shown.order and "%rustray get" not in shown.text["stderr"]
+    assert ok(far, "int(Out[max(Out)][-1])") == "2"
+
+
+def test_only_the_newest_displayed_value_waits_and_stop_does_not_refuse_it(far: Notebook) -> None:
+    ok(far, "from rustray._ui.notebook.variables.waiting import waiting_table")
+    ok(far, "%%remote\nfield + 1")
+    ok(far, "%%remote\nrustray_value + 1")
+    assert ok(far, "%%remote\nint(rustray_value[0])") == "4"
+    unfetched = ok(far, "list(waiting_table(get_ipython().user_ns).unfetched())")
+    assert "field" in unfetched and "rustray_value" not in unfetched
+    ok(far, "del rustray_value")
+
+
 def test_a_waiting_value_outlives_a_change_that_cannot_be_pickled(far: Notebook) -> None:
     ok(far, "%%remote\nsim = {'field': field * 2}")
     note = far.run("%%remote\nimport threading\nsim['lock'] = threading.Lock()").text["stderr"]

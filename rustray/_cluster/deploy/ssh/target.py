@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import re
+import shlex
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -71,6 +72,16 @@ class SshTarget:
     def login_command(self) -> str:
         """The command with which the user logs in."""
         return f"ssh -p {self.port} {self.destination}" if self.port else f"ssh {self.destination}"
+
+    def copy_command(self, there: str, here: str) -> str:
+        """Return the command with which the user copies a file from the server. Both paths are absolute."""
+        user, at, host = self.destination.rpartition("@")
+        if ":" in host:
+            host = f"[{host}]"
+        # scp expands the server's path once more, as a pattern or in a shell. Only backslashes work in both cases.
+        there = re.sub(r"[^\w/.+,=@-]", r"\\\g<0>", there)
+        port = ["-P", self.port] if self.port else []
+        return shlex.join(["scp", *port, f"{user}{at}{host}:{there}", here])
 
     @property
     def environment(self) -> str:

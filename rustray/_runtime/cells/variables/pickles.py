@@ -113,6 +113,16 @@ class _ReferringPickler(_Pickler):
         return super().reducer_override(value)
 
 
+def _new_bundle(names: Sequence[str], item: Item, pickler: _Pickler) -> Bundle:
+    return Bundle(
+        tuple(names),
+        item,
+        frozenset(pickler.reads),
+        is_on_gpu=pickler.is_on_gpu,
+        has_generators=bool(pickler.generators.found),
+    )
+
+
 class Writer:
     """Pickles the variables of `space`. `classes` collects the classes of the notebook and of the cell in them."""
 
@@ -128,13 +138,7 @@ class Writer:
         """
         by_id = {id(part.value): part for part in originals if place_of(part)}
         item, pickler = self._dump({name: self._space[name] for name in names}, by_id, allows_gpu)
-        bundle = Bundle(
-            tuple(names),
-            item,
-            frozenset(pickler.reads),
-            is_on_gpu=pickler.is_on_gpu,
-            has_generators=bool(pickler.generators.found),
-        )
+        bundle = _new_bundle(names, item, pickler)
         if not isinstance(pickler, _ReferringPickler):
             return bundle
         # The notebook need not find the parts inside these. It may lack some, such as the cached views of a graph.
@@ -142,6 +146,10 @@ class Writer:
         copies, pickler = self._dump([part.value for part in used], [], allows_gpu)
         places = list(filter(None, map(place_of, used)))
         return bundle._replace(places=places, copies=copies, reads=bundle.reads | pickler.reads)
+
+    def bundle_of_value(self, name: str, value: object) -> Bundle:
+        """Pickle a value as if it were the variable `name`. Raises any error of pickle."""
+        return _new_bundle([name], *self._dump({name: value}, referred=(), allows_gpu=True))
 
     def _dump(self, value: object, referred: Collection[int], allows_gpu: bool) -> tuple[Item, _Pickler]:
         file = io.BytesIO()

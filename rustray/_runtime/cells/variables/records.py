@@ -16,6 +16,12 @@ from rustray._runtime.cells.variables.views import ViewPair
 from rustray._runtime.maps.records import Item, decode
 from rustray.stable import stable_name
 
+LARGE_VALUE = "rustray_value"
+"""The variable for the last value of a cell, if that value is too large to be sent and has no other name.
+
+It is not `_`, because IPython stops updating `_` once other code has assigned it.
+"""
+
 
 class Import(NamedTuple):
     """`import module as name`, or `from module import member as name`. The member and the name may be "*"."""
@@ -70,6 +76,8 @@ class ReturnRules(NamedTuple):
         The same limit for workers on other nodes.
     cache
         None without the option `--cache`.
+    only_shows_value
+        Whether the cell only displays its last value. Then a large value may wait on the cluster, like a variable.
     """
 
     targets: Targets
@@ -78,6 +86,7 @@ class ReturnRules(NamedTuple):
     free_bytes: int
     remote_bytes: int
     cache: CacheRules | None = None
+    only_shows_value: bool = False
 
 
 @stable_name("Extent")

@@ -13,7 +13,8 @@ Each variable has one value. A size may decide when that value is copied, but ne
    in either direction, a line names the variables (`sharing`).
 4. Some values *wait* on the cluster: large values from another node, values on a GPU, and values that do not fit into
    the kernel's memory. Their names leave the notebook, and the kernel has a table of them (`waiting`). A name also
-   leaves if its new value cannot be pickled or loaded, because the old value is outdated.
+   leaves if its new value cannot be pickled or loaded, because the old value is outdated. A large last
+   value of a cell waits too, as the variable `rustray_value`, and the worker displays it.
 5. Code that reads such a name gets the waiting value (`reads`). A remote cell loads it from the object store. Before a
    local cell, the kernel fetches it (`arrival`, `downloads`). Any other read raises NameError.
 6. The notebook keeps its own widgets, figures, and objects that cannot be compared. Their new values wait in the same

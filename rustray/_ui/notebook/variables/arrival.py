@@ -385,6 +385,13 @@ def _waiting_sentences(
     return sentences
 
 
+def report_waiting(shell: InteractiveShell, name: str) -> None:
+    """Print how to fetch a variable, if it waits on the cluster."""
+    group = waiting_table(shell.user_ns).newest().get(name)
+    if group is not None and group.is_stored:
+        _report([group.advice(name)])
+
+
 def _listed(names: Collection[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
 

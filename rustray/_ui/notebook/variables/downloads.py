@@ -14,7 +14,10 @@ from rustray._runtime.client.objects import ObjectRef, entries_of, fetch
 from rustray._runtime.client.session import current
 from rustray._ui.notebook.variables.slow_steps import Content, SlowStep, transfer_bar
 
-ADVICE = "A cell with %%remote uses it on the cluster, without this download."
+ADVICE = (
+    "A cell with %%remote uses it on the cluster, without this download. For a map over its groups or rows, compute "
+    "the keys in such a cell, and map over the keys."
+)
 
 
 def download(label: str, extents: Sequence[Extent], sources: Sources) -> list[ObjectRef]:

@@ -274,3 +274,15 @@ def test_clean_removes_only_an_unused_installation(tmp_path: Path, monkeypatch: 
     bootstrap.write(script, b'#!/bin/sh\n[ "$3" = store ] && echo /chunks || echo []', 0o700)
     assert bootstrap.clean("store")[len(ours) :] == ["/chunks"]
     assert sorted(os.listdir(tmp_path)) == ["env-00000000", "env-mine", "lock", "lock.holder"]
+
+
+@pytest.mark.parametrize(
+    ("address", "there", "command"),
+    [
+        ("ssh://gpubox?num_cpus=2", "/data/a.npy", "scp gpubox:/data/a.npy /a"),
+        ("ssh://ann@[::1]:2222", "/data/a.npy", "scp -P 2222 'ann@[::1]:/data/a.npy' /a"),
+        ("ssh://gpubox", "/my runs/$(a)*", r"scp 'gpubox:/my\ runs/\$\(a\)\*' /a"),
+    ],
+)
+def test_the_command_that_fetches_a_file(address: str, there: str, command: str) -> None:
+    assert SshTarget.parse(address).copy_command(there, "/a") == command

@@ -400,7 +400,7 @@ class Fails:
 def test_values_that_cannot_be_restored() -> None:
     with pytest.raises(DeserializationError, match="Module 'no_such_module' cannot be imported") as caught:
         deserialize(b"cno_such_module\nthing\n.")
-    assert isinstance(caught.value.__cause__, ModuleNotFoundError) and "py_modules" in str(caught.value)
+    assert isinstance(caught.value.__cause__, ModuleNotFoundError) and "Install its" in str(caught.value)
     with pytest.raises(DeserializationError, match="same|one version"):
         deserialize(b"cpickle\nno_such_name\n.")
     failing = Fails()
