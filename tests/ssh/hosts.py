@@ -18,6 +18,7 @@ import uuid
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 from jupyter_client import BlockingKernelClient
@@ -33,6 +34,11 @@ ANN = 7001
 PYTHON = "/home/ann/env/bin/python"
 """The Python of the laptop."""
 PIP_INSTALL = f"/mnt/uv pip install -q --python {PYTHON} --no-index --find-links /mnt/wheels"
+
+
+class LinkBytes(NamedTuple):
+    up: int
+    down: int
 
 
 class Hosts:
@@ -81,6 +87,26 @@ class Hosts:
     def processes(self, host: str, user: str = "ann") -> str:
         """Return the command lines of a user's processes."""
         return self("run", f"root@{host}", f"ps ww -u {user} -o args || :")
+
+    def laptop_bytes(self) -> LinkBytes:
+        """Return the bytes that the laptop has sent and received so far, with the headers of the packets."""
+        columns = self("run", "laptop", "sed -n 's/ *eth0://p' /proc/net/dev").split()
+        return LinkBytes(up=int(columns[8]), down=int(columns[0]))
+
+    @contextlib.contextmanager
+    def limited_laptop(self, up_mbit: int, down_mbit: int) -> Iterator[None]:
+        """Limit the bandwidth of the laptop's link."""
+
+        def change(action: str) -> None:
+            for host, device, mbit in (("laptop", "eth0", up_mbit), ("switch", "laptop-eth0", down_mbit)):
+                command = f"tc -n {self.variables['HOSTS_PREFIX']}-{host} qdisc {action} dev {device} root"
+                subprocess.run(f"{command} tbf rate {mbit}mbit burst 128k latency 50ms".split(), check=True)
+
+        change("add")
+        try:
+            yield
+        finally:
+            change("del")
 
     def home(self, host: str, user: str = "ann") -> Path:
         return self.folder / host / "home" / user

@@ -55,7 +55,7 @@ files() {
       for host in "${hosts[@]:1}"; do echo "${address[$host]} $host"; done; } >"$dir/etc/hosts"
     printf '%s: files\n' passwd group hosts services >"$dir/etc/nsswitch.conf"
     printf '%s\n' 'HostKey /run/host' 'UsePAM no' 'PasswordAuthentication no' 'AllowTcpForwarding no' \
-        'SetEnv PATH=/usr/bin:/bin:/run/bin' >"$dir/etc/sshd_config"
+        'Subsystem sftp internal-sftp' 'SetEnv PATH=/usr/bin:/bin:/run/bin' >"$dir/etc/sshd_config"
     printf '%s\n' '[global]' 'index-url = http://index/simple' >"$dir/etc/pip.conf"
 }
 

@@ -117,39 +117,33 @@ def with_numpy(hosts: Hosts, notebook: LaptopNotebook) -> Iterator[None]:
     notebook.ok("%load_ext rustray\nimport helper")
 
 
-def link_bytes(hosts: Hosts) -> int:
-    """Return the bytes that the laptop has sent and received."""
-    rows = [line.split() for line in hosts("run", "laptop", "cat /proc/net/dev").splitlines()[2:]]
-    return sum(int(row[1]) + int(row[9]) for row in rows if row[0] != "lo:")
-
-
 @pytest.mark.usefixtures("with_numpy")
 def test_the_table_of_the_guide_never_crosses_the_link(hosts: Hosts, notebook: LaptopNotebook) -> None:
     guide = (ROOT / "docs/guide/variables.md").read_text().split("## A large table")[1].split("\n## ")[0]
     cells = re.findall(r"^```i?python\n(.*?)^```", guide, re.DOTALL | re.MULTILINE)
-    before = link_bytes(hosts)
+    before = sum(hosts.laptop_bytes())
     shown = [notebook.ok(cell) for cell in cells]
     assert "[0.5, 0.5, 0.5, 0.5]" in shown[-1]
-    assert link_bytes(hosts) - before < 2_000_000
+    assert sum(hosts.laptop_bytes()) - before < 2_000_000
     # A local cell fetches the table. Remote cells then use the server's copy.
     total = notebook.ok("float(table['value'].sum())").splitlines()[-1]
-    fetched = link_bytes(hosts)
+    fetched = sum(hosts.laptop_bytes())
     assert fetched - before > 50_000_000
     assert notebook.ok("%%remote\nfloat(table['value'].sum())") == total
-    assert link_bytes(hosts) - fetched < 2_000_000
+    assert sum(hosts.laptop_bytes()) - fetched < 2_000_000
     notebook.ok("del table")
 
 
 @pytest.mark.usefixtures("with_numpy")
 def test_a_cached_table_stays_on_the_server(hosts: Hosts, notebook: LaptopNotebook) -> None:
     cell = "%%remote --cache\nimport numpy as np\nwide = np.full(15_000_000, int(open('factor.txt').read()))"
-    before = link_bytes(hosts)
+    before = sum(hosts.laptop_bytes())
     for hits in False, True:
         shown = notebook.run(cell)
         assert not shown.error
         assert ("From the cache" in shown.text["stdout"]) == hits
         assert notebook.ok("%%remote\nlen(wide)") == "15000000"
-    assert link_bytes(hosts) - before < 2_000_000
+    assert sum(hosts.laptop_bytes()) - before < 2_000_000
     notebook.ok("wide = None")
 
 
@@ -411,10 +405,9 @@ def test_large_background_results_cross_the_link_only_when_they_are_needed(hosts
 
     def downloaded(cell: str) -> int:
         """Run a cell, and return the whole megabytes that the laptop has received meanwhile."""
-        command = "sed -n 's/ *eth0: *\\([0-9]*\\).*/\\1/p' /proc/net/dev"
-        before = int(hosts("run", "laptop", command))
+        before = hosts.laptop_bytes().down
         notebook.ok(cell)
-        return (int(hosts("run", "laptop", command)) - before) // megabyte
+        return (hosts.laptop_bytes().down - before) // megabyte
 
     notebook = open_notebook(hosts, "large")
     try:
