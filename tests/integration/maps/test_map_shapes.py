@@ -18,6 +18,9 @@ import rustray
 from rustray._runtime.maps.driver import inputs
 from rustray.errors import OptionError
 from tests.support import Gate, eventually, tick, ticks
+from tests.support.ssh_server import also_over_ssh
+
+pytestmark = also_over_ssh("cluster")
 
 
 def same(value: object) -> object:

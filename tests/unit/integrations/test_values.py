@@ -9,21 +9,51 @@ import gc
 import subprocess
 import sys
 import threading
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
+import rustray
 from rustray._pickling.serialization import deserialize, serialize
+from rustray._runtime.cells.cell_client import cell_client
+from rustray._runtime.client.session import current
 from rustray.errors import SerializationError
 from tests.support import in_own_process, run_program
+from tests.support.ssh_server import session_over_ssh
 
 LENGTH = 10_000
+Send = Callable[..., Any]
 
 
 class Measured(np.ndarray):
     """A subclass without methods of its own for pickle."""
+
+
+def through_pickle(value: Any, most_bytes: int = 3_000) -> Any:
+    packed = serialize(value)
+    assert len(packed.pickle) < most_bytes
+    return deserialize(packed.pickle, packed.buffers)
+
+
+def through_gateway(value: Any, most_bytes: int = 3_000) -> Any:
+    """Send a value to the cell server, as a notebook does, and fetch it again."""
+    packed = serialize(value)
+    assert len(packed.pickle) < most_bytes
+    (ref,) = cell_client(current()).keep([packed])
+    return rustray.get(ref)
+
+
+@pytest.fixture(scope="module", params=["pickle", pytest.param("ssh", marks=pytest.mark.slow)])
+def send(request: pytest.FixtureRequest) -> Iterator[Send]:
+    """A function that sends a value, and returns what arrives. Over SSH, it needs a cluster and real time."""
+    if request.param == "pickle":
+        yield through_pickle
+    else:
+        with session_over_ssh(num_cpus=1):
+            yield through_gateway
 
 
 def arrays(folder: Path) -> dict[str, Any]:
@@ -48,11 +78,11 @@ def arrays(folder: Path) -> dict[str, Any]:
         *("memory map", "record array", "subclass"),
     ],
 )
-def test_the_data_is_sent_as_a_buffer(name: str, tmp_path: Path) -> None:
+def test_the_data_is_sent_as_a_buffer(send: Send, name: str, tmp_path: Path) -> None:
     array = arrays(tmp_path)[name]
     packed = serialize({"array": array})
     assert len(packed.pickle) < 3_000 and sum(buffer.nbytes for buffer in packed.buffers) >= array.nbytes
-    back = deserialize(packed.pickle, packed.buffers)["array"]
+    back = send({"array": array})["array"]
     assert type(back).__name__ == type(array).__name__ and back.dtype == array.dtype
     np.testing.assert_array_equal(back, array)
     if isinstance(array, np.ma.MaskedArray):
@@ -62,17 +92,11 @@ def test_the_data_is_sent_as_a_buffer(name: str, tmp_path: Path) -> None:
         )
 
 
-def through_pickle(value: Any, most_bytes: int = 3_000) -> Any:
-    packed = serialize(value)
-    assert len(packed.pickle) < most_bytes
-    return deserialize(packed.pickle, packed.buffers)
-
-
-def test_subclasses_of_arrays_keep_their_attributes() -> None:
+def test_subclasses_of_arrays_keep_their_attributes(send: Send) -> None:
     array = np.arange(LENGTH).view(Measured)
     array.unit, array.lock = "m", threading.Lock()
     array.weights = np.ones(LENGTH)
-    back = through_pickle(array)
+    back = send(array)
     assert back.unit == "m" and not hasattr(back, "lock"), "what cannot be pickled is left out"
     np.testing.assert_array_equal(back.weights, array.weights)
 
@@ -96,12 +120,12 @@ def test_views_that_repeat_memory_send_it_once(kind: str) -> None:
             assert not back.flags.writeable, "as in NumPy, one write would change several elements"
 
 
-def test_arrays_with_the_types_of_other_packages() -> None:
+def test_arrays_with_the_types_of_other_packages(send: Send) -> None:
     # NumPy's own tests have such a type. The best known one is bfloat16.
     rational = pytest.importorskip("numpy._core._rational_tests").rational
     array = np.arange(LENGTH).astype(rational)
     for value in (array, array[::2]):
-        back = through_pickle(value)
+        back = send(value)
         assert back.dtype == value.dtype and (back == value).all()
 
 
@@ -116,11 +140,11 @@ def test_jax() -> None:
 
 
 @pytest.mark.slow
-def test_pint() -> None:
+def test_pint(send: Send) -> None:
     pint = pytest.importorskip("pint")
     units = pint.UnitRegistry()
     units.define("smoot = 1.7 m")
-    back = through_pickle({"length": np.ones(LENGTH) * units.smoot, "class": units.Quantity, "all": units})
+    back = send({"length": np.ones(LENGTH) * units.smoot, "class": units.Quantity, "all": units})
     assert back["all"] is units and back["class"] is units.Quantity
     assert (back["length"] + 1 * units.m).to("m").magnitude[0] == pytest.approx(2.7)
     program = f"""
@@ -150,73 +174,73 @@ def test_only_a_worker_without_a_format_takes_the_format_of_pint(
 
 
 @pytest.mark.slow
-def test_astropy() -> None:
+def test_astropy(send: Send) -> None:
     units = pytest.importorskip("astropy.units")
     from astropy.table import MaskedColumn, Table
     from astropy.utils.masked import Masked
 
     numbers, mask = np.arange(float(LENGTH)), np.arange(LENGTH) % 2 == 0
     quantity = numbers * units.km
-    back = through_pickle(quantity)
+    back = send(quantity)
     assert back.unit == units.km and (back == quantity).all()
     for masked in (Masked(numbers, mask=mask), Masked(quantity, mask=mask)):
-        back = through_pickle(masked)
+        back = send(masked)
         assert (back.mask == mask).all() and (back.unmasked == masked.unmasked).all()
     table = Table({"flux": numbers, "error": MaskedColumn(numbers, mask=mask, fill_value=-1)}, meta={"a": 1})
     table["flux"].unit = "Jy"
     table.add_index("flux")
-    back = through_pickle(table)
+    back = send(table)
     assert back["flux"].unit == "Jy" and back.meta == {"a": 1}
     assert (back["error"].mask == mask).all() and back["error"].fill_value == -1
 
 
 @pytest.mark.slow
-def test_a_slice_of_annotated_data() -> None:
+def test_a_slice_of_annotated_data(send: Send) -> None:
     anndata = pytest.importorskip("anndata")
     data = anndata.AnnData(np.arange(100.0).reshape(10, 10))
-    back = through_pickle(data[:3], 10_000)
+    back = send(data[:3], 10_000)
     assert not back.is_view and (data.X[:3] == back.X).all()
 
 
 @pytest.mark.slow
-def test_gradients_of_pytorch() -> None:
+def test_gradients_of_pytorch(send: Send) -> None:
     torch = pytest.importorskip("torch")
     layer, tensor = torch.nn.Linear(100, 100), torch.ones(3, requires_grad=True)
     (layer(torch.ones(100)).sum() + tensor.sum()).backward()
-    back = through_pickle({"layer": layer, "tensor": tensor})
+    back = send({"layer": layer, "tensor": tensor})
     assert torch.equal(back["tensor"].grad, tensor.grad)
     assert torch.equal(back["layer"].weight.grad, layer.weight.grad)
     tensor.register_hook(lambda gradient: gradient * 0)
     with pytest.warns(UserWarning, match="backward hook"):
-        assert torch.equal(through_pickle(tensor).grad, tensor.grad)
+        assert torch.equal(send(tensor).grad, tensor.grad)
 
 
-def test_a_hard_mask_of_objects_stays_hard() -> None:
-    back = through_pickle(np.ma.array([1, "a"], dtype=object, mask=[True, False], hard_mask=True))
+def test_a_hard_mask_of_objects_stays_hard(send: Send) -> None:
+    back = send(np.ma.array([1, "a"], dtype=object, mask=[True, False], hard_mask=True))
     back[:] = 2
     assert back.tolist() == [None, 2]
 
 
 @pytest.mark.slow
-def test_polars() -> None:
+def test_polars(send: Send) -> None:
     polars = pytest.importorskip("polars")
     pytest.importorskip("pyarrow")
     frame = polars.DataFrame({"number": np.arange(LENGTH), "text": ["a", "b"] * (LENGTH // 2)})
     frame = frame.with_columns(polars.col("text").cast(polars.Categorical).alias("kind"))
-    back = through_pickle(frame)
+    back = send(frame)
     assert back.equals(frame) and back.schema == frame.schema
-    assert through_pickle(frame["number"]).equals(frame["number"])
+    assert send(frame["number"]).equals(frame["number"])
 
 
 @pytest.mark.slow
-def test_molecules_keep_their_properties_and_exact_coordinates() -> None:
+def test_molecules_keep_their_properties_and_exact_coordinates(send: Send) -> None:
     chemistry = pytest.importorskip("rdkit.Chem")
     molecule = chemistry.MolFromSmiles("CO")
     molecule.SetProp("_Name", "methanol")
     conformer = chemistry.Conformer(2)
     conformer.SetAtomPosition(1, (0.1, 0.2, 0.3))
     molecule.AddConformer(conformer)
-    back = through_pickle(molecule)
+    back = send(molecule)
     assert back.GetProp("_Name") == "methanol"
     assert back.GetConformer().GetPositions()[1].tolist() == [0.1, 0.2, 0.3]
 
@@ -235,25 +259,25 @@ def test_files_of_h5py_that_are_open_for_reading_are_opened_again(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_bokeh() -> None:
+def test_bokeh(send: Send) -> None:
     models = pytest.importorskip("bokeh.models")
 
     sources = [
         models.ColumnDataSource({"x": x}, name="a") for x in ([], [1, 2], np.arange(9.0)[::2], np.zeros(0))
     ]
     for source in sources:
-        back = through_pickle(source)
+        back = send(source)
         assert (type(back), back.name, list(back.data["x"])) == (type(source), "a", list(source.data["x"]))
 
 
-def test_widgets_keep_their_values_and_travel_without_other_widgets() -> None:
+def test_widgets_keep_their_values_and_travel_without_other_widgets(send: Send) -> None:
     widgets = pytest.importorskip("ipywidgets")
 
     class Percent(widgets.IntSlider):
         pass
 
     other = widgets.Text("x" * 20_000)
-    box = through_pickle(widgets.VBox([Percent(70, max=90), widgets.HBox([])]), 20_000)
+    box = send(widgets.VBox([Percent(70, max=90), widgets.HBox([])]), 20_000)
     other.close()
     slider, empty = box.children
     assert (type(slider), slider.value, slider.max, empty.children) == (Percent, 70, 90, ())
@@ -283,7 +307,7 @@ def test_a_subclass_of_a_widget_works_in_another_process(tmp_path: Path) -> None
     )
 
 
-def test_a_widget_arrives_without_a_second_initialization() -> None:
+def test_a_widget_arrives_without_a_second_initialization(send: Send) -> None:
     widgets, traitlets = pytest.importorskip("ipywidgets"), pytest.importorskip("traitlets")
 
     class Doubled(widgets.IntText):
@@ -303,7 +327,7 @@ def test_a_widget_arrives_without_a_second_initialization() -> None:
     form = Form("km")
     form.number.value, form.choice.value = 3, 2
     form.number.form = form
-    back = through_pickle(form.number, 30_000).form
+    back = send(form.number, 30_000).form
     assert (back.unit, back.number.value, back.choice.value, back.choice.label) == ("km", 6, 2, "b")
     assert back.children == (back.number, back.choice) and back.model_id != form.model_id
     back.number.value, back.choice.index = 4, 0
@@ -311,19 +335,19 @@ def test_a_widget_arrives_without_a_second_initialization() -> None:
     assert (back.number.value, back.choice.value, back.changed, form.number.value) == (8, 1, "box_style", 6)
 
 
-def test_each_kind_of_widget_keeps_its_state_but_not_its_callbacks() -> None:
+def test_each_kind_of_widget_keeps_its_state_but_not_its_callbacks(send: Send) -> None:
     widgets = pytest.importorskip("ipywidgets")
     kinds = [kind for _name, kind in widgets.widgets.widget._registry.items() if "Link" not in kind.__name__]
     assert len(kinds) > 50
     for kind in kinds:
         if kind.__module__.startswith("ipywidgets."):
             widget = kind(options=[1, 2]) if "Selection" in kind.__name__ else kind()
-            state, arrived = widget.get_state(), through_pickle(widget, 20_000).get_state()
+            state, arrived = widget.get_state(), send(widget, 20_000).get_state()
             plain = [name for name in state if "IPY_MODEL_" not in repr(state[name])]
             assert [arrived[name] for name in plain] == [state[name] for name in plain], kind
     button, clicks = widgets.Button(), []
     button.on_click(lambda _button: clicks.append("old"))
-    back = through_pickle(button, 20_000)
+    back = send(button, 20_000)
     assert len(back._click_handlers.callbacks) == 0
     back.on_click(lambda _button: clicks.append("new"))
     back.comm.handle_msg(
@@ -344,27 +368,27 @@ def test_dimensions_of_unyt_keep_their_identity() -> None:
 
 
 @pytest.mark.parametrize("unit", ["Day", "Hour", "MonthBegin", "MonthEnd"])
-def test_business_days_keep_their_calendar(unit: str) -> None:
+def test_business_days_keep_their_calendar(send: Send, unit: str) -> None:
     import pandas as pd
 
     calendar = np.busdaycalendar("Sun Mon Tue Wed Thu", holidays=["2024-01-07"])
     offset = getattr(pd.offsets, f"CustomBusiness{unit}")(2, calendar=calendar)
-    back = through_pickle(offset)
+    back = send(offset)
     days = pd.date_range("2024-01-04", periods=50, freq="5D")
     assert [day + back for day in days] == [day + offset for day in days]
 
 
 @pytest.mark.slow
-def test_pendulum_keeps_units_and_the_repeated_hour() -> None:
+def test_pendulum_keeps_units_and_the_repeated_hour(send: Send) -> None:
     pendulum = pytest.importorskip("pendulum")
     late = pendulum.datetime(2025, 10, 26, 1, 30).in_tz("Europe/Paris")
     start = late.subtract(hours=5)
-    assert str(through_pickle(late)) == str(late)
-    assert through_pickle(late - start).in_hours() == 5
+    assert str(send(late)) == str(late)
+    assert send(late - start).in_hours() == 5
     for units in ({"months": 1}, {"years": -4, "days": 2}, {"hours": 24}, {"days": 1}):
         duration = pendulum.duration(**units)
         unread = serialize(duration).pickle
-        back = through_pickle(duration)
+        back = send(duration)
         assert (start + back, start - back, repr(back)) == (
             start + duration,
             start - duration,
@@ -399,7 +423,7 @@ def test_obspy_events_keep_their_preferred_values() -> None:
 
 
 @pytest.mark.slow
-def test_astropy_tables_keep_their_groups() -> None:
+def test_astropy_tables_keep_their_groups(send: Send) -> None:
     tables = pytest.importorskip("astropy.table")
     for kind in (tables.Table, tables.QTable):
         table = kind({"star": [1, 3, 1, 3], "flux": [10.0, 30.0, 20.0, 50.0]})
@@ -410,7 +434,7 @@ def test_astropy_tables_keep_their_groups() -> None:
             by_star.groups[1:],
             by_star.groups[0],
         ):
-            back = through_pickle(grouped)
+            back = send(grouped)
             assert repr(back.groups.keys) == repr(grouped.groups.keys)
             assert repr(back.groups.aggregate(np.mean)) == repr(grouped.groups.aggregate(np.mean))
-        assert through_pickle(by_star)["flux"].groups.aggregate(np.mean).tolist() == [15, 40]
+        assert send(by_star)["flux"].groups.aggregate(np.mean).tolist() == [15, 40]
