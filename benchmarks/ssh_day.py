@@ -128,7 +128,7 @@ def live_day(hosts: Any, version: str, server: str, runs: int) -> set[str]:
             before = hosts.laptop_bytes()
             notebook.ok(f"%load_ext rustray\n%rustray init {server}")
             started = time.monotonic()
-            printed = "".join(notebook.ok(cell) for cell in DAY)
+            printed = "\n".join(notebook.ok(cell) for cell in DAY)
             wall_s = time.monotonic() - started
             outputs.add("\n".join(re.findall("^= .*", printed, re.MULTILINE)))
             up, down = (
