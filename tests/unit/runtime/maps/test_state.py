@@ -9,6 +9,7 @@ from collections.abc import Collection, Sequence
 
 import numpy as np
 import pytest
+from IPython.lib.pretty import pretty
 
 import rustray
 from rustray._base.errors.error_packing import pack_system_error
@@ -19,6 +20,7 @@ from rustray._runtime.maps import progress
 from rustray._runtime.maps.driver.card import MapCard
 from rustray._runtime.maps.failures import label
 from rustray._runtime.maps.records import Item, Layout, Origin, Outcome, Piece, Report, Status, items_text
+from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
 from rustray._ui.dashboard.runs import state_text, summary
 from rustray.errors import OutOfMemoryError, WorkerCrashedError
@@ -126,3 +128,27 @@ def test_the_card_names_a_job_that_was_given_up():
 
 def test_an_attached_map_names_the_place_of_its_results():
     assert "rustray_cells['fit#1']" in repr(MapCard(new_state(GRID), "id", label="fit#1"))
+
+
+def results_with(values: list[object]) -> MapResults[object]:
+    state = new_state(range(len(values)))
+    outcome = Outcome(values, array("d", [1.0] * len(values)), is_plain=True)
+    state.add_piece(Piece(range(len(values)), outcome, 0, {}), outcome)
+    state.end(Status.DONE)
+    return MapResults(state)
+
+
+def test_the_text_behind_the_table_has_only_the_first_large_values():
+    values = [np.full(300, number) for number in range(100, 400)]
+    background = results_with(values)
+    for results in background, background._as_list():
+        text = pretty(results)
+        assert len(text) < 10_000 and "100, 100" in text and text.endswith("... 298 more]")
+        assert repr(results) == str(results) == repr(values)
+
+
+def test_a_short_or_changed_list_shows_all_values():
+    assert pretty(results_with(list(range(300)))._as_list()) == pretty(list(range(300)))
+    changed = results_with(["word" * 100] * 20)._as_list()
+    changed.append(changed)
+    assert pretty(changed).count("word") == 2000 and pretty(changed).endswith("[...]]")
