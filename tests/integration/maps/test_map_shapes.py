@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import dataclasses
+import math
+import operator
 import os
 import pickle
 import random
 import time
 import weakref
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import numpy as np
 import pandas as pd
 import pytest
 
 import rustray
+from rustray._pickling.serialization import classes
 from rustray._runtime.maps.driver import inputs
 from rustray.errors import OptionError
 from tests.support import Gate, eventually, tick, ticks
@@ -126,6 +132,41 @@ def test_simple_values_keep_their_types_and_share_nothing() -> None:
 
     assert rustray.map(refilled, range(500)) == [{"x": x} for x in range(500)]
     assert rustray.map(same, map(refilled, range(9))).items() == [({"x": x}, {"x": x}) for x in range(9)]
+
+
+def test_dataclasses_share_nothing_fail_alone_and_see_an_edit_of_their_class() -> None:
+    @dataclasses.dataclass
+    class Config:
+        rate: float
+        seen: list[object]
+
+    def run(config: Any) -> object:
+        config.seen.append(config.rate * config.factor)
+        return (rate for rate in config.seen) if config.rate == 150 else config
+
+    shared: list[object] = []
+    configs = [Config(rate, shared) for rate in range(200)]
+    for Config.factor in 2, 3:
+        results = rustray.map(run, configs, errors="keep")
+        assert [failed.input.rate for failed in results.failed] == [150]
+        assert results[:150] == [Config(rate, [rate * Config.factor]) for rate in range(150)]
+
+    def edited_in_between() -> Iterator[Config]:
+        for Config.factor in range(5):
+            yield Config(1, [])
+
+    assert rustray.map(operator.attrgetter("factor"), edited_in_between())[-1] == 4
+
+
+def test_the_class_of_many_inputs_is_compared_once_for_each_chunk(monkeypatch: pytest.MonkeyPatch) -> None:
+    @dataclasses.dataclass
+    class Config:
+        rate: float
+
+    monkeypatch.setattr(inputs, "READ_S", math.inf)
+    with mock.patch.object(classes, "take_snapshot", wraps=classes.take_snapshot) as take_snapshot:
+        assert rustray.map(operator.attrgetter("rate"), list(map(Config, range(100)))) == list(range(100))
+    assert take_snapshot.call_count == 1
 
 
 def test_tables_have_the_fields_of_inputs_the_index_of_a_series_and_the_failed_rows() -> None:

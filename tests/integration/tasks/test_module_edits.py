@@ -8,7 +8,9 @@ import os
 import sys
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
+import numpy as np
 import pytest
 
 import rustray
@@ -331,6 +333,20 @@ def test_an_edit_inside_a_tuple_that_differs_from_a_new_import(load: Load) -> No
     module = load(f"from {config.__name__} import RATE\ndef run(x, rows=[RATE]): return rows[0]")
     task = rustray.remote(module.run)
     assert rustray.get([task.remote(0) for module.run.__defaults__[0][0] in (2, 3)]) == [2, 3]
+
+
+def test_only_arguments_with_code_make_a_call_compare_all_local_variables(load: Load) -> None:
+    lab = load("USED, OTHER = 1, 1\ndef used(): return USED\ndef other(): return OTHER")
+    task = rustray.remote(run(f"import {lab.__name__} as lab\ndef f(x): return lab.used(), x")["f"])
+    rustray.get(task.remote(0))
+    with mock.patch.object(task._wide, "change", wraps=task._wide.change) as compare_all:
+        rustray.get([task.remote(x=2), task.remote([1, {"a": "b"}]), task.remote(np.ones(2))])
+    assert not compare_all.called
+    lab.USED = 2
+    assert rustray.get(task.remote(x=[1])) == (2, [1])
+    calling = rustray.remote(run(f"import {lab.__name__} as lab\ndef f(x): return lab.used(), x[0]()")["f"])
+    for lab.OTHER in 2, 3:
+        assert rustray.get(calling.remote(x=[lab.other])) == (2, lab.OTHER)
 
 
 def test_the_old_function_of_an_edited_and_reloaded_module_is_watched(load: Load) -> None:

@@ -10,15 +10,12 @@ from __future__ import annotations
 import functools
 import pickle
 from collections import Counter
-from collections.abc import Callable
 from hashlib import sha256
 from io import BytesIO
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
-from rustray._pickling.serialization.local import origins
-from rustray._pickling.serialization.pickler import ByValuePickler, dispatch_table
-from rustray._pickling.serialization.random_generators import GENERATORS
+from rustray._pickling.serialization.pickler import BufferCallback, Series, SeriesPickler
 from rustray._runtime.fingerprints.values import modules
 from rustray._runtime.fingerprints.values.fingerprints import Key
 from rustray._runtime.fingerprints.values.texts import MAX_PATH, without_tokens
@@ -52,65 +49,42 @@ def _is_self_contained(value: Any) -> bool:
     return _is_library(str(kind.__module__))
 
 
-def _has_reducer(kind: type) -> bool:
-    try:
-        dispatch_table[kind]
-    except KeyError:
-        return kind.__name__ in GENERATORS
-    return True
-
-
-class _Pickler(ByValuePickler):
+class _Pickler(SeriesPickler):
     """Pickles one input, and judges each object that is not built in.
 
-    Attributes
-    ----------
-    by_name
-        The classes and functions of libraries that earlier inputs have used, by id. Finding out that they are pickled
-        by name takes longer than the rest of a small input.
-    ordinary
-        The classes of libraries whose instances have needed no reducer of ours in earlier inputs.
-    names
-        The strings that the pickle has for classes and functions.
+    `names` are the strings that the pickle has for classes and functions.
     """
 
-    by_name: dict[int, object]
-    ordinary: set[type]
+    series: InputPickler
     names: list[str]
     is_self_contained = True
 
     def reducer_override(self, value: Any) -> object:
-        if id(value) in self.by_name:
-            self.names += value.__module__, value.__qualname__
-            return NotImplemented
-        kind = type(value)
-        if kind in self.ordinary and id(value) not in origins.nodes:
-            return value.__reduce_ex__(5)
         reduced = super().reducer_override(value)
+        kind = type(value)
+        if not self.is_self_contained or kind in self.series.self_contained_classes:
+            return reduced
         if not _is_self_contained(value):
             self.is_self_contained = False
-        elif reduced is NotImplemented and issubclass(kind, _CODE):
-            self.by_name[id(value)] = value
+        elif not issubclass(kind, _CODE):
+            self.series.self_contained_classes.add(kind)
+        elif reduced is NotImplemented or type(reduced) is str:
             self.names += value.__module__, value.__qualname__
-        elif reduced is NotImplemented and not _has_reducer(kind):
-            self.ordinary.add(kind)
         return reduced
 
 
-class InputPickler:
+class InputPickler(Series):
     """Pickles the inputs of one map as usual, and gives the key of each pickle that is self-contained."""
 
     def __init__(self) -> None:
-        self._by_name: dict[int, object] = {}
-        self._ordinary: set[type] = set()
+        super().__init__()
+        self.self_contained_classes: set[type] = set()
         self._key: Key | None = None
 
-    def dumps(self, value: object, buffer_callback: Callable[[pickle.PickleBuffer], object] | None) -> bytes:
-        """Do the same as `pickler.dumps`."""
+    def dumps(self, value: object, buffer_callback: BufferCallback | None) -> bytes:
         out = BytesIO()
         pickler = _Pickler(out, 5, buffer_callback=buffer_callback)
-        pickler.by_name = self._by_name
-        pickler.ordinary = self._ordinary
+        pickler.series = self
         pickler.names = []
         # The pickler calls this hook for each object. `append` returns None, so all are pickled as usual.
         objects: list[Any] = []
