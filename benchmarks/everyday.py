@@ -6,7 +6,6 @@ import copy
 import io
 import json
 import logging
-import re
 from pathlib import Path
 from typing import Any
 
@@ -67,40 +66,8 @@ def arrays(seed: int) -> Any:
     return sum(work(seed) for work in (heat, likelihood, gravity, bootstrap, edges))
 
 
-def tables(seed: int) -> Any:
-    import pandas as pd
-
-    table = pd.DataFrame(np.random.default_rng(seed).integers(1000, size=(200_000, 3)), columns=list("abc"))
-    return table.merge(table.groupby("a").mean(), on="a").sort_values("b_x").c_y.sum()
-
-
-def forest(seed: int) -> Any:
-    from sklearn.ensemble import RandomForestRegressor
-
-    x = np.random.default_rng(seed).random((300, 5))
-    return RandomForestRegressor(20, random_state=seed).fit(x, x.sum(1)).predict(x).sum()
-
-
-def solver(seed: int) -> Any:
-    from scipy.integrate import solve_ivp
-
-    return solve_ivp(lambda _time, y: [y[1], -y[0]], (0, 100), [1, seed], rtol=1e-8).y[0, -1]
-
-
-def picture(seed: int) -> Any:
-    from PIL import Image, ImageFilter
-
-    image = Image.fromarray(np.random.default_rng(seed).integers(256, size=(700, 700, 3), dtype="u1"))
-    image.filter(ImageFilter.GaussianBlur(2)).resize((400, 400)).save(file := io.BytesIO(), "JPEG")
-    return file.tell()
-
-
 def objects(seed: int) -> Any:
     return len(json.loads(json.dumps([{"id": number, "tags": [seed]} for number in range(20_000)])))
-
-
-def words(seed: int) -> Any:
-    return len(sorted(re.findall(r"\w+", " ".join(f"word{number + seed}" for number in range(100_000)))))
 
 
 def deep_copies(seed: int) -> Any:

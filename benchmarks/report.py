@@ -7,7 +7,7 @@ import statistics
 from pathlib import Path
 from typing import NamedTuple, TypedDict
 
-from rows import ROWS, SECTIONS, SIDES, Row
+from rows import ROWS, SECTIONS, SIDES, TYPICAL, Row
 
 HERE = Path(__file__).resolve().parent
 QUIET_CORES = 0.25
@@ -95,8 +95,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   Short work is repeated for 0.6 s in each process.
 - Compare values only within a row. The machine is virtual, and its speed varies by a factor of up to two.
   [results.json](results.json) has all samples, and the date and the versions of each row.
-- The rows of the README, of the first two tables, of the night and of the large dict are from RustRay 0.7. Most other
-  rows are from 0.6.
+- The typical map cells are newer than RustRay 0.7. The rows of the README, of "Real work", of "The same code in a
+  worker", of the night and of the large dict are from 0.7. Most other rows are from 0.6.
 - The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
   [delays each process of Ray](../findings/ray-starts-slowly-beside-jupyter-server.sh).
 - The environment does not have PyArrow, so pandas keeps each string as a Python object. Only the four rows of
@@ -109,6 +109,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   each worker. The cell is compared with one call of loky's executor.
 - [cached_map.py](cached_map.py) and [cached_table.py](cached_table.py) compare `cache=True` with `joblib.Memory`.
 - [cached_records.py](cached_records.py) does the same for a list of dicts, and also measures `resume=True`.
+- [typical_maps.py](typical_maps.py) runs the cells of [typical_cells.py](typical_cells.py) with `%%remote --map`, and
+  the same code with joblib in eight equal batches. The time includes the card and the table that a cell shows.
 - [user_code.py](user_code.py) maps the functions of [everyday.py](everyday.py). The program has handled a table before
   `Pool` forks it. Otherwise, `Pool` would need new pages for each temporary array.
 - [model_cells.py](model_cells.py) embeds sentences with MiniLM, after a pause for the warm workers.
@@ -221,6 +223,11 @@ def conditions(results: Results, rows: list[Row]) -> str:
     return text
 
 
+def _mean(results: Results, rows: list[Row]) -> str:
+    ratios = [_median_pairs(results, row)[0].ratio for row in rows]
+    return f"The geometric mean of these {len(ratios)} ratios is **{_times(statistics.geometric_mean(ratios))}**.\n"
+
+
 def tables(results: Results, rows: list[Row]) -> str:
     parts = [conditions(results, rows)]
     for title, section in SECTIONS.items():
@@ -229,6 +236,8 @@ def tables(results: Results, rows: list[Row]) -> str:
                 f"## {title}\n",
                 table(["work", "RustRay", "others", "ratio", "range", "rounds"], lines),
             ]
+            if title == TYPICAL:
+                parts.append(_mean(results, _measured(results, section)))
     return "\n".join(parts)
 
 

@@ -28,6 +28,8 @@ PROGRAMS = {
     "images": "example_programs images",
     "primes": "example_programs primes",
     "code": "user_code",
+    "typical_files": "typical_maps typical_files",
+    "typical_values": "typical_maps typical_values",
     "cached": "cached_map",
     "text": "cached_table",
     "hashes": "cached_records",
@@ -45,7 +47,7 @@ PROGRAMS = {
     "over_ssh": "engines ssh",
 }
 """For these groups, one program runs all sides and rounds. It prints a line `KEY SIDE VALUE` for each sample."""
-NOISY_GROUPS = frozenset({"matrices", "images", "primes", "code"})
+NOISY_GROUPS = frozenset({"matrices", "images", "primes", "code", "typical_files", "typical_values"})
 """Their ratios follow the speed of the cores, which varies. So they get at least `NOISY_ROUNDS` rounds."""
 NOISY_ROUNDS = 5
 SCRIPTS = {
@@ -93,6 +95,8 @@ class Row:
 FORKS = "`Pool` only forks the program."
 COMPARES = "Each call looks for changes. Ray keeps the first value."
 COPIES_MODEL = "Each cell gets a new copy of the model and its tokenizer, and compares it afterwards."
+RECORDS_FILES = "A map records the version of each file, for the cache and resume."
+OWN_PICKLES = "Each input and each value has its own pickle. joblib pickles a whole batch at once."
 ALL = "pool dask ray frisky"
 
 
@@ -102,6 +106,14 @@ def _map(key: str, title: str, *, once: bool = False, in_readme: bool = False, r
 
 def _code(name: str, title: str, *, reason: str = "") -> Row:
     return Row(f"code_{name}", f"24 elements with {title}", "s", "code", "pool loky", reason=reason)
+
+
+def _with_files(name: str, title: str, *, reason: str = RECORDS_FILES) -> Row:
+    return Row(f"typical_{name}", f"a cell that {title}", "ms", "typical_files", "loky", reason=reason)
+
+
+def _with_values(name: str, title: str, *, reason: str = "") -> Row:
+    return Row(f"typical_{name}", f"a cell that {title}", "ms", "typical_values", "loky", reason=reason)
 
 
 def _loop(key: str, title: str, *, in_readme: bool = False) -> Row:
@@ -142,6 +154,8 @@ def _large_values(engine: str) -> list[Row]:
     ]
 
 
+TYPICAL = "Typical map cells: the CPU time of all processes"
+"""The page also has the geometric mean of this section's ratios."""
 # fmt: off
 SECTIONS = {
     "Real work": [
@@ -160,17 +174,35 @@ SECTIONS = {
         Row("image_4k", "a filter on a 4K image", "s", "images", "one_core"),
         Row("primes", "the primes among 320 million numbers", "s", "primes", "one_core"),
     ],
+    TYPICAL: [
+        _with_files("csv", "reads 600 CSV files with pandas"),
+        _with_files("npz", "reads 1,000 NumPy files"),
+        _with_files("png", "reads 1,000 small images"),
+        _with_files("json", "reads 3,000 JSON files"),
+        _with_files("pathlib", "reads 3,000 JSON files, with `Path` objects as inputs"),
+        _with_files("convert", "converts 1,000 NumPy files"),
+        _with_files("metadata", "reads 150 files and a dict of 8,000 records", reason=""),
+        _with_files("savefig", "saves 8 figures", reason=""),
+        _with_files("prints", "prints 1,000 lines", reason=""),
+        _with_files("logs", "logs 1,000 warnings", reason=""),
+        _with_values("bootstrap", "draws 4,000 bootstrap samples"),
+        _with_values("groups", "gets a list of 500 groups of a DataFrame", reason=OWN_PICKLES),
+        _with_values("filter", "filters a DataFrame 300 times"),
+        _with_values("frames", "returns 800 small DataFrames", reason=OWN_PICKLES),
+        _with_values("spectra", "returns 300 spectra"),
+        _with_values("fits", "returns 800 results of `curve_fit`"),
+        _with_values("scores", "returns 4,000 dicts of NumPy numbers", reason=OWN_PICKLES),
+        _with_values("configs", "gets and returns 1,000 dataclasses", reason=OWN_PICKLES),
+        _with_values("dicts", "gets and returns 1,000 nested dicts"),
+        _with_values("ttest", "returns 400 results of `ttest_ind`"),
+        _with_values("package", "calls a local package of 100 modules"),
+    ],
     "The same code in a worker": [
         _code("arrays", "five NumPy simulations"),
-        _code("tables", "a `groupby` and a `merge` of pandas"),
-        _code("forest", "a forest of scikit-learn"),
-        _code("solver", "SciPy's `solve_ivp`"),
-        _code("picture", "a filter of Pillow"),
         _code("objects", "20,000 small dicts and JSON"),
-        _code("words", "a regular expression"),
         _code("deep_copies", "`copy.deepcopy`",
               reason="A map observes files with an audit hook, which Python also calls for each `id()`."),
-        _code("files", "1,000 small files", reason="A map records the version of each file, for the cache and resume."),
+        _code("files", "1,000 small files", reason=RECORDS_FILES),
         _code("log_lines", "3,000 lines of `logging`",
               reason="A map observes files with an audit hook, which Python also calls when a line reads frames."),
     ],

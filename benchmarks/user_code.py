@@ -1,6 +1,6 @@
 """Measures the functions of `everyday.py` in a map: does the user's own code run as fast in our workers?
 
-    python -m benchmarks.user_code --pairs 5 [code_solver ...]
+    python -m benchmarks.user_code --pairs 5 [code_files ...]
 
 The program first handles a table of 24 MB, as most programs do. glibc then keeps freed memory, and so do its forks.
 

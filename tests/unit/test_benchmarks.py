@@ -49,6 +49,15 @@ def test_the_page_shows_ratios_of_pairs_losses_and_load(report: ModuleType) -> N
     assert "Other programs used the machine during 1 of the rows" in page
 
 
+def test_the_typical_cells_have_a_geometric_mean(report: ModuleType) -> None:
+    samples = {"typical_csv": {"rustray": [8], "loky": [1]}, "typical_fits": {"rustray": [1], "loky": [2]}}
+    results = {
+        key: {"date": "D", "machine": "M", "busy_cores": 0, "samples": sides}
+        for key, sides in samples.items()
+    }
+    assert "The geometric mean of these 2 ratios is **0.5x**." in report.results_page(results)
+
+
 def test_the_readme_shows_the_best_rival_and_the_worse_of_two_middle_pairs(report: ModuleType) -> None:
     samples = {"rustray": [1, 4], "loky": [8, 8], "pool": [3, 2]}
     results = {"first_fits": {"date": "D", "machine": "M", "busy_cores": 0, "samples": samples}}
