@@ -97,3 +97,8 @@ def test_values_are_right_after_the_stored_chunks_were_damaged(notebook: Noteboo
             content[len(content) // 2 :: 1000] = bytes(len(content[len(content) // 2 :: 1000]))
             path.write_bytes(content)
     assert server.chunk_files("laptop") and server.chunk_files("server")
+
+
+def test_a_loop_without_inputs_says_where_it_has_looked(notebook: Notebook) -> None:
+    cell = "%%remote --map\nimport glob\nfor path in glob.glob('*.fits'):\n    print(path)"
+    assert "have run on this computer" in "".join(succeed(notebook, cell).text.values())
