@@ -65,6 +65,18 @@ is a DataFrame with repeated values, which shrinks to a seventh. Each row is a s
 On one machine, both versions run the same code. Random data does not shrink, so its 1.2x is noise.
 A fast link between overloaded machines can look slow, and then compression costs time.
 """
+SSH_DAY = """\
+## A day over SSH
+
+[ssh_day.py](ssh_day.py) runs a notebook through a real sshd, at 20 Mbit/s up and 100 down. With Slurm behind the login
+node, its first run sends 65 MB up and 210 MB down, which is 43 s on the link. The table has the time for 200 MB of new
+data on a link without a limit. It shows the medians of three pairs, without and with deduplication.
+
+| direction | without | with | time with, divided by time without | range |
+| --- | ---: | ---: | ---: | ---: |
+| up | 7.61 s | 7.86 s | 0.99 | 0.93 to 1.17 |
+| down | 4.31 s | 4.47 s | 1.05 | 0.92 to 1.21 |
+"""
 PROJECT_COPY = """\
 ## A project on a shared file system
 
@@ -256,7 +268,9 @@ def losses(results: Results) -> str:
 
 
 def results_page(results: Results) -> str:
-    return "\n".join([INTRODUCTION, tables(results, ROWS), losses(results), SLOW_LINKS, PROJECT_COPY, METHOD])
+    return "\n".join(
+        [INTRODUCTION, tables(results, ROWS), losses(results), SLOW_LINKS, SSH_DAY, PROJECT_COPY, METHOD]
+    )
 
 
 def readme_table(results: Results) -> str:
