@@ -390,6 +390,26 @@ def test_a_subclass_keeps_the_attributes_that_it_repeats(tmp_path: Path) -> None
     )
 
 
+def test_an_edit_of_a_base_can_be_undone(tmp_path: Path) -> None:
+    run_program(
+        tmp_path,
+        """
+        import dataclasses, operator
+
+        class Base:
+            rate = 1
+        @dataclasses.dataclass
+        class First(Base): pass
+        @dataclasses.dataclass
+        class Second(Base): pass
+
+        for cls, rate in (First, 1), (Second, 2), (First, 1):
+            Base.rate = rate
+            assert worker.run(operator.attrgetter("rate"), cls()) == rate
+        """,
+    )
+
+
 def test_definitions_have_their_effects_only_once(tmp_path: Path) -> None:
     run_program(
         tmp_path,

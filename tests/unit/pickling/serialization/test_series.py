@@ -168,6 +168,7 @@ def test_dataclasses_and_named_tuples_are_pickled_once_in_each_process(tmp_path:
         assert pickled_again(values) == ([], values)
         import cloudpickle
         cloudpickle.loads(cloudpickle.dumps(values))  # as after a result of joblib
+        serialize(values)  # this finds the edits, and each of them ends the last pickles of the other classes
         assert pickled_again(values) == ([], values)
         """,
     )
