@@ -40,6 +40,19 @@ def test_other_work_has_another_identity(change: str) -> None:
     assert identity(change) != identity()
 
 
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "import numpy\nrate = numpy.float32({})",
+        "import datetime\nrate = datetime.date(2020, 1, {})",
+        "import collections\nrate = collections.namedtuple('Row', 'a')({})",
+        "class Forest:\n    def fit(self): return {}\nrate = Forest()",
+    ],
+)
+def test_small_values_and_methods_are_compared(setting: str) -> None:
+    assert identity(setting.format(1)) == identity(setting.format(1)) != identity(setting.format(2))
+
+
 def test_only_the_beginning_of_nested_data_is_read() -> None:
     nested = "work = functools.partial(fit, [[[0] * 40] * 40] * 39 + [[[{}] * 40] * 40])"
     assert identity(nested.format(1)) == identity(nested.format(2))
