@@ -14,5 +14,7 @@ is_in_map: Callable[[], bool]
 """Returns whether the caller works for an element of a map, also in a thread that the element has started."""
 import_joblib_backend: Callable[[], ModuleType]
 """The worker itself sets this name, because the backend imports most parts of a worker."""
+replaced_libraries: Callable[[], list[str]] = list
+"""Returns the compiled libraries that were built again since the worker loaded them. Engines do not set it."""
 send_record: Callable[[str], bool]
 """Sends a log record of the running task, as JSON. Returns False if there is no task."""

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.compiler import needs_compiler
 from tests.support.notebook import OPEN, PATIENT, Notebook, Shown
 
 HIT = re.compile(r"From the cache: computed on \w+ \d+ [\d:]+, in ")
@@ -278,6 +279,19 @@ def test_a_large_array_causes_no_note_about_files(notebook: Notebook) -> None:
     succeed(notebook, "import numpy\nfield = numpy.ones(4_000_000)")
     for number in range(3):  # the first cell in a worker also imports modules
         assert "has read files" not in note_of(notebook, f"%%remote --cache\ntotal = field.sum() + {number}")
+
+
+@needs_compiler
+def test_a_cell_that_builds_and_loads_a_library_saves_no_value_of_the_old_build(tmp_path: Path) -> None:
+    source, library = tmp_path / "fast.c", tmp_path / "fast.so"
+    cell = f"%%remote --cache\n!cc -shared -o {library} {source}\nctypes.CDLL('{library}').value()"
+    with closing(Notebook()) as notebook:
+        succeed(notebook, OPEN.replace("--num-cpus 4", "--num-cpus 1") + "\nimport ctypes")
+        source.write_text("int value() { return 1; }")
+        succeed(notebook, cell)
+        source.write_text("int value() { return 2; }")
+        assert "may have used the old build" in note_of(notebook, cell)
+        assert succeed(notebook, cell).value == "2"
 
 
 def test_steps_in_one_folder_settle(notebook: Notebook, tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import rustray
+from tests.support import run_program
 from tests.support.compiler import build, needs_compiler
 from tests.support.fixtures import cluster_fixture
 
@@ -56,6 +57,17 @@ def test_a_task_that_may_run_only_once_gets_the_new_build(tmp_path: Path) -> Non
     build(library, VALUE, "-DNUMBER=2")
     task = rustray.remote(max_retries=0)(call)
     assert [value for value, _pid in rustray.get([task.remote(library) for _ in range(20)])] == [2] * 20
+
+
+def test_a_module_that_has_loaded_a_library_before_rustray_was_imported(tmp_path: Path) -> None:
+    library = tmp_path / "fast.so"
+    build(library, VALUE, "-DNUMBER=1")
+    wrapper = f"import ctypes\nlibrary = ctypes.CDLL({str(library)!r})\ndef value(_): return library.value()"
+    (tmp_path / "wrapper.py").write_text(wrapper)
+    program = (
+        "import wrapper, rustray\nrustray.init(num_cpus=1)\nassert rustray.map(wrapper.value, [0]) == [1]"
+    )
+    run_program(program, folder=tmp_path)
 
 
 def test_a_new_actor_gets_the_new_build_and_keeps_it(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import enum
 import functools
 import gc
@@ -29,6 +30,7 @@ from rustray._base.model.atoms import ATOMS
 from rustray._base.system.modules import LAZY_IMPORT, lazy_import_of
 from rustray._integrations import class_name
 from rustray._integrations.cloudpickle import is_importable
+from rustray._integrations.ctypes import LIBRARY_ADDRESS
 from rustray._pickling.serialization import modules
 
 UNCHANGING = frozenset(
@@ -326,6 +328,8 @@ def _read_object(value: Any) -> ObjectState:
         attributes = {
             name: part for name, part in attributes.items() if not _is_cached_hash(value, name, part)
         }
+    if issubclass(type(value), ctypes.CDLL):
+        attributes.pop(LIBRARY_ADDRESS, None)
     if layout.is_local:  # a lazy object may change its class when it is first used
         attributes["__class__"] = type(value)
     if layout.container is None:
