@@ -112,6 +112,12 @@ def test_a_large_last_value_is_displayed_and_waits(far: Notebook, cell: str, nam
     ok(far, f"del {name}")
 
 
+def test_a_last_value_waits_if_other_variables_have_used_the_limit(far: Notebook) -> None:
+    shown = far.run("%%remote\nfirst, second = np.ones(120_000), np.ones(130_000)\nsecond")
+    assert len(shown.displays) == 1 and "execute_result" not in shown.order
+    ok(far, "del first, second")
+
+
 @pytest.mark.parametrize(
     "cell",
     [
