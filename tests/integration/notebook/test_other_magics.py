@@ -38,6 +38,7 @@ def test_a_script_gets_the_variable_of_a_map(notebook: Notebook) -> None:
     notebook.run("rate, notes = 7, []")
     for line in (
         "'rate in [2]'\nnotes = []\n%run -i {folder}/model.py",
+        "'rate in [2]'\nnotes = []\n%run -i {folder}/model.py {rate}",
         ("'name in [\"model\"]'\nrate, notes = 2, []\n%run -i {folder}/{name}.py"),
     ):
         assert notebook.run(f"%%remote --map {line}\nnotes").value == "[[20]]"
