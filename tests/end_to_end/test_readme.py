@@ -114,6 +114,7 @@ NOTES_OF_THE_DAY = {
     "RustRay is ready with CPUS, after TIME.",
     "Fetched from CELL: model.",
     "data/run_1.csv AttributeError: 'DataFrame' object has no attribute 'y', at CELL:5",
+    "AttributeError for data/run_1.csv",
     "To compute only the rest, run it again with --resume. You may edit the code first.",
     "Nothing is written into means. To write the results of the 2 finished iterations: %rustray get fits",
     "Resumed 2 values from the run of TIME. An earlier version of the code computed 2 of them.",
