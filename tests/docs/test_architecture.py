@@ -51,4 +51,6 @@ def test_the_page_about_cells_uses_the_names_of_the_code() -> None:
     classes = re.findall(r"^class (\w+).*\n((?:(?: .*)?\n)*)", source, re.MULTILINE)
     for name, member in re.findall(r"`([A-Z]\w+)\.?(\w*)`", page):
         bodies = "".join(body for other, body in classes if other == name)
-        assert re.search(rf"^    (async )?(def )?{member}\b", bodies, re.MULTILINE), (name, member)
+        assert bodies, name
+        if member:
+            assert re.search(rf"^    (async )?(def )?{member}\b", bodies, re.MULTILINE), (name, member)
