@@ -113,9 +113,9 @@ def test_a_large_last_value_is_displayed_and_waits(far: Notebook, cell: str, nam
 
 
 def test_a_last_value_waits_if_other_variables_have_used_the_limit(far: Notebook) -> None:
-    shown = far.run("%%remote\nfirst, second = np.ones(120_000), np.ones(130_000)\nsecond")
+    shown = far.run("%%remote\nsmaller, larger = np.ones(120_000), np.ones(130_000)\nlarger")
     assert len(shown.displays) == 1 and "execute_result" not in shown.order
-    ok(far, "del first, second")
+    ok(far, "del smaller, larger")
 
 
 @pytest.mark.parametrize(
