@@ -72,8 +72,9 @@ class Notebook:
     is_console: whether the requests look like the requests of Spyder and qtconsole.
     """
 
+    is_console = False
+
     def __init__(self, **environment: str) -> None:
-        self.is_console = False
         self.shown: dict[str, Shown] = {}
         self.cell_s = CELL_S
         self._start_kernel(environment)
