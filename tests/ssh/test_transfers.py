@@ -85,6 +85,7 @@ def test_a_full_store_costs_only_time(
 ) -> None:
     mount = f"mount -t tmpfs -o size={megabytes}m,uid=7001,mode=700 none {CHUNKS}"
     for host in ("laptop", SERVER):
+        hosts("run", host, f"mkdir -p -m 700 $(dirname {CHUNKS}) {CHUNKS}")
         hosts("run", f"root@{host}", f"{mount} && head -c {used_megabytes}M /dev/zero >{CHUNKS}/other")
     try:
         notebook.ok(f"data = parts({megabytes})")
