@@ -353,6 +353,21 @@ def test_an_unchanged_class_has_the_same_pickle(tmp_path: Path) -> None:
     )
 
 
+def test_a_worker_gets_the_sign_of_a_zero_in_a_class(tmp_path: Path) -> None:
+    run_program(
+        tmp_path,
+        """
+        class Cut:
+            side = 0.0
+        def show(cut):
+            return repr(cut.side)
+        for side in 0.0, -0.0, complex(-1, 0.0), complex(-1, -0.0):
+            Cut.side = side
+            assert worker.run(show, Cut()) == worker.run(show, Cut()) == repr(side)
+        """,
+    )
+
+
 def test_a_subclass_keeps_the_attributes_that_it_repeats(tmp_path: Path) -> None:
     run_program(
         tmp_path,
