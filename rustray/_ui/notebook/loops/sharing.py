@@ -37,7 +37,9 @@ def first_sharing(changed: Iterable[object], variables: Mapping[str, object]) ->
         ids.add(id(value))
         if numpy and isinstance(value, numpy.ndarray):
             arrays[id(_owner(value))].append(value)
-    for name, variable in variables.items() if ids else ():
+    if not ids:
+        return ""
+    for name, variable in variables.items():
         for part in parts_of({name: variable}).values():
             if id(part.value) in ids:
                 return name
