@@ -30,6 +30,8 @@ def notebook(hosts: Hosts) -> Iterator[LaptopNotebook]:
     with closing(LaptopNotebook(hosts, "transfers")) as notebook, hosts.limited_laptop(50, 100):
         notebook.ok(START)
         yield notebook
+        notebook.ok("data = parts(0)")  # so that there are chunks to remove, whichever tests have run
+        notebook.ok(READ)
         notebook.ok("%rustray stop")
     assert hosts("run", "laptop", f"{PYTHON} -m rustray clean ssh://{SERVER}").count(f"Removed {CHUNKS}") == 2
     for host in ("laptop", SERVER):
