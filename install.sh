@@ -90,11 +90,12 @@ pip_install() {
 }
 
 # install EXTRAS [GROUP...]: installs RustRay with these extras and dependency groups, unless they are installed and their
-# description has not changed. JupyterLab's sidebar is a part of the description, because it is copied into the environment.
+# description has not changed. The version and JupyterLab's sidebar are parts of it, because pip copies them into the environment.
 install() {
     local stamp="$venv/installed $*" wanted=(-e ".[$1]") group checksum
     for group in "${@:2}"; do wanted+=(--group "$group"); done
-    checksum=$(cat pyproject.toml constraints.txt jupyter_ext/rustray_jupyter/labextension/package.json | cksum)
+    checksum=$(grep ^__version__ rustray/__init__.py |
+        cat - pyproject.toml constraints.txt jupyter_ext/rustray_jupyter/labextension/package.json | cksum)
     create_venv
     if [ "$(cat "$stamp" 2>/dev/null)" != "$checksum" ]; then
         say "Installing RustRay with $*"
