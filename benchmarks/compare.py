@@ -29,10 +29,10 @@ from typing import NamedTuple
 
 import psutil
 import report
-from report import HERE, Results
+from report import HERE, Measured, Results
 from rows import NOISY_GROUPS, NOISY_ROUNDS, PROGRAMS, ROWS, SCRIPTS, Row
 
-TIMEOUT_S = 600.0
+TIMEOUT_S = 1200.0
 RESULTS = HERE / "results.json"
 
 
@@ -107,7 +107,11 @@ def plan(rows: list[Row], rounds: int, size: float) -> list[Step]:
             members = [row for row in rows if row.group == group]
             if group in PROGRAMS:
                 if number == 0:
-                    pairs = max(rounds, NOISY_ROUNDS) if group in NOISY_GROUPS and size == 1 else rounds
+                    pairs = rounds
+                    if all(row.once for row in members):
+                        pairs = 1
+                    elif group in NOISY_GROUPS and size == 1:
+                        pairs = max(rounds, NOISY_ROUNDS)
                     command = f"-m benchmarks.{PROGRAMS[group]} --pairs {pairs}".split()
                     first.append(Step(members, [command], is_repeat=False))
             elif number == 0:
@@ -134,7 +138,9 @@ def run(step: Step, results: Results, date: str) -> bool:
     keys = [row.key for row in step.rows]
     for key in keys:
         if not step.is_repeat:
-            results[key] = {"date": date, "machine": machine(), "busy_cores": load, "samples": {}}
+            results[key] = Measured(
+                version=metadata.version("rustray"), date=date, machine=machine(), busy_cores=load, samples={}
+            )
         results[key]["busy_cores"] = max(load, results[key]["busy_cores"])
     is_complete = True
     for command in step.commands:

@@ -19,6 +19,7 @@ LOSS = 0.95
 class Measured(TypedDict):
     """One row. `samples` has the values of each side by round. `busy_cores` is the load before its processes."""
 
+    version: str
     date: str
     machine: str
     busy_cores: float
@@ -43,7 +44,7 @@ INTRODUCTION = """\
 
 The ratio shows how many times better RustRay is than the first system under "others".
 Below 1x, [RustRay loses](#where-rustray-loses). Each round measures both systems. A row shows the two values of
-the round with the median ratio, and the range of the ratios in all rounds.
+the round with the median ratio, and the range of the ratios in all rounds. The last column is the version of RustRay.
 """
 SLOW_LINKS = """\
 ## Slow links
@@ -65,23 +66,11 @@ is a DataFrame with repeated values, which shrinks to a seventh. Each row is a s
 On one machine, both versions run the same code. Random data does not shrink, so its 1.2x is noise.
 A fast link between overloaded machines can look slow, and then compression costs time.
 """
-SSH_DAY = """\
-## A day over SSH
-
-[ssh_day.py](ssh_day.py) runs a notebook through a real sshd, at 20 Mbit/s up and 100 down. With Slurm behind the login
-node, its first run sends 65 MB up and 210 MB down, which is 43 s on the link. The table has the time for 200 MB of new
-data on a link without a limit. It shows the medians of three pairs, without and with deduplication.
-
-| direction | without | with | time with, divided by time without | range |
-| --- | ---: | ---: | ---: | ---: |
-| up | 7.61 s | 7.86 s | 0.99 | 0.93 to 1.17 |
-| down | 4.31 s | 4.47 s | 1.05 | 0.92 to 1.21 |
-"""
 PROJECT_COPY = """\
 ## A project on a shared file system
 
 [project_copy.py](project_copy.py) runs tasks on two nodes that share a copy of the project through FUSE mounts. Each
-of a map's 24 elements works for 0.1 s, writes a file and renames it. The times come from a single run.
+of a map's 24 elements works for 0.1 s, writes a file and renames it. The times come from a single run of RustRay 0.6.0.
 
 | work | 20 files | 1,500 files |
 | --- | ---: | ---: |
@@ -107,8 +96,6 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   Short work is repeated for 0.6 s in each process.
 - Compare values only within a row. The machine is virtual, and its speed varies by a factor of up to two.
   [results.json](results.json) has all samples, and the date and the versions of each row.
-- The typical map cells are newer than RustRay 0.7. The rows of the README, of "Real work", of "The same code in a
-  worker", of the night and of the large dict are from 0.7. Most other rows are from 0.6.
 - The environment does not have `rfc3987-syntax`. JupyterLab installs this package, and it
   [delays each process of Ray](../findings/ray-starts-slowly-beside-jupyter-server.sh).
 - The environment does not have PyArrow, so pandas keeps each string as a Python object. Only the four rows of
@@ -132,6 +119,8 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
   hours. RustRay shows its card, and Dask shows no progress.
 - [engines.py](engines.py) compares maps with the engine's own calls on the same cluster. Traffic counts once for each
   link. The SSH link has a round trip of 100 ms, and its rows need root.
+- [ssh_day.py](ssh_day.py) runs a notebook of 23 cells through a real sshd, at 20 Mbit/s up and 100 down. It needs root.
+  The other side is no rival: it is RustRay with a link that sends each value whole, as before version 0.8.
 - [example_programs.py](example_programs.py) has the matrices, images and primes of `examples/`. Their ratio is the
   speed-up of two workers. An image has at most 16 tiles. Here and in `user_code.py`, one program runs all sides in
   turns, for at least five rounds.
@@ -215,7 +204,8 @@ def _line(results: Results, row: Row) -> list[str]:
             ratio_range = f"{_times(min(pairs).ratio)} to {_times(max(pairs).ratio)}"
     others = "; ".join(f"{SIDES[side]} {_value(row, values[side])}" for side in rivals)
     rounds = len(_samples(results, row, "rustray"))
-    return [row.title, _value(row, values["rustray"]), others, ratio, ratio_range, str(rounds)]
+    version = results[row.key]["version"]
+    return [row.title, _value(row, values["rustray"]), others, ratio, ratio_range, str(rounds), version]
 
 
 def conditions(results: Results, rows: list[Row]) -> str:
@@ -229,7 +219,8 @@ def conditions(results: Results, rows: list[Row]) -> str:
     # A run of some rows need not have all rivals installed.
     shorter = {first for first in described for second in described if second.startswith(f"{first}, ")}
     machines = "; or ".join(sorted(described - shorter))
-    text = f"Measured {when}: {machines}.\n"
+    versions = ", ".join(sorted({entry["version"] for entry in measured}))
+    text = f"Measured {when} with RustRay {versions}: {machines}.\n"
     if busy := sum(entry["busy_cores"] >= QUIET_CORES for entry in measured):
         text += f"**Other programs used the machine during {busy} of the rows.**\n"
     return text
@@ -237,7 +228,10 @@ def conditions(results: Results, rows: list[Row]) -> str:
 
 def _mean(results: Results, rows: list[Row]) -> str:
     ratios = [_median_pairs(results, row)[0].ratio for row in rows]
-    return f"The geometric mean of these {len(ratios)} ratios is **{_times(statistics.geometric_mean(ratios))}**.\n"
+    mean = _times(statistics.geometric_mean(ratios))
+    without_best = _times(statistics.geometric_mean(sorted(ratios)[:-1]))
+    text = f"The geometric mean of these {len(ratios)} ratios is **{mean}**."
+    return f"{text} Without the best row, it is {without_best}.\n"
 
 
 def tables(results: Results, rows: list[Row]) -> str:
@@ -246,7 +240,7 @@ def tables(results: Results, rows: list[Row]) -> str:
         if lines := [_line(results, row) for row in _measured(results, section) if row in rows]:
             parts += [
                 f"## {title}\n",
-                table(["work", "RustRay", "others", "ratio", "range", "rounds"], lines),
+                table(["work", "RustRay", "others", "ratio", "range", "rounds", "version"], lines),
             ]
             if title == TYPICAL:
                 parts.append(_mean(results, _measured(results, section)))
@@ -268,9 +262,7 @@ def losses(results: Results) -> str:
 
 
 def results_page(results: Results) -> str:
-    return "\n".join(
-        [INTRODUCTION, tables(results, ROWS), losses(results), SLOW_LINKS, SSH_DAY, PROJECT_COPY, METHOD]
-    )
+    return "\n".join([INTRODUCTION, tables(results, ROWS), losses(results), SLOW_LINKS, PROJECT_COPY, METHOD])
 
 
 def readme_table(results: Results) -> str:

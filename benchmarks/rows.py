@@ -22,6 +22,7 @@ SIDES = {
     "numbers": "a map of numbers",
     "memory": "`joblib.Memory`",
     "map": "`rustray.map`",
+    "whole": "RustRay without deduplication",
 }
 PROGRAMS = {
     "matrices": "example_programs matrices",
@@ -45,6 +46,8 @@ PROGRAMS = {
     "on_threads": "engines threads",
     "on_ray": "engines ray",
     "over_ssh": "engines ssh",
+    "day": "ssh_day",
+    "new_data": "ssh_day --fast-link",
 }
 """For these groups, one program runs all sides and rounds. It prints a line `KEY SIDE VALUE` for each sample."""
 NOISY_GROUPS = frozenset({"matrices", "images", "primes", "code", "typical_files", "typical_values"})
@@ -129,6 +132,10 @@ def _drop_ins(key: str, title: str) -> list[Row]:
 
 def _reading(key: str, action: str, *, in_readme: bool = False) -> Row:
     return Row(key, f"300 tasks that {action}", "s", "tasks", "ray", in_readme=in_readme, reason=COMPARES)
+
+
+def _day(key: str, title: str, unit: str, *, in_readme: bool = False) -> Row:
+    return Row(f"day_{key}", title, unit, "day", "whole", once=True, in_readme=in_readme)
 
 
 def _many_workers(count: int) -> list[Row]:
@@ -320,6 +327,16 @@ SECTIONS = {
         *_large_values("ray"),
         Row("ssh_paths_seconds", "over SSH, 150 elements that read a file", "s", "over_ssh", "numbers"),
         Row("ssh_results_seconds", "over SSH, 150 results of 200 kB", "s", "over_ssh", "numbers"),
+    ],
+    "A day over SSH": [
+        _day("seconds", "three runs of a notebook over a slow SSH link", "s", in_readme=True),
+        _day("first", "the first of these runs", "s"),
+        _day("restart", "the second run, after a restart of the kernel", "s"),
+        _day("new_cluster", "the third run, with a new cluster", "s"),
+        _day("up", "the traffic of the three runs to the server", "MB"),
+        _day("down", "the traffic of the three runs from the server", "MB"),
+        Row("new_data_up", "200 MB of new data to the server, on a link without a limit", "s", "new_data", "whole"),
+        Row("new_data_down", "200 MB of new data from the server, on this link", "s", "new_data", "whole"),
     ],
 }
 # fmt: on

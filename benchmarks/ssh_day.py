@@ -6,6 +6,7 @@
 
 It uses the hosts of tests/ssh, with a real sshd, so it needs root and the wheels of `./install.sh test all`. The
 notebook runs three times: at first, after a restart of its kernel, and with a new cluster. All must print the same.
+It prints a line `KEY SIDE VALUE` for each sample, for compare.py.
 """
 
 from __future__ import annotations
@@ -16,7 +17,6 @@ import importlib
 import re
 import shlex
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -29,10 +29,11 @@ from rustray._base.wire.deduplication.protocol import FAST_S
 
 test_hosts = importlib.import_module("tests.ssh.hosts")  # mypy does not check the tests
 
-VERSIONS = "without", "with"
+SIDES = "rustray", "whole"
+"""The second side sends each value whole, as RustRay did before version 0.8."""
 UP_MBIT = 20
 DOWN_MBIT = 100
-RUNS = "the first run", "after a restart", "with a new cluster"
+RUNS = "day_first", "day_restart", "day_new_cluster"
 PACKAGES = "matplotlib", "pandas", "scikit-learn"
 WRITE_TABLE = """
 import numpy as np, pandas as pd
@@ -72,8 +73,8 @@ DAY = [
     "print('=', sum(peaks), np.load('mean.npy').sum())",
 ]
 NEW_DATA = {
-    "up": ("data = os.urandom(200_000_000)", "%%remote\nlen(data)"),
-    "down": (
+    "new_data_up": ("data = os.urandom(200_000_000)", "%%remote\nlen(data)"),
+    "new_data_down": (
         "made = rustray.remote(lambda: os.urandom(200_000_000)).remote()\nrustray.wait([made], fetch_local=False)",
         "len(rustray.get(made))",
     ),
@@ -82,13 +83,13 @@ NEW_DATA = {
 
 @contextlib.contextmanager
 def prepared_hosts() -> Iterator[Any]:
-    """Start the hosts. Each of the `VERSIONS` is a copy of RustRay in /mnt."""
+    """Start the hosts. Each of the `SIDES` has a copy of RustRay in /mnt."""
     hosts = test_hosts.Hosts(Path(tempfile.mkdtemp(prefix="rr-hosts-")))
     try:
         hosts.up()
-        for version in VERSIONS:
-            shutil.copytree(hosts.packages / "rustray", hosts.shared / version / "rustray")
-        with (hosts.shared / "without/rustray/_base/wire/deduplication/link.py").open("a") as file:
+        for side in SIDES:
+            shutil.copytree(hosts.packages / "rustray", hosts.shared / side / "rustray")
+        with (hosts.shared / "whole/rustray/_base/wire/deduplication/link.py").open("a") as file:
             file.write("DeduplicatingLink = lambda store: PlainLink()\n")
         yield hosts
     finally:
@@ -96,8 +97,8 @@ def prepared_hosts() -> Iterator[Any]:
         shutil.rmtree(hosts.folder, ignore_errors=True)
 
 
-def open_notebook(hosts: Any, version: str) -> contextlib.closing[Any]:
-    notebook = test_hosts.LaptopNotebook(hosts, version, PYTHONPATH=f"/mnt/{version}")
+def open_notebook(hosts: Any, side: str) -> contextlib.closing[Any]:
+    notebook = test_hosts.LaptopNotebook(hosts, side, PYTHONPATH=f"/mnt/{side}")
     notebook.cell_s = 600
     return contextlib.closing(notebook)
 
@@ -113,85 +114,78 @@ def install_packages(hosts: Any) -> None:
     hosts("run", "laptop", f"{test_hosts.PIP_INSTALL} {' '.join(PACKAGES)}")
 
 
-def live_day(hosts: Any, version: str, server: str, runs: int) -> set[str]:
-    """Print a row for each run of the notebook. Return the different outputs of the runs."""
+def live_day(hosts: Any, side: str, server: str) -> set[str]:
+    """Print the samples of one side. Return the different outputs of its runs."""
     outputs = set()
-    with open_notebook(hosts, version) as notebook:
+    day_s = 0.0
+    with open_notebook(hosts, side) as notebook:
         notebook.ok(
             "import os, numpy as np\nos.makedirs('inputs', exist_ok=True)\nrng = np.random.default_rng(2)\n"
             "for k in range(10): np.save(f'inputs/{k}.npy', rng.random(100_000))"
         )
-        for run in RUNS[:runs]:
-            if run == RUNS[2]:
+        before = hosts.laptop_bytes()
+        for run in RUNS:
+            if run == "day_new_cluster":
                 notebook.run("%rustray stop")
             notebook.restart()
-            before = hosts.laptop_bytes()
             notebook.ok(f"%load_ext rustray\n%rustray init {server}")
             started = time.monotonic()
             printed = "\n".join(notebook.ok(cell) for cell in DAY)
-            wall_s = time.monotonic() - started
+            run_s = time.monotonic() - started
+            print(run, side, run_s, flush=True)
+            day_s += run_s
             outputs.add("\n".join(re.findall("^= .*", printed, re.MULTILINE)))
-            up, down = (
-                (now - earlier) / 1e6 for now, earlier in zip(hosts.laptop_bytes(), before, strict=True)
-            )
-            link_s = 8 * (up / UP_MBIT + down / DOWN_MBIT)
-            print(
-                f"| {version} | {run} | {up:.0f} MB | {down:.0f} MB | {link_s:.0f} s | {wall_s:.0f} s |",
-                flush=True,
-            )
+        after = hosts.laptop_bytes()
         notebook.run("%rustray stop")
+    print("day_seconds", side, day_s)
+    print("day_up", side, (after.up - before.up) / 1e6)
+    print("day_down", side, (after.down - before.down) / 1e6, flush=True)
     return outputs
 
 
-def measure_day(hosts: Any, options: argparse.Namespace) -> None:
+def measure_day(hosts: Any, *, pairs: int, has_slurm: bool) -> None:
     install_packages(hosts)
     hosts("run", "laptop", shlex.join([test_hosts.PYTHON, "-c", WRITE_TABLE]))
     server = "ssh://srv1 --num-cpus 2"
-    if options.slurm:
+    if has_slurm:
         hosts.start_slurm()
         server = "ssh://login --on slurm"
-    print("| deduplication | run | up | down | on the link | in all |")
     outputs = set()
     with hosts.limited_laptop(UP_MBIT, DOWN_MBIT):
-        for version in options.versions:
-            outputs |= live_day(hosts, version, server, options.runs)
+        for side in SIDES * pairs:
+            for host in ("laptop", "srv1", "login"):
+                hosts("run", host, "rm -rf /tmp/rustray-*/ssh-chunks")  # a day begins without stored data
+            outputs |= live_day(hosts, side, server)
     assert len(outputs) == 1, outputs
-    print(*outputs)
 
 
-def measure_fast_link(hosts: Any, rounds: int = 5) -> None:
-    with open_notebook(hosts, "without") as without, open_notebook(hosts, "with") as deduplicating:
-        notebooks = without, deduplicating
-        for notebook in notebooks:
+def measure_fast_link(hosts: Any, *, pairs: int) -> None:
+    with contextlib.ExitStack() as stack:
+        notebooks = {side: stack.enter_context(open_notebook(hosts, side)) for side in SIDES}
+        for notebook in notebooks.values():
             notebook.ok("%load_ext rustray\nimport os, rustray\n%rustray init ssh://srv1 --num-cpus 1")
             notebook.ok("%%remote\n1")
-        for direction, (prepare, transfer) in NEW_DATA.items():
-            seconds: dict[object, list[float]] = {notebook: [] for notebook in notebooks}
-            for notebook in notebooks * rounds:
-                notebook.ok(prepare)
+        for key, (prepare, transfer) in NEW_DATA.items():
+            for side in SIDES * pairs:
+                notebooks[side].ok(prepare)
                 # The speed of the last round must have expired, so that each round pays for measuring it.
-                time.sleep(FAST_S / len(notebooks))
+                time.sleep(FAST_S / len(SIDES))
                 started = time.monotonic()
-                assert notebook.ok(transfer).endswith("200000000")
-                seconds[notebook].append(time.monotonic() - started)
-            ratios = [new / old for old, new in zip(*seconds.values(), strict=True)]
-            medians = " | ".join(f"{statistics.median(times):.2f} s" for times in seconds.values())
-            spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
-            print(f"| {direction} | {medians} | {statistics.median(ratios):.2f} | {spread} |", flush=True)
+                assert notebooks[side].ok(transfer).endswith("200000000")
+                print(key, side, time.monotonic() - started, flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--slurm", action="store_true")
     parser.add_argument("--fast-link", action="store_true")
-    parser.add_argument("--runs", type=int, default=len(RUNS), help="how often the notebook runs")
-    parser.add_argument("--versions", nargs="+", choices=VERSIONS, default=VERSIONS)
+    parser.add_argument("--pairs", type=int, default=1)
     options = parser.parse_args()
     with prepared_hosts() as hosts:
         if options.fast_link:
-            measure_fast_link(hosts)
+            measure_fast_link(hosts, pairs=options.pairs)
         else:
-            measure_day(hosts, options)
+            measure_day(hosts, pairs=options.pairs, has_slurm=options.slurm)
 
 
 if __name__ == "__main__":

@@ -23,6 +23,10 @@ def report(monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleType]:
     del sys.modules["report"], sys.modules["rows"]
 
 
+def measured(samples: dict[str, list[float]]) -> dict[str, object]:
+    return {"version": "V", "date": "D", "machine": "M", "busy_cores": 0, "samples": samples}
+
+
 def test_the_pages_are_current(report: ModuleType) -> None:
     for path, text in report.pages(json.loads((FOLDER / "results.json").read_text())).items():
         assert path.read_text() == text, "Run `python benchmarks/compare.py --rounds 0`."
@@ -35,32 +39,27 @@ def test_the_page_shows_ratios_of_pairs_losses_and_load(report: ModuleType) -> N
         "one_by_one": {"rustray": [4000], "pool": [1000]},
         "idle_actors": {"rustray": [1.5]},
     }
-    rows = {
-        key: {"date": "D", "machine": "M", "busy_cores": 0, "samples": each} for key, each in samples.items()
-    }
+    rows = {key: measured(sides) for key, sides in samples.items()}
     rows["first_fits"]["busy_cores"] = 1
     page = report.results_page(rows)
-    assert "| 1 s | joblib 2 s; Ray 0.5 s | 2x | 1x to 3x | 3 |" in page
+    assert "| 1 s | joblib 2 s; Ray 0.5 s | 2x | 1x to 3x | 3 | V |" in page
     assert "| 1 s | `Pool` 4 s | 4x |  | 1 |" in page
     assert "| 4,000/s | `Pool` 1,000/s | 4x |" in page
     assert "scikit-learn: Ray is **4 times** better, with 0.5 s against 2 s." in page
     assert "a chain of" not in page and "## Tasks that read variables" not in page
-    assert page.count("Measured on D: M.") == 1
+    assert page.count("Measured on D with RustRay V: M.") == 1
     assert "Other programs used the machine during 1 of the rows" in page
 
 
 def test_the_typical_cells_have_a_geometric_mean(report: ModuleType) -> None:
     samples = {"typical_csv": {"rustray": [8], "loky": [1]}, "typical_fits": {"rustray": [1], "loky": [2]}}
-    results = {
-        key: {"date": "D", "machine": "M", "busy_cores": 0, "samples": sides}
-        for key, sides in samples.items()
-    }
-    assert "The geometric mean of these 2 ratios is **0.5x**." in report.results_page(results)
+    page = report.results_page({key: measured(sides) for key, sides in samples.items()})
+    assert "The geometric mean of these 2 ratios is **0.5x**. Without the best row, it is 0.12x." in page
 
 
 def test_the_readme_shows_the_best_rival_and_the_worse_of_two_middle_pairs(report: ModuleType) -> None:
     samples = {"rustray": [1, 4], "loky": [8, 8], "pool": [3, 2]}
-    results = {"first_fits": {"date": "D", "machine": "M", "busy_cores": 0, "samples": samples}}
+    results = {"first_fits": measured(samples)}
     assert "scikit-learn | 4 s | `Pool`: 2 s | 0.5x |" in report.readme_table(results)
 
 
