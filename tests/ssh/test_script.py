@@ -83,6 +83,10 @@ def test_a_needed_login_is_named(hosts: Hosts) -> None:
 
 
 def test_a_server_without_a_package_index_names_the_way_out(hosts: Hosts) -> None:
-    hosts.write(hosts.home("srv2") / ".pip/pip.conf", "[global]\nindex-url = http://index:9/simple\n")
-    printed = run(hosts, "ssh://srv2", status=1)
+    configuration = hosts.home("srv2") / ".pip/pip.conf"
+    hosts.write(configuration, "[global]\nindex-url = http://index:9/simple\n")
+    try:
+        printed = run(hosts, "ssh://srv2", status=1)
+    finally:
+        configuration.unlink()  # other tests install packages on this server
     assert "uv cannot be downloaded from http://index:9/simple/uv/" in printed and "--python PATH" in printed
