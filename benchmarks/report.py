@@ -50,7 +50,7 @@ SLOW_LINKS = """\
 ## Slow links
 
 [slow_link.py](slow_link.py) sends 100 MB between hosts in network namespaces, without and with compression. The table
-is a DataFrame with repeated values, which shrinks to a seventh. Each row is a single pair, so it has no range.
+is a DataFrame with repeated values, which shrinks to a seventh. Each row is a single pair with RustRay 0.6.0.
 
 | link | data | without | with | ratio |
 | --- | --- | ---: | ---: | ---: |
