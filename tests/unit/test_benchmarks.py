@@ -52,9 +52,9 @@ def test_the_page_shows_ratios_of_pairs_losses_and_load(report: ModuleType) -> N
 
 
 def test_the_typical_cells_have_a_geometric_mean(report: ModuleType) -> None:
-    samples = {"typical_csv": {"rustray": [8], "loky": [1]}, "typical_fits": {"rustray": [1], "loky": [2]}}
+    samples = {"typical_csv": {"rustray": [4], "loky": [1]}, "typical_fits": {"rustray": [1], "loky": [1]}}
     page = report.results_page({key: measured(sides) for key, sides in samples.items()})
-    assert "The geometric mean of these 2 ratios is **0.5x**. Without the best row, it is 0.12x." in page
+    assert "The geometric mean of these 2 ratios is **0.5x**. Without the best row, it is 0.25x." in page
 
 
 def test_the_readme_shows_the_best_rival_and_the_worse_of_two_middle_pairs(report: ModuleType) -> None:
