@@ -44,6 +44,8 @@ MAGICS = {
     "%%writefile {folder}/out.txt\n{rate}": READ,
     "%cp {folder}/model.py {folder}/out.txt": READ,
     '%cd -q "{folder}"\nplace = %pwd\n%cd -q -': "place",
+    "%pushd {folder}\nplace = %pwd\n%popd": "place",
+    "%bookmark results {folder}\n%cd -q -b results\nplace = %pwd\n%cd -q -\n%bookmark -d results": "place",
     "%env MAGIC_RATE=$rate\nvalue = %env MAGIC_RATE\ndel os.environ['MAGIC_RATE']": "value",
     "%run {folder}/arguments.py {rate}": "arguments",
     "%precision 3\nvalue = %precision": "value",
@@ -54,6 +56,7 @@ MAGICS = {
 }
 """Code with magics, and an expression for its result."""
 ONLY_IN_CELLS = {
+    "%reload_ext storemagic\nkept = rate\n%store kept\nkept = 0\n%store -r kept\n%store -z": "kept",
     "%run -i {folder}/model.py": "rate, notes",
     "%run -i {folder}/model": "rate, notes",
     "%run {folder}/other.ipynb": "rate, notes",
