@@ -42,7 +42,7 @@ from rustray._runtime.maps.saved.writing.resume import Candidate, EarlierRuns, h
 from rustray._runtime.maps.saved.writing.scripts import this_script
 from rustray._storage.durable.runs import Signature
 
-NO_RUN = "There is no failed or stopped run to resume."
+NO_RUN = "There was no earlier failed or stopped run to resume."
 NOT_RECORDED = "The decision about the earlier run is not saved"
 NOT_RESUMED = "Nothing is resumed"
 UNKNOWN_NOTEBOOK = (
