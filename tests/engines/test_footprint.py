@@ -27,13 +27,14 @@ import asyncio, builtins, contextlib, logging, os, subprocess, sys, threading, w
 import dask.sizeof, distributed
 
 def describe():
+    # Another thread may be cleaning up. Copying a dict is atomic, but os.environ.copy() is not.
     modules = os, sys, builtins, warnings, dask.sizeof
     return {
-        *((module.__name__, name, id(value)) for module in modules for name, value in vars(module).items()
+        *((module.__name__, name, id(value)) for module in modules for name, value in vars(module).copy().items()
           if name != "meta_path"),
         *map(repr, [*sys.meta_path, *os.supports_fd, logging.root, *logging.root.handlers]),
         *(thread.name for thread in threading.enumerate() if "rustray" in thread.name),
-        *os.environ.items(),
+        *os.environ._data.copy().items(),
         os.getcwd(),
     }
 
