@@ -75,6 +75,12 @@ class Run:
 
     def _start(self, seed: int, rate: float) -> None:
         node = self.cluster.nodes[0].folder
+        self._pids = [process.pid for process in (*self.cluster.heads, *self.cluster.nodes)]
+        # The first program may report a slow operation while the others are still starting.
+        self._machine = Machine(
+            lambda: self.cluster.processes() | family(other.pid for other in self._others), self._pids
+        )
+        self._exit.callback(self._machine.close)
         ready: list[threading.Event] = []
         for number in range(BYSTANDERS):
             ready.append(threading.Event())
@@ -84,11 +90,6 @@ class Run:
         for event, other in zip(ready, self._others, strict=True):
             if not event.wait(READY_S):
                 raise TimeoutError(f"a normal program was not ready after {READY_S:g} s: {other.poll()=}")
-        self._pids = [process.pid for process in (*self.cluster.heads, *self.cluster.nodes)]
-        self._machine = Machine(
-            lambda: self.cluster.processes() | family(other.pid for other in self._others), self._pids
-        )
-        self._exit.callback(self._machine.close)
         self._before = {pid: _size_of(pid) for pid in self._pids}
         programs = {"client": socket_path(node), "node": self.cluster.leader.address, "arguments": node}
         for offset, (kind, place) in enumerate(programs.items()):
