@@ -14,8 +14,9 @@ import pytest
 from tests.support import run_program
 from tests.support.real_packages import PROGRAMS
 
-MARKS = {"dateutil": [], "jinja2": [], "sympy": [pytest.mark.slow, pytest.mark.serial]}
-"""The other packages are `slow`. Each test with SymPy needs about a minute of CPU time."""
+SERIAL = [pytest.mark.slow, pytest.mark.serial]
+MARKS = {"dateutil": [], "jinja2": [], "rich": SERIAL, "sympy": SERIAL}
+"""The other packages are `slow`. A test with Rich or SymPy needs up to a minute of CPU time."""
 PACKAGES = [pytest.param(name, marks=MARKS.get(name, pytest.mark.slow)) for name in PROGRAMS]
 EDITABLE = {"lark": "flat", "networkx": "flat", "requests": "src", "tomlkit": "strict"}
 """For these layouts, `pip install -e` adds a finder, an entry of `sys.path`, and a tree of links."""
