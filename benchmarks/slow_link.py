@@ -111,6 +111,9 @@ def main() -> None:
             limit(hosts.variables["HOSTS_PREFIX"], limited, "add")
             runs: dict[str, list[dict[str, float]]] = {"without": [], "with": []}
             for version in list(runs) * options.pairs:
+                # An SSH link would not send the data of the last run again.
+                for end in ("laptop", "srv1"):
+                    hosts("run", end, "rm -rf /tmp/rustray-*/ssh-chunks")
                 program = command.format(f"{test_hosts.PYTHON} program.py")
                 output = hosts("run", host, f"cd /mnt/work && PYTHONPATH=/mnt/{version} {program}")
                 runs[version].append(json.loads(output.splitlines()[-1]))
