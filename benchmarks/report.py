@@ -50,12 +50,13 @@ SLOW_LINKS = """\
 ## Slow links
 
 [slow_link.py](slow_link.py) sends 100 MB between hosts in network namespaces, without and with compression. The table
-is a DataFrame with repeated values, which shrinks to a seventh. Each row is a single pair with RustRay 0.6.0.
+is a DataFrame with repeated values, which shrinks to a seventh. The SSH rows are the median of five pairs with
+RustRay 0.8.0, on a link that has not seen the data. Each other row is a single pair with RustRay 0.6.0.
 
 | link | data | without | with | ratio |
 | --- | --- | ---: | ---: | ---: |
-| SSH, 100 Mbit/s | table | 8.68 s | 1.52 s | 5.7x |
-| SSH, 100 Mbit/s | random | 8.6 s | 8.72 s | 0.99x |
+| SSH, 100 Mbit/s | table | 8.64 s | 2.47 s | 3.5x |
+| SSH, 100 Mbit/s | random | 8.61 s | 8.91 s | 0.97x |
 | two nodes, 100 Mbit/s | table | 8.77 s | 1.87 s | 4.7x |
 | two nodes, 100 Mbit/s | random | 8.56 s | 8.61 s | 0.99x |
 | two nodes, no limit | table | 0.734 s | 0.517 s | 1.4x |
