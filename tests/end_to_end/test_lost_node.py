@@ -11,7 +11,7 @@ import pytest
 import rustray
 from rustray._runtime.maps.saved.writing.segments import saved_addresses
 from rustray._storage.durable.runs import RunStore
-from rustray._ui.notebook.run_list import RunList
+from rustray._ui.notebook.line_commands.run_list import RunList
 from rustray.errors import SessionError
 from rustray.testing import Cluster
 from rustray.util.multiprocessing import Pool

@@ -262,7 +262,7 @@ def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
         notebook.restart()
         notebook.run(OPEN)
         notebook.run(
-            "cells = rustray._ui.notebook.attach.attach()\ncells = rustray._ui.notebook.attach.attach()"
+            "cells = rustray._ui.notebook.line_commands.attach.attach()\ncells = rustray._ui.notebook.line_commands.attach.attach()"
         )
         printed = notebook.run("%rustray cancel one").text["stdout"]
         assert printed.startswith("rustray: one") and STOPPED.search(printed)

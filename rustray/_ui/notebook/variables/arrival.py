@@ -37,9 +37,9 @@ from rustray._runtime.client.session import current
 from rustray._runtime.maps.kinds import CellResults
 from rustray._runtime.maps.records import Item, decode, encode
 from rustray._runtime.maps.state import MapState
-from rustray._ui.notebook.named_cells import CELLS
 from rustray._ui.notebook.variables.background import BackgroundCell
 from rustray._ui.notebook.variables.downloads import download
+from rustray._ui.notebook.variables.named_cells import CELLS
 from rustray._ui.notebook.variables.waiting import WaitingGroup, waiting_table
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from rustray._cluster.node.agent import NodeAgent
 from rustray._cluster.node.server import NodeProcess
 from rustray._runtime.client.node_backend import NodeBackend
 from rustray._runtime.client.session import Session
-from rustray._ui.notebook import connect as notebook_connect
+from rustray._ui.notebook.line_commands import connect as notebook_connect
 from rustray.errors import ClusterStartError, VersionMismatchError
 from tests.support import NEVER_S
 from tests.support.agent import agent, head  # noqa: F401  fixtures
@@ -155,7 +155,7 @@ def test_kernel_with_another_python_gets_the_option_new(monkeypatch: pytest.Monk
     def refuse(*_args: object, **_options: object) -> None:
         raise VersionMismatchError(version_mismatch(OTHER_PYTHON, "program"))
 
-    monkeypatch.setattr("rustray._ui.notebook.connect.is_initialized", lambda: False)
+    monkeypatch.setattr("rustray._ui.notebook.line_commands.connect.is_initialized", lambda: False)
     monkeypatch.setattr(notebook_connect, "_connect", refuse)
     with pytest.raises(VersionMismatchError, match="Python 3.99.*%rustray init --new"):
         notebook_connect.init("work")

@@ -16,12 +16,12 @@ from rustray._base.text.command_line import parse_line
 from rustray._cluster.deploy.registry import is_name
 from rustray._runtime.client import session
 from rustray._runtime.client.session import auto_init, set_current
-from rustray._ui.notebook import commands, connect
-from rustray._ui.notebook.attach import Attached
-from rustray._ui.notebook.cell_magics import CellMagics
 from rustray._ui.notebook.cell_options import REMOTE
+from rustray._ui.notebook.cells.cell_magics import CellMagics
 from rustray._ui.notebook.extension import complete, magic_at
-from rustray._ui.notebook.line_magic import RUSTRAY, ConsoleMagics, evaluator
+from rustray._ui.notebook.line_commands import commands, connect
+from rustray._ui.notebook.line_commands.attach import Attached
+from rustray._ui.notebook.line_commands.line_magic import RUSTRAY, ConsoleMagics, evaluator
 from rustray.errors import ClusterStartError, OptionError, SessionError
 from tests.support import run_program
 from tests.support.registry import register

@@ -9,8 +9,8 @@ import pytest
 
 from rustray._runtime.cells import worker_cell
 from rustray._runtime.console.cells import CellTable
-from rustray._ui.notebook.cell_inputs import captured
-from rustray._ui.notebook.cell_source import read_cell
+from rustray._ui.notebook.code.cell_source import read_cell
+from rustray._ui.notebook.variables.cell_inputs import captured
 
 
 @pytest.mark.parametrize(

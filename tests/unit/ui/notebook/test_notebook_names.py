@@ -8,8 +8,8 @@ from IPython.core.interactiveshell import InteractiveShell
 import rustray
 from rustray._base.errors.task_error import TaskError
 from rustray._ui.notebook import extension
-from rustray._ui.notebook.local_cells import after_cell
-from rustray._ui.notebook.named_cells import MAX_NAMED_CELLS, NamedCells, named_cells
+from rustray._ui.notebook.variables.local_cells import after_cell
+from rustray._ui.notebook.variables.named_cells import MAX_NAMED_CELLS, NamedCells, named_cells
 from rustray._ui.notebook.variables.waiting import WaitingTable
 
 

@@ -14,8 +14,8 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.maps.results import MapResults
 from rustray._runtime.maps.state import MapState
 from rustray._storage.durable.runs import RunStore, StoredRun, read_all
-from rustray._ui.notebook.named_cells import CELLS, named_cells
-from rustray._ui.notebook.run_list import ended_elements, load_in_store
+from rustray._ui.notebook.line_commands.run_list import ended_elements, load_in_store
+from rustray._ui.notebook.variables.named_cells import CELLS, named_cells
 
 WHAT_IS_KEPT = "A successful map keeps all its values only with --resume or resume=True"
 

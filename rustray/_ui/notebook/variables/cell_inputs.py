@@ -18,7 +18,7 @@ from rustray._pickling.serialization.snapshot import Overlay
 from rustray._runtime.cells.cell_input import CellInput
 from rustray._runtime.cells.variables.sharing import to_check
 from rustray._runtime.workspaces.workspace import Prepared
-from rustray._ui.notebook.cell_source import CellCode
+from rustray._ui.notebook.code.cell_source import CellCode
 from rustray._ui.notebook.variables.arrival import fetch_needed, user_variables
 from rustray._ui.notebook.variables.waiting import WaitingGroup, waiting_table
 

@@ -18,7 +18,7 @@ from typing import Any
 from rustray._base.errors import OptionError
 from rustray._base.model.option_checks import suggestion, unknown_name
 from rustray._pickling.serialization.global_names import with_inner
-from rustray._ui.notebook.cell_source import CellCode
+from rustray._ui.notebook.code.cell_source import CellCode
 from rustray._ui.notebook.variables.reads import ReadSearch
 from rustray._ui.notebook.variables.waiting import waiting_table
 

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 from rustray._base.errors import OptionError
 from rustray._integrations import worker_setup
 from rustray._runtime.api.setup import add_step
-from rustray._ui.notebook.cell import cell_id
-from rustray._ui.notebook.cell_inputs import fetch_for_kernel, remind
 from rustray._ui.notebook.cell_options import RemoteOptions
-from rustray._ui.notebook.cell_source import CellCode
+from rustray._ui.notebook.cells.cell import cell_id
+from rustray._ui.notebook.code.cell_source import CellCode
+from rustray._ui.notebook.variables.cell_inputs import fetch_for_kernel, remind
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

@@ -13,7 +13,7 @@ from collections.abc import Collection
 
 from rustray._base.errors import OptionError
 from rustray._runtime.cells.worker_cell import CARRIED
-from rustray._ui.notebook.uses import Action, Use, Uses, find_uses
+from rustray._ui.notebook.code.uses import Action, Use, Uses, find_uses
 
 _IS_NONE = re.compile(r"(?<![\w.])(\w+) is None")
 _LOOKED_UP = re.compile(r"'(\w+)' not in (?:globals|locals|vars|dir)\(\)")

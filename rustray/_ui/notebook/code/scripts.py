@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 
 from rustray._base.errors import OptionError
 from rustray._integrations import magics
-from rustray._ui.notebook.cell_source import CellCode, read_cell, with_magic_code
-from rustray._ui.notebook.uses import find_uses
+from rustray._ui.notebook.code.cell_source import CellCode, read_cell, with_magic_code
+from rustray._ui.notebook.code.uses import find_uses
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell

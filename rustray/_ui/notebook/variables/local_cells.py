@@ -12,8 +12,8 @@ from traitlets import Integer
 
 from rustray._base.errors import RustRayError
 from rustray._runtime.console.tracebacks import running_shell
-from rustray._ui.notebook.assigned_names import deleted_names
-from rustray._ui.notebook.cell_source import CellCode, read_cell
+from rustray._ui.notebook.code.assigned_names import deleted_names
+from rustray._ui.notebook.code.cell_source import CellCode, read_cell
 from rustray._ui.notebook.variables import arrival
 from rustray._ui.notebook.variables.reads import calls_own_magic
 from rustray._ui.notebook.variables.waiting import TABLE_NAME, WaitingTable, waiting_table

@@ -18,8 +18,14 @@ from rustray._pickling.serialization.global_names import (
 )
 from rustray._runtime.cells.variables.records import Import, Targets
 from rustray._runtime.cells.worker_cell import final_semicolon
-from rustray._ui.notebook.assigned_names import closed_names, deleted_names, edited_paths, imports, top_level
-from rustray._ui.notebook.uses import find_uses, magic_statements
+from rustray._ui.notebook.code.assigned_names import (
+    closed_names,
+    deleted_names,
+    edited_paths,
+    imports,
+    top_level,
+)
+from rustray._ui.notebook.code.uses import find_uses, magic_statements
 
 _LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
 """A call that finds variables by their names as texts."""

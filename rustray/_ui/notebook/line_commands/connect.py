@@ -40,7 +40,7 @@ from rustray._runtime.console.tracebacks import running_shell
 from rustray._runtime.maps.records import Status
 from rustray._runtime.maps.saved.writing.loading import waiting_runs
 from rustray._storage.durable.access import in_local_store
-from rustray._ui.notebook import ssh
+from rustray._ui.notebook.line_commands import ssh
 from rustray._ui.notebook.variables.waiting import waiting_table
 
 DEFAULT_NAME = "notebook"

@@ -1,0 +1,1 @@
+"""`%%remote` and `%%actor`. Start with `cell_magics`."""

@@ -1,0 +1,1 @@
+"""`%rustray` and its commands. Start with `line_magic`."""
