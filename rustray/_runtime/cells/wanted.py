@@ -1,4 +1,4 @@
-"""Reads the variables of `-o` in a worker. `_ui/notebook/variables/wanted.py` has decided which of them get the last line."""
+"""Reads the variables of `-o` in a worker. The kernel has decided which of them get the last line."""
 
 from __future__ import annotations
 

@@ -261,9 +261,7 @@ def test_attached_cells_can_be_cancelled(tmp_path: Path) -> None:
         ).error
         notebook.restart()
         notebook.run(OPEN)
-        notebook.run(
-            "cells = rustray._ui.notebook.line_commands.attach.attach()\ncells = rustray._ui.notebook.line_commands.attach.attach()"
-        )
+        notebook.run("cells = rustray._ui.notebook.line_commands.attach.attach()\n" * 2)
         printed = notebook.run("%rustray cancel one").text["stdout"]
         assert printed.startswith("rustray: one") and STOPPED.search(printed)
         notebook.run("rustray.cancel(cells['two'])")

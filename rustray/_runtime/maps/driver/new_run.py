@@ -21,26 +21,21 @@ def new_run(
     session: Session,
     work: Work,
     inputs: Inputs,
+    layout: Layout,
     *,
-    name: str,
-    input_names: tuple[str, ...],
     options: TaskOptions,
     map_options: MapOptions,
     is_async: bool,
     repeat: Repeat | None,
     repeated: RepeatedElement | None,
-    outputs: tuple[str, ...] = (),
-    may_skip: bool = False,
-    first_line: str = "",
-    collected: tuple[str, ...] | None = None,
-    loop: str = "",
     quiet_s: float = 0.0,
     starting: Callable[[Layout], AbstractContextManager[MapCard | None]] = lambda _layout: nullcontext(),
 ) -> MapRun:
     """Choose the owner, check for a duplicate, and take the snapshot. No element runs before `MapRun.run`.
 
     `starting` is entered around the snapshot, and only if the run is not refused as a duplicate. It may give the run
-    its card. `Layout`, `RunSpec` and `MapRun` describe the other parameters.
+    its card. `layout` is what the card shows, without the fields that follow from the inputs and the options.
+    `RunSpec` and `MapRun` describe the other parameters.
 
     Raises
     ------
@@ -56,18 +51,8 @@ def new_run(
             identity = map_identity(options.name, work, map_options.seed)
             check_duplicates(session, identity, inputs, is_blocking=map_options.block)
         site = in_cell_server(session)
-    layout = Layout(
-        name,
-        inputs.total,
-        inputs=input_names,
-        outputs=outputs,
-        may_skip=may_skip,
-        keeps_errors=map_options.errors == "keep",
-        expected=inputs.expected,
-        batch_size=map_options.batch_size,
-        first_line=first_line,
-        collected=collected,
-        loop=loop,
+    layout = layout._replace(
+        keeps_errors=map_options.errors == "keep", expected=inputs.expected, batch_size=map_options.batch_size
     )
     spec = RunSpec(
         work,

@@ -24,7 +24,7 @@ def run_setup_cell(shell: InteractiveShell, code: CellCode, number: int, options
     """Run the cell in the notebook, and register it for the workers."""
     if options.given - {"setup", "name"}:
         raise OptionError("%%remote: --setup can only be combined with --name. Remove the other options.")
-    fetch_for_kernel(shell, code.source)
+    fetch_for_kernel(shell, code.tree.body)
     remind(shell, code.reads)
     compiled = _compile(code.source, shell.compile.cache(code.source, number))
     variables = _variables(shell, code.reads)

@@ -8,26 +8,26 @@
 from __future__ import annotations
 
 import ast
+import copy
 import re
 from collections.abc import Collection
 
 from rustray._base.errors import OptionError
 from rustray._runtime.cells.worker_cell import CARRIED
+from rustray._ui.notebook.code.cell_source import CellCode
 from rustray._ui.notebook.code.uses import Action, Use, Uses, find_uses
 
 _IS_NONE = re.compile(r"(?<![\w.])(\w+) is None")
 _LOOKED_UP = re.compile(r"'(\w+)' not in (?:globals|locals|vars|dir)\(\)")
 
 
-def element_variables(source: str, targets: set[str]) -> frozenset[str]:
+def element_variables(code: CellCode, targets: set[str]) -> frozenset[str]:
     """Return the variables that each element assigns for itself. `targets` are the variables of `--map`.
 
     Raises OptionError if the cell reads one of them before any statement can have assigned it.
     """
-    tree = ast.parse(source)
-    uses = find_uses(tree.body, targets)
-    own = (assigned_variables(uses) - _loaded(tree, uses, targets)) | targets
-    if use := first_carried(uses, own):
+    own = (assigned_variables(code.uses) - _loaded(code.tree, code.uses, targets)) | targets
+    for use in carried_uses(code.uses, own):
         raise OptionError(f"%%remote --map: {CARRIED.format(use.name)}")
     return own
 
@@ -37,27 +37,29 @@ def assigned_variables(uses: Uses) -> frozenset[str]:
     return uses.names(Action.ASSIGN, Action.UPDATE, Action.DELETE)
 
 
-def first_carried(uses: Uses, own: Collection[str]) -> Use | None:
-    """Return the first use of an `own` variable before any statement can have assigned it."""
-    inputs = {use for use in uses.inputs if not use.is_deferred}
-    read_by = {(use.statement, use.name) for use in inputs}
+def carried_uses(uses: Uses, own: Collection[str]) -> list[Use]:
+    """Return the uses of `own` variables that come before any statement can have assigned them."""
+    inputs = [use for use in uses.inputs if use.name in own and not use.is_deferred]
+    read_by = {(use.statement, use.name, use.is_guarded) for use in inputs}
     # A later round of a loop can read what an earlier one has assigned. But `n = n + 1` gives no first value.
     assigned_in = {
         (use.loop, use.name)
         for use in uses.all
-        if use.loop and use.action is Action.ASSIGN and (use.statement, use.name) not in read_by
+        if use.loop
+        and use.action is Action.ASSIGN
+        and (use.statement, use.name, use.is_guarded) not in read_by
     }
-    unassigned = set(own)
-    for use in uses.all:
-        if use in inputs and use.name in unassigned and (use.loop, use.name) not in assigned_in:
-            return use
-        if use.action is not Action.READ:
-            unassigned.discard(use.name)
-    return None
+    carried = []
+    for use in inputs:
+        is_of_earlier_round = use.is_guarded and (use.loop, use.name) in assigned_in
+        if not (use.may_be_assigned or is_of_earlier_round):
+            carried.append(use)
+    return carried
 
 
 def _loaded(tree: ast.Module, uses: Uses, targets: set[str]) -> set[str]:
     """Return the variables that are only assigned under `if name is None:`, and do not depend on the element."""
+    tree = copy.deepcopy(tree)
     blocks = []
     for node in ast.walk(tree):
         if isinstance(node, ast.If):

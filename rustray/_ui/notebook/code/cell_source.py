@@ -25,7 +25,7 @@ from rustray._ui.notebook.code.assigned_names import (
     imports,
     top_level,
 )
-from rustray._ui.notebook.code.uses import find_uses, magic_statements
+from rustray._ui.notebook.code.uses import Uses, find_uses, magic_statements
 
 _LOOKUP = re.compile(r"(?<![\w.])(eval\(|(globals|locals|vars|dir)\(\))")
 """A call that finds variables by their names as texts."""
@@ -38,6 +38,8 @@ class CellCode:
 
     Attributes
     ----------
+    tree, uses
+        The syntax, which nobody may change, and the uses of names in it.
     reads
         Global names that it may read before it assigns them, in the order of their use.
     mentions
@@ -63,6 +65,8 @@ class CellCode:
     """
 
     source: str
+    tree: ast.Module
+    uses: Uses
     reads: tuple[str, ...]
     mentions: frozenset[str]
     binds: frozenset[str]
@@ -91,9 +95,22 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     `given` are the variables of `--map`, which are assigned before the cell runs. Raises SyntaxError.
     """
     tree = ast.parse(source, file)
-    # All trees share nodes such as `ast.Load()`. IPython's tracebacks link them to a library's tree, which each copy would contain.
+    # All trees share nodes such as `ast.Load()`. IPython's tracebacks link them to the tree of a library, which each
+    # copy would then contain.
     for node in ast.walk(tree):
         vars(node).pop("parent", None)
+    return _describe(tree, source, file, given, semicolon=final_semicolon(source, tree))
+
+
+def read_statements(statements: Iterable[ast.stmt], given: Collection[str] = ()) -> CellCode:
+    """Analyse a part of a cell. The uses keep the line numbers of that cell."""
+    tree = ast.Module(list(statements), [])
+    return _describe(tree, ast.unparse(tree), "<cell>", given, semicolon=None)
+
+
+def _describe(
+    tree: ast.Module, source: str, file: str, given: Collection[str], *, semicolon: int | None
+) -> CellCode:
     skips = Skips()
     if given:
         compiled = _compile(skips.visit(copy.deepcopy(tree)), source, file)
@@ -114,6 +131,8 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
     mentions = names_in_sql(texts).union(*map(names_in_text, texts), names_in_magics(compiled).mentioned)
     return CellCode(
         source,
+        tree,
+        uses,
         reads=tuple(reads),
         mentions=mentions.difference(reads, binds),
         binds=binds,
@@ -125,9 +144,9 @@ def read_cell(source: str, file: str, given: Collection[str] = ()) -> CellCode:
         leading_imports=tuple(imports(takewhile(_is_import, statements))),
         made=tuple(dict.fromkeys(node.name for node in made)),
         classes=tuple(dict.fromkeys(node.name for node in made if isinstance(node, ast.ClassDef))),
-        only_defines=_only_defines(tree),
+        only_defines=_only_defines(tree.body),
         has_value=ends_with_expression,
-        semicolon=final_semicolon(source, tree),
+        semicolon=semicolon,
         may_skip=skips.found,
     )
 
@@ -184,20 +203,18 @@ def looked_up_names(source: str, tree: ast.AST) -> set[str]:
     return set().union(*map(names_in_expression, strings_in(tree)))
 
 
-def _only_defines(tree: ast.Module) -> bool:
-    body = tree.body
+def _only_defines(body: list[ast.stmt]) -> bool:
     if body and isinstance(body[0], ast.Expr) and isinstance(body[0].value, ast.Constant):
         if isinstance(body[0].value.value, str):
             body = body[1:]  # a docstring
     return bool(body) and all(isinstance(statement, _DEFINITIONS) for statement in body)
 
 
-def defines_with_constants(source: str) -> bool:
+def defines_with_constants(tree: ast.Module) -> bool:
     """Return whether a cell has only definitions, imports, and assignments above its first class."""
-    tree = ast.parse(source)
     above = list(takewhile(lambda statement: not isinstance(statement, ast.ClassDef), tree.body))
-    tree.body[: len(above)] = [other for other in above if not isinstance(other, ast.Assign | ast.AnnAssign)]
-    return _only_defines(tree)
+    others = [other for other in above if not isinstance(other, ast.Assign | ast.AnnAssign)]
+    return _only_defines([*others, *tree.body[len(above) :]])
 
 
 def _is_import(statement: ast.AST) -> bool:

@@ -47,7 +47,7 @@ def _scripts(shell: InteractiveShell, code: CellCode, given: Collection[str]) ->
         is_known = _names_in(text).isdisjoint({*code.binds, *given})
         return shell.var_expand(text, depth=_NO_FRAME) if is_known else text
 
-    for line in lines_of_run(code.source):
+    for line in lines_of_run(code.tree.body):
         script = magics.shared_script(expanded(line))
         if script is None:
             continue
@@ -67,12 +67,10 @@ def _names_in(text: str) -> set[str]:
     return {use.name for use in find_uses(fields).inputs}
 
 
-def lines_of_run(source: str) -> list[str]:
+def lines_of_run(statements: list[ast.stmt]) -> list[str]:
     """Return the arguments of each `%run` in the code."""
-    if "get_ipython()" not in source:
-        return []
     lines = []
-    for statement in with_magic_code(ast.parse(source).body):
+    for statement in with_magic_code(statements):
         for node in ast.walk(statement):
             match node:
                 case ast.Call(

@@ -38,8 +38,10 @@ class Use(NamedTuple):
         The innermost statement around it. For a use in a function or class, this is the whole definition.
     loop
         The outermost loop that repeats it, or None.
-    is_assigned
-        Whether the code has certainly assigned the variable before.
+    is_assigned, may_be_assigned
+        Whether each path to it has assigned the variable, and whether any has. Earlier rounds of a loop do not count.
+    is_guarded
+        Whether a condition inside `loop` may skip it, for example in the first round.
     is_deferred
         Whether it is in the body of a function, and so runs only if that is called.
     """
@@ -50,6 +52,8 @@ class Use(NamedTuple):
     statement: ast.stmt
     loop: ast.stmt | None
     is_assigned: bool
+    may_be_assigned: bool
+    is_guarded: bool
     is_deferred: bool
 
 
@@ -97,6 +101,8 @@ class _Scope(ast.NodeVisitor):
     def __init__(self, statement: ast.stmt, given: Collection[str] = ()) -> None:
         self.uses: list[Use] = []
         self.assigned = set(given)
+        self._maybe_assigned = set(given)
+        self._is_guarded = False
         self._globals: set[str] = set()
         self._in_magics: set[Use] = set()
         self._statement = statement
@@ -123,9 +129,20 @@ class _Scope(ast.NodeVisitor):
         return after
 
     def _add(self, name: str, action: Action, line: int, *, is_deferred: bool = False) -> None:
-        self.uses.append(
-            Use(name, action, line, self._statement, self._loop, name in self.assigned, is_deferred)
+        use = Use(
+            name,
+            action,
+            line,
+            self._statement,
+            self._loop,
+            is_assigned=name in self.assigned,
+            may_be_assigned=name in self._maybe_assigned,
+            is_guarded=self._is_guarded,
+            is_deferred=is_deferred,
         )
+        self.uses.append(use)
+        if action is not Action.READ:
+            self._maybe_assigned.add(name)
 
     def _bind(self, name: str | None, line: int, action: Action = Action.ASSIGN) -> None:
         if name:
@@ -184,9 +201,29 @@ class _Scope(ast.NodeVisitor):
 
     # -- blocks ----------------------------------------------------------------------------------------
 
+    def _guarded(self, *nodes: ast.AST | None) -> set[str]:
+        """Read a `_branch` that depends on a condition."""
+        outer = self._is_guarded
+        self._is_guarded = self._loop is not None
+        assigned = self._branch(*nodes)
+        self._is_guarded = outer
+        return assigned
+
     def visit_If(self, node: ast.If) -> None:
         self.read(node.test)
-        self.assigned = self._branch(*node.body) & self._branch(*node.orelse)
+        before = self._maybe_assigned.copy()
+        in_body = self._guarded(*node.body)
+        maybe_in_body, self._maybe_assigned = self._maybe_assigned, before
+        self.assigned = in_body & self._guarded(*node.orelse)
+        self._maybe_assigned |= maybe_in_body
+
+    def visit_IfExp(self, node: ast.IfExp) -> None:
+        self.read(node.test)
+        self._guarded(node.body, node.orelse)
+
+    def visit_BoolOp(self, node: ast.BoolOp) -> None:
+        self.read(node.values[0])
+        self._guarded(*node.values[1:])
 
     @contextlib.contextmanager
     def _repeated_by(self, loop: ast.stmt) -> Iterator[None]:
@@ -216,7 +253,7 @@ class _Scope(ast.NodeVisitor):
     def visit_Try(self, node: ast.Try | ast.TryStar) -> None:
         self._branch(*node.body, *node.orelse)
         for handler in node.handlers:
-            self._branch(handler)
+            self._guarded(handler)
         self.read(*node.finalbody)
 
     def visit_ExceptHandler(self, node: ast.ExceptHandler) -> None:
@@ -225,7 +262,7 @@ class _Scope(ast.NodeVisitor):
         self.read(*node.body)
 
     def visit_match_case(self, node: ast.match_case) -> None:
-        self._branch(node.pattern, node.guard, *node.body)
+        self._guarded(node.pattern, node.guard, *node.body)
 
     def visit_MatchAs(self, node: ast.MatchAs | ast.MatchStar | ast.MatchMapping) -> None:
         self.generic_visit(node)

@@ -58,7 +58,7 @@ def for_map(shell: InteractiveShell, code: CellCode, cell: CellInput) -> None:
     """Add the variables of a cell with `--map`."""
     own = cell.own
     reads = [name for name in code.reads if name not in own]
-    mentions = _mentions(shell, code).difference(cell.body.collected if cell.body else ())
+    mentions = _mentions(shell, code).difference(cell.body.written_names if cell.body else ())
     # Each element needs its own stream of a random generator. Only the kernel can provide these.
     while with_generators := {
         name: group
@@ -84,11 +84,9 @@ def for_workspace(shell: InteractiveShell, code: CellCode, cell: CellInput, prep
     cell.variables = Overlay(cell.variables, shell.user_ns, own, shared)
 
 
-def fetch_for_kernel(shell: InteractiveShell, source: str) -> None:
+def fetch_for_kernel(shell: InteractiveShell, statements: list[ast.stmt]) -> None:
     """Fetch the waiting variables of code that a magic runs in the kernel. Raises the errors of `fetch_needed`."""
-    fetch_needed(
-        shell, waiting_table(shell.user_ns).needed_by(ast.parse(source).body, calls_definitions=True)
-    )
+    fetch_needed(shell, waiting_table(shell.user_ns).needed_by(statements, calls_definitions=True))
 
 
 def _waiting(
@@ -98,8 +96,7 @@ def _waiting(
     table = waiting_table(shell.user_ns)
     if not table.newest():
         return {}
-    statements = ast.parse(code.source).body
-    return table.needed_by(statements, mentions, hidden=hidden, calls_definitions=True)
+    return table.needed_by(code.tree.body, mentions, hidden=hidden, calls_definitions=True)
 
 
 def remind(shell: InteractiveShell, names: Iterable[str], hidden: Iterable[str] = ()) -> None:

@@ -1,0 +1,297 @@
+"""Random loops with second names, views, carried values and changed inputs. They may be refused, but never differ.
+
+`python -m tests.support.hostile_loops FIRST LAST [--tables]` tries these seeds, and prints the share that runs.
+"""
+
+from __future__ import annotations
+
+import collections
+import random
+import sys
+import tempfile
+
+from rustray._base.errors import OptionError
+from tests.support.loops import assert_equal_variables, described
+from tests.support.loops_in_process import LocalNotebook
+
+_SETUP = """
+import types
+def solve(x):
+    return float(np.sum(np.sin(x))) / 3 + 0.4
+def scaled():
+    return solve(params["a"]) * x
+def rank():
+    return len(ys) + x
+xs = [3.0, -1.5, 0.25, 7.0, 2.0]
+items = [{"v": [x], "w": np.full(2, x)} for x in xs]
+items_twice = [*items[:4], items[1]]
+ys, zs, kept, d, e, groups = [0.5], [], [], {}, {}, collections.defaultdict(list)
+grid, acc, base, shared = np.arange(15.0).reshape(5, 3), np.zeros(3), np.ones(3), [1.0]
+column, runs = grid[:, 1], {i: {"v": [i]} for i in range(5)}
+params, sim, sink = {"a": 0.0, "b": 1.0}, types.SimpleNamespace(rate=1.0, log=[]), io.StringIO()
+total, count, best, winner, previous, stack = 0.1, 0, -9.0, None, 0.0, np.zeros(0)
+"""
+_TABLE_SETUP = """
+import csv, pathlib
+class Station:
+    def __init__(self, place):
+        self.place = place
+stations, hub, load, visited = [Station(0), Station(1)], Station(2), collections.Counter(), set()
+wells = pd.DataFrame(dict(depth=xs, site=list("abcab"), day=pd.date_range("2026-01-01", periods=5)))
+table, log = pd.DataFrame(), pd.DataFrame(columns=["a", "b"], dtype=float)
+folder = pathlib.Path(_folder)
+file = open(folder / "log", "w")
+writer = csv.writer(file)
+"""
+_TABLE_END = """
+file.close()
+files = [(path.name, path.read_bytes()) for path in sorted(folder.iterdir())]
+found = [(load[s], load[s, 1], e.get(s), e.get((s, 1)), s in visited, s in groups) for s in (*stations, hub, solve)]
+"""
+_HEADS = [
+    *["for i, (x, item) in enumerate(zip(xs, items)):"] * 4,
+    "for i, x, item in zip([0, 1, 0, 3, 1], xs, items):",
+    "for i, (x, item) in enumerate(zip(xs, items_twice)):",
+]
+_TABLE_HEADS = [
+    "for i, (x, station) in enumerate(zip(xs, stations * 3)):",
+    "for i, x, station in ((k, xs[k], stations[k % 2]) for k in range(5)):",
+    "for (i, x), station in zip(wells.depth.items(), stations * 3):",
+]
+_FAMILIES = [
+    """
+    ys.append(y)
+    zs.append(solve(y))
+    total += y
+    zs.extend(u)
+    acc += u
+    groups[i % 2].append(y)
+    y = solve(y)
+    zs.append(u.sum())
+    """,
+    """
+    count += 1
+    total = total * 0.5 + y
+    stack = np.append(stack, u)
+    if y > best: best, winner = y, u
+    best = max(best, y)
+    zs.append(y - previous); previous = y
+    zs.append(count)
+    e[count] = y
+    zs.append(ys[-1])
+    sink.write(f'{y} {count};')
+    if y < best: continue
+    zs.append(rank())
+    r.append(count)
+    z = total; zs.append(z + y)
+    acc = acc + u
+    winner = r
+    if winner is not None: winner[0] += 1
+    zs.append(str(kept))
+    kept.append(r)
+    r.append(y)
+    u *= 2
+    """,
+    """
+    d[i] = u
+    d[i] = u[:2]
+    d[i] = u; d[i] *= 2
+    d[i] = u[:1]; d[i] *= 2
+    e.setdefault(i % 2, r).append(0)
+    u *= 0.5
+    u[0] = y + 1
+    e.setdefault(i, shared).append(y)
+    kept.append(u)
+    kept.append({'r': r})
+    r.append(y)
+    zs.append(len(r))
+    zs.append(u.sum())
+    d[i] = base; d[i] += 1
+    kept.append(r); kept[-1].append(i)
+    d[i] = u.copy(); d[i][0] = y
+    v = u[1:]; d[i] = v; v += 1
+    d[i] = u; zs.append(d[i].sum())
+    zs.append(len(shared))
+    u = u + 1
+    d[i] = item['w']; d[i] += 1
+    groups[0].append(r)
+    """,
+    """
+    grid[i] = u
+    grid[i, 0] = solve(grid[i, 1])
+    y = solve(grid[i])
+    y = solve(grid[i - 1])
+    u = grid[i]
+    u[0] = y
+    grid[i][2] = y
+    d[i] = u; y = solve(d[i])
+    d[i] = r; d[i].append(solve(d[i]))
+    kept.append(u)
+    zs.append(column[i])
+    grid[i] = grid[i] * solve(grid[i])
+    runs[i]['v'].append(solve(runs[i]['v']))
+    run = runs[i]; run['y'] = y
+    kept.append(runs[i])
+    zs.append(y)
+    ys.append(y); y = solve(ys[-1])
+    total = total + grid.sum()
+    if i not in e: e[i] = solve(x)
+    kept.append(grid[i][1:])
+    """,
+    """
+    params['a'] = x
+    params['a'] = y; y = scaled()
+    params['b'] = x; y = solve(list(params.values()))
+    kept.append(params)
+    kept.append(dict(params))
+    sim.rate = x; y = solve(sim.rate)
+    kept.append({'sim': sim})
+    sim.log.append(y)
+    zs.append(y)
+    if y > best: best, winner = y, dict(params)
+    base[:] = x; y = solve(base)
+    kept.append(base[1:])
+    params.update(b=y)
+    r.append(params); kept.append(r)
+    """,
+    """
+    item['y'] = y
+    item['v'].append(y)
+    item['w'] *= 2
+    y = solve(item['v'])
+    kept.append(item)
+    kept.append(item['w'])
+    if y > best: best, winner = y, item['v']
+    item['r'] = r
+    r.append(x)
+    zs.append(y)
+    total = total + len(item)
+    u = item['w'][[0, 1, 1]]
+    """,
+]
+_TABLE_FAMILIES = [
+    """
+    table = pd.concat([table, part])
+    part['z'] = i
+    part.loc[0, 'y'] = x
+    log.loc[len(log)] = [i, y]
+    log.loc[i + 9] = [x, y]
+    d[i] = part
+    d[i] = part; d[i]['w'] = y
+    zs.append(len(table))
+    zs.append(part.y.sum())
+    kept.append(part.y)
+    part = part.assign(y=0)
+    wells.loc[i, 'fit'] = y
+    zs.append(wells.depth[i])
+    wells['depth'] += y
+    y = solve(wells.depth[i])
+    if y > best: best, winner = y, part
+    kept.append(wells)
+    part = wells.head(1).assign(y=y)
+    """,
+    """
+    file.write(f'{i} {y};')
+    print(u, count, file=file)
+    writer.writerow(r)
+    zs.append(file.tell())
+    part.to_csv(file)
+    count += 1
+    r.append(x)
+    u *= 2
+    file.flush(); zs.append((folder / 'log').read_text())
+    (folder / f'{x}').write_text(str(y))
+    (folder / 'total').write_text(str(total)); total += y
+    np.save(folder / f'u{x}', u); acc = acc + np.load(folder / f'u{x}.npy')
+    if y < best: continue
+    best = max(best, y)
+    """,
+    """
+    load[station] += 1
+    load[hub] += i
+    load[stations[i % 2]] += 1
+    e[station, i] = y
+    visited.add(station)
+    visited.update([station, hub])
+    if station not in visited: zs.append(y); visited.add(station)
+    e[station] = e.get(station, 0) + y
+    groups[station].append(r)
+    e[Station(y)] = i
+    station = hub
+    if y > best: best, winner = y, station
+    zs.append(winner is station)
+    e.update({station: y})
+    load[station.place] += 1
+    e[solve] = i
+    load += collections.Counter([station])
+    key = station, 1; load[key] += 1
+    """,
+]
+_BLOCKS = ["if y > 0.45:", "if i % 2:", "for j in range(i % 3):", "try:", "if i != 2:", "if total > 0.7:"]
+
+
+def hostile_loop(seed: int, *, with_tables: bool) -> str:
+    """`with_tables` chooses the lines with pandas, files, and objects as keys."""
+    choice = random.Random(seed)
+    families = choice.sample(_TABLE_FAMILIES if with_tables else _FAMILIES, choice.choice([1, 1, 2, 3]))
+    lines = [line.strip() for family in families for line in family.strip().splitlines()]
+
+    def block(depth: int) -> list[str]:
+        statements = []
+        for _ in range(choice.randint(1, 5 - 2 * depth)):
+            if depth == 2 or choice.random() >= 0.2:
+                statements += choice.choice(lines).split("; ")
+                continue
+            head = choice.choice(_BLOCKS)
+            ending = choice.choice([[], [], ["continue"], ["1 / (i % 3)"] * (head == "try:")])
+            statements += [head, *(f"    {line}" for line in [*block(depth + 1), *ending])]
+            if head == "try:":
+                statements += ["except ZeroDivisionError:", f"    {choice.choice(lines)}"]
+            elif head.startswith("if") and choice.random() < 0.3:
+                statements += ["else:", f"    {choice.choice(lines)}"]
+        return statements
+
+    body = ["y = solve(x)", "u = np.full(3, y)", "r = [y]", *block(0)]
+    if with_tables:
+        body.insert(1, "part = pd.DataFrame({'y': [y]})")
+    head = choice.choice(_TABLE_HEADS if with_tables else _HEADS)
+    return "\n".join([head, *(f"    {line}" for line in body), _TABLE_END if with_tables else ""])
+
+
+def _variables(cell: str, *, with_tables: bool, is_plain: bool) -> dict[str, str | None]:
+    with tempfile.TemporaryDirectory() as folder:
+        notebook = LocalNotebook(f"_folder = {folder!r}{_SETUP}{_TABLE_SETUP if with_tables else ''}")
+        try:
+            if is_plain:
+                notebook.run_plain(cell)
+            else:
+                notebook.run_loop(cell)
+        finally:
+            if with_tables:
+                notebook.space["file"].close()
+        return described(notebook.space)
+
+
+def outcome(seed: int, *, with_tables: bool) -> str:
+    """Return "equal", "refused", "raises" or "invalid". Raises AssertionError for a wrong value."""
+    cell = hostile_loop(seed, with_tables=with_tables)
+    try:
+        expected = _variables(cell, with_tables=with_tables, is_plain=True)
+    except Exception:  # plain Python fails too, so there is nothing to compare
+        return "invalid"
+    try:
+        variables = _variables(cell, with_tables=with_tables, is_plain=False)
+    except OptionError:
+        return "refused"
+    except (
+        NameError,
+        ZeroDivisionError,
+    ):  # a variable of an earlier iteration, or a `try` around an ordered line
+        return "raises"
+    assert_equal_variables(variables, expected, cell)
+    return "equal"
+
+
+if __name__ == "__main__":
+    seeds = range(int(sys.argv[1]), int(sys.argv[2]))
+    print(collections.Counter(outcome(seed, with_tables="--tables" in sys.argv) for seed in seeds))
