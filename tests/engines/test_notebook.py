@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.engines.conftest import START_S
+from tests.support.loops import assert_ordered_lines_survive_a_failure
 from tests.support.notebook import Notebook
 
 
@@ -43,6 +44,10 @@ def test_remote_cells(notebook: Notebook) -> None:
     assert "ZeroDivisionError" in failed.kind and re.search(
         r"Cell In\[\d+\], line 2\n    factor / 0", failed.error
     )
+
+
+def test_ordered_lines(notebook: Notebook, tmp_path: Path) -> None:
+    assert_ordered_lines_survive_a_failure(notebook, tmp_path)
 
 
 def test_variables_come_back_or_stay_behind(notebook: Notebook) -> None:

@@ -42,6 +42,25 @@ for size in range(5, 9):
     labels[size] = printed[0]
     rates.append(1 / (size - 7{}))
 """
+SEARCH = """%%remote --map --private settings{}
+best, settings = -9, dict(size=None)
+with open("../scores.txt", "w") as log:
+    for size in range(5, 10):
+        settings["size"] = size
+        with open("../data/weight.txt") as file:
+            weight = float(file.read())
+        score = descend(weight, 1 / (settings["size"] - 7{}))
+        log.write(f"{{size}} ")
+        if score > best:
+            best, winner = score, size
+"""
+PROJECT = """os.makedirs("data")
+os.makedirs("notebooks")
+for path, text in [("data/weight.txt", "2.5"), (".rustrayignore", "!data/")]:
+    with open(path, "w") as file:
+        file.write(text)
+%cd -q notebooks
+"""
 TRAINER = """%%actor trainer
 class Trainer:
     step, weight = 0, 0.0
@@ -115,6 +134,7 @@ class Day:
             succeed(notebook, self._first_cell)
             self._sweep(notebook)
             self._loop(notebook)
+            self._search(notebook)
             self._train(notebook)
             self._restart(notebook)
             self._leave_for_the_night(notebook)
@@ -149,6 +169,20 @@ class Day:
         assert "3 kept from before the code changed, 1 computed" in resumed.card, resumed
         read = succeed(notebook, "%%remote\nprint(rates, *labels.values())")
         assert read.text["stdout"] == "[-0.5, -1.0, 1.0, 1.0] run-5 run-6 run-7 run-8\n"
+
+    def _search(self, notebook: Notebook) -> None:
+        succeed(notebook, PROJECT)
+        failed = notebook.run(SEARCH.format("", ""))
+        assert failed.kind == "MapError" and "4 of 5 done, 1 failed" in failed.card, failed
+        assert printed(notebook, "best, os.path.getsize('../scores.txt')") == "-9 0\n"
+        resumed = succeed(notebook, SEARCH.format(" --resume", " or 9"))
+        assert "4 kept from before the code changed, 1 computed" in resumed.card, resumed
+        assert printed(notebook, "best") == plain_python("descend(2.5, 1)")
+        assert (
+            printed(notebook, "winner, settings, open('../scores.txt').read()")
+            == "8 {'size': None} 5 6 7 8 9 \n"
+        )
+        succeed(notebook, "%cd -q ..")
 
     def _train(self, notebook: Notebook) -> None:
         succeed(notebook, TRAINER)

@@ -21,7 +21,9 @@ def test_a_day(front_end: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     pytest.importorskip("polars")
     monkeypatch.delenv("_RJEM_MALLOC_CONF", raising=False)  # Polars has just created it in this process
     monkeypatch.setenv("RUSTRAY_RUNTIME_DIR", folder_until_exit("rr-"))
-    file = tmp_path / "study.ipynb"
+    file = tmp_path / "project" / "study.ipynb"
+    file.parent.mkdir()
+    monkeypatch.chdir(file.parent)
     open_notebook = partial(Notebook, JPY_SESSION_NAME=str(file))
     if front_end == "VS Code":
         open_notebook = partial(VsCodeNotebook, file)

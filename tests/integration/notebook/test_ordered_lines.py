@@ -1,0 +1,86 @@
+"""The ordered lines of a loop and `--private`, where they need a kernel: failures, resume and the background."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.loops import assert_ordered_lines_survive_a_failure, run_fresh
+from tests.support.notebook import Notebook
+from tests.support.ssh_server import also_over_ssh
+
+SUMS = "for x in range(4):\n    y = solve(x)\n    total = total + y\n    sums.append({})"
+START = "total, sums = 0, []"
+
+
+@also_over_ssh("notebook")
+def test_ordered_lines_survive_a_failure(notebook: Notebook, tmp_path: Path) -> None:
+    assert_ordered_lines_survive_a_failure(notebook, tmp_path)
+
+
+def test_the_repair_of_an_ordered_line_computes_nothing(notebook: Notebook) -> None:
+    line = "%%remote --map --name repair"
+    failed = run_fresh(notebook, SUMS.format("1 // (len(sums) - 2)"), line=line, setup=START)
+    assert failed.kind == "ZeroDivisionError" and "has written 2 iterations" in failed.error
+    repaired = f"{line} --resume\n{SUMS.format('len(sums)')}"
+    assert "`sums`, `total` already" in notebook.run(repaired).text["stderr"]
+    assert "Create `sums`, `total`" in notebook.run("%rustray get repair").text["stderr"]
+    notebook.run(START)
+    assert notebook.run(f"{line} --resume\n{SUMS.format('len(sums) * x')}").kind == "ResumeError"
+    assert "0 computed" in notebook.run(repaired).card
+    assert notebook.run("sums").value == "[0, 1, 2, 3]"
+
+
+def test_the_cache_runs_the_edited_ordered_line(notebook: Notebook) -> None:
+    run_fresh(notebook, SUMS.format("len(sums)"), line="%%remote --map --cache", setup=START)
+    shown = notebook.run(f"%%remote --map --cache\n{START}\n{SUMS.format('-len(sums)')}\nsums")
+    assert (shown.value, "4 from the cache" in shown.card) == ("[0, -1, -2, -3]", True)
+
+
+def test_a_background_loop_reads_the_variables_of_its_start(notebook: Notebook) -> None:
+    cell = SUMS.format("steps[len(sums)]")
+    run_fresh(notebook, cell, line="%%remote --map -b", setup=f"{START}\nsteps = list('abcd')")
+    assert notebook.run("steps = [0] * 9\n%rustray get\n''.join(sums), steps[0]").value == "('abcd', 0)"
+    notebook.run(f"%%remote --map -b\n{cell}")
+    assert "has changed an object" in notebook.run("steps[5] = 1\n%rustray get").text["stderr"]
+
+
+def test_the_card_reports_slow_ordered_lines(notebook: Notebook) -> None:
+    setup = """import time
+class Store:
+    def put(self, value):
+        time.sleep(max(2.1, 1.1 * (time.time() - began)))
+store, ys, began = Store(), [], time.time()"""
+    shown = run_fresh(notebook, "for x in [1]:\n    ys.append(solve(x))\n    store.put(x)", setup=setup)
+    assert "longer than the workers" in shown.card and "add --private store" in shown.card
+
+
+def test_each_run_gets_fresh_private_copies(notebook: Notebook) -> None:
+    cell = "for x in [1]:\n    tank.drain()\n    levels.append(tank.forecast())"
+    run_fresh(notebook, "tank, levels = Tank(), []", line="")
+    for _run in range(4):
+        assert "Unchanged in the notebook" in notebook.run(f"%%remote --map --private tank\n{cell}").card
+    assert notebook.run("levels, tank.state").value == "([0.25, 0.25, 0.25, 0.25], {'level': 1.0})"
+
+
+def test_the_cache_does_not_hide_a_missing_private(notebook: Notebook) -> None:
+    cell = "levels = []\nfor x in [1]:\n    levels.append(tank.drain())"
+    run_fresh(notebook, cell, line="%%remote --map --cache --private tank", setup="tank = Tank()")
+    assert "has changed `tank`" in notebook.run(f"%%remote --map --cache\n{cell}").text["stderr"]
+
+
+def test_a_map_cannot_add_rows_by_length(notebook: Notebook) -> None:
+    line = "%%remote --map 'x in range(2)'"
+    setup = "df = pd.DataFrame({'a': [5]})"
+    assert (
+        "adds a row to `df`"
+        in run_fresh(notebook, "df.loc[len(df)] = x", line=line, setup=setup).text["stderr"]
+    )
+    for cell in (
+        "own = df.copy()\nown.loc[len(own)] = x",
+        "df.loc[x] = x",
+        "df.loc[len(str(x)) + x] = x",
+        "df.loc[len(df) - 1]",
+        "df.loc[len(df) - 1] = x",
+    ):
+        shown = notebook.run(f"{line}\n{cell}")
+        assert shown.error + shown.text["stderr"] == "", cell
