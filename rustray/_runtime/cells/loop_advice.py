@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 from types import ModuleType
 
 from rustray._runtime.cells.shared_parts import is_immutable
@@ -15,10 +16,14 @@ PRIVATE = (
 
 def may_be_private(value: object) -> bool:
     """Return whether to advise `--private`. With it, a counter or a list of results would silently stay as it is."""
-    return not (value is None or is_immutable(value) or isinstance(value, list | set | deque | ModuleType))
+    return not (
+        value is None or is_immutable(value) or isinstance(value, list | set | deque | ModuleType | Iterator)
+    )
 
 
 def for_changed_variable(name: str, value: object, *, has_results: bool) -> str:
+    if isinstance(value, Iterator):
+        return f"Read it in the `for` line, as in `for x, item in zip(xs, {name})`."
     if has_results and may_be_private(value):
         return PRIVATE.format(name)
     return (

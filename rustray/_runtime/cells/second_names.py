@@ -33,8 +33,8 @@ from rustray._runtime.cells.shared_parts import Parts, outermost, parts_in
 from rustray._runtime.fingerprints.files.events import unobserved
 
 CHANGED_AFTERWARDS = (
-    "Line {0} runs in the notebook, and uses an object that the iteration changes afterwards. Give that line a copy, "
-    "as in copy.deepcopy(value)."
+    "Line {0} runs in the notebook, and uses an object that the iteration changes afterwards. Right above that "
+    "line, write snapshot = copy.deepcopy(value), and use the snapshot."
 )
 COPIED_KEY = (
     "Line {0} uses a {1} from outside the loop as a key, but the notebook would get only a copy of it. Use its name or "

@@ -68,11 +68,11 @@ def _loaded(tree: ast.Module, uses: Uses, targets: set[str]) -> set[str]:
             if tested and tested <= (binds := find_uses(node.body).binds):
                 blocks.append((tested, binds))
                 node.body = [ast.Pass()]
-    varying = _depending_on(targets, uses) | find_uses(tree.body).binds
+    varying = depending_on(targets, uses) | find_uses(tree.body).binds
     return {name for tested, binds in blocks if not tested & varying for name in binds - varying}
 
 
-def _depending_on(targets: set[str], uses: Uses) -> set[str]:
+def depending_on(targets: set[str], uses: Uses) -> set[str]:
     varying = set(targets)
     readers: set[ast.stmt] = set()
     for use in uses.all:

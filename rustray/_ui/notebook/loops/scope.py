@@ -9,6 +9,8 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from rustray._pickling.serialization.global_names import code_names, names_in_expression, names_in_query
+from rustray._runtime.cells.shared_parts import is_array
+from rustray._ui.notebook.code.assigned_names import top_level
 from rustray._ui.notebook.code.cell_source import strings_in
 from rustray._ui.notebook.code.uses import Action, find_uses
 from rustray._ui.notebook.loops.syntax import (
@@ -16,9 +18,11 @@ from rustray._ui.notebook.loops.syntax import (
     calls_in,
     chain_of,
     names_in,
+    replaced,
     root_of,
     whole_lines,
     with_single_targets,
+    write_of,
 )
 from rustray._ui.notebook.variables.reads import ReadSearch, code_in
 
@@ -55,6 +59,8 @@ class Scope:
         The other variables of the notebook. An import in the body gives the same module, so its name is here too.
     values
         All values that are known before the run.
+    shapes
+        The expressions such as `grid.shape` that have become constants in `statements`, with their values.
     captured, unsendable
         The variables that the body's own functions read. The names of these functions, and of its open files.
     """
@@ -68,7 +74,10 @@ class Scope:
         private: Collection[str] = (),
         inputs: Sequence[Mapping[str, object]] = (),
     ) -> None:
-        self.statements = with_single_targets(statements)
+        self.shapes: dict[str, object] = {}
+        self.statements = self._with_shapes(
+            with_single_targets(statements), variables.space, {*targets, *private}
+        )
         self.targets = targets
         self.uses = find_uses(self.statements, targets)
         self.assigned = self.uses.names(Action.ASSIGN, Action.IMPORT, Action.DELETE)
@@ -101,6 +110,34 @@ class Scope:
                     self.unsendable.add(name)
                 case ast.Assign(targets=[ast.Name(id=name)], value=ast.Call(func=ast.Name(id="open"))):
                     self.unsendable.add(name)
+
+    def _with_shapes(
+        self, statements: list[ast.stmt], space: dict[str, Any], own: set[str]
+    ) -> list[ast.stmt]:
+        """No write changes the shape of an array. So `for j in range(grid.shape[1])` need not wait for `grid`."""
+        nodes = list(top_level(statements))
+        written = {write.root.id for write in map(write_of, nodes) if write}
+        # This also finds the variables of comprehensions, which may hide an array.
+        updated = {node.target for node in nodes if isinstance(node, ast.AugAssign)}
+        for node in nodes:
+            is_assigned = isinstance(node, ast.Name | ast.Attribute) and not isinstance(node.ctx, ast.Load)
+            if isinstance(node, ast.expr) and is_assigned and node not in updated:
+                own.add(root_of(node))
+        arrays = {name: space[name] for name in written - own if is_array(space.get(name))}
+        constants = []
+        for node in nodes:
+            match node:
+                case ast.Attribute(ast.Name(name), "resize") if name in arrays:
+                    return statements
+                case ast.Attribute(ast.Name(name), "shape" | "size" | "ndim" as attribute) if name in arrays:
+                    value = getattr(arrays[name], attribute)
+                case ast.Call(ast.Name("len"), [ast.Name(name)]) if name in arrays:
+                    value = len(arrays[name])
+                case _:
+                    continue
+            self.shapes[ast.unparse(node)] = value
+            constants.append((node, ast.copy_location(ast.Constant(value), node)))
+        return replaced(statements, constants) if constants else statements
 
     def search(self, name: str) -> ReadSearch:
         """Return the variables and the notebook's functions to which a name leads."""
