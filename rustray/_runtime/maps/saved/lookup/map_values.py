@@ -223,7 +223,10 @@ class SavedMapValues:
             if record.drawn:
                 outcome.drawn[index] = record.drawn
         indices = inputs.indices if list(records) == list(inputs.indices) else list(records)
-        return [Piece(indices, outcome, 0, {}, origin)]
+        files = {}
+        if self._lookup.state.layout.loop:
+            files = {index: record.files.stamps for index, record in records.items() if record.files.stamps}
+        return [Piece(indices, outcome, 0, {}, origin, files)]
 
     def _pass_to_outer(self, stamps: Stamps) -> None:
         for element in self._outer:
