@@ -11,6 +11,7 @@ from types import ModuleType
 
 from rustray._base import patches
 from rustray._integrations.autoreload import autoreloaded
+from rustray._integrations.shell_commands import guard_commands
 from rustray._pickling.serialization import modules
 from rustray._pickling.serialization.copies import workspace_globals
 from rustray._runtime.cells.cell_input import CellInput
@@ -50,6 +51,7 @@ class WorkspaceCell(CellCall):
             shell = workspace_globals.setdefault(SHELL_NAME, workspace_globals["get_ipython"]())
             workspace_globals["get_ipython"] = shell.get_ipython
             shell.is_workspace = True
+            guard_commands(shell, cell.unset.__contains__)
         # As in a kernel. SymPy's `init_printing` finds the formatters in this way.
         if not hasattr(builtins, "get_ipython"):
             patches.replace(builtins, "get_ipython", display_shell)

@@ -122,6 +122,7 @@ def _collect(
     """A variable that is only mentioned is left out if it cannot be pickled. The `waiting` ones stay on the cluster."""
     remind(shell, reads, hidden)
     variables = captured(reads, shell)
+    cell.unset = frozenset(filter(waiting_table(shell.user_ns).advice, reads - variables.keys()))
     if waiting:
         cell.waiting = waiting_table(shell.user_ns).inputs_for(waiting)
         # The functions inside these values need the notebook's variables too.
