@@ -15,3 +15,8 @@ def remove_traces_of_shells() -> Iterator[None]:
     sys.modules["__main__"] = main
     for name in ("__IPYTHON__", "display"):
         vars(builtins).pop(name, None)
+
+
+@pytest.fixture(autouse=True)
+def forget_printed_notes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray._ui.notebook.code.once._printed", set())

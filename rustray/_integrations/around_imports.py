@@ -1,0 +1,47 @@
+"""Python: runs imports inside a context manager. The audit event "import" shows only their beginning."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from types import ModuleType
+from typing import Any
+
+from rustray._base import patches
+
+
+class AroundImports:
+    """An import hook. While it `is_needed`, the outermost import of a source file runs inside `around()`."""
+
+    def __init__(
+        self, around: Callable[[], AbstractContextManager[None]], *, is_needed: Callable[[], bool]
+    ) -> None:
+        self._around = around
+        self._is_needed = is_needed
+        self._is_inside = False
+
+    def find_spec(self, name: str, path: Any, target: ModuleType | None = None) -> ModuleSpec | None:
+        if self._is_inside or not self._is_needed():
+            return None
+        finders = [finder for finder in patches.finders_after(self) if hasattr(finder, "find_spec")]
+        specs = (finder.find_spec(name, path, target) for finder in finders)
+        spec: ModuleSpec | None = next(filter(None, specs), None)
+        # Other kinds of loaders may serve many modules.
+        if spec is not None and isinstance(spec.loader, SourceFileLoader):
+            self._wrap(spec.loader)
+        return spec
+
+    def _wrap(self, loader: Any) -> None:
+        load = loader.exec_module
+
+        def exec_module(module: ModuleType) -> None:
+            vars(loader).pop("exec_module", None)
+            self._is_inside = True
+            try:
+                with self._around():
+                    load(module)
+            finally:
+                self._is_inside = False
+
+        loader.exec_module = exec_module
