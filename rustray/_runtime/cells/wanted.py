@@ -47,6 +47,11 @@ class WantedVariables:
 
 def unpacked(value: Any, names: Sequence[str]) -> list[object]:
     """Return the parts of the last line for several names, as in `a, b = value`. Raises OptionError."""
+    if isinstance(value, Mapping):
+        raise OptionError(
+            f"%%remote -o {' '.join(names)}: the last line is a dict, so these names would get its keys. Assign each "
+            "name in the cell, or end the cell with a tuple. To keep the dict, give -o only one name."
+        )
     found = f"is of type {type(value).__name__}"
     if isinstance(value, Iterable):
         parts = list(islice(value, len(names) + 1))

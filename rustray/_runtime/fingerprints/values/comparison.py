@@ -33,6 +33,8 @@ SOURCES = "the module ", "the package "
 """The beginnings of the parts for the source of local modules."""
 GENERATOR = "the random generator in "
 """The beginning of the part for the seed of a generator."""
+COLLECTED = "the set of collected variables"
+"""The part for the variables into which a loop writes. The usual repair adds one: `except: failed.append(x)`."""
 MAX_TITLES = 8
 _WAS_IGNORED = "\nwas ignored"
 _IN = "\nmember of "
@@ -159,6 +161,8 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
         new = now.get(part, b"")
         if part.endswith(_WAS_IGNORED):
             doubts.append(f"the earlier run has ignored {title_of(part)}")
+        elif part == COLLECTED:
+            doubts.append(f"{COLLECTED} has changed (saved iterations write only into the old ones)")
         elif NOT_HASHED in (old[OUTSIDE], new[OUTSIDE]):
             doubts.append(f"{title_of(part)} cannot be compared")
         elif differs_only_inside(old, new):

@@ -56,3 +56,22 @@ def test_small_values_and_methods_are_compared(setting: str) -> None:
 def test_only_the_beginning_of_nested_data_is_read() -> None:
     nested = "work = functools.partial(fit, [[[0] * 40] * 40] * 39 + [[[{}] * 40] * 40])"
     assert identity(nested.format(1)) == identity(nested.format(2))
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "numpy.full(3, N)",
+        "numpy.zeros((N, 0))",
+        "numpy.array(['a', N], object)",
+        "{'a', N}",
+        "frozenset({(0, N)})",
+    ],
+)
+def test_small_arrays_and_sets_are_compared(value: str) -> None:
+    first, same, other = (identity(f"import numpy\nN = {number}\nrate = {value}") for number in (1, 1, 2))
+    assert first == same != other
+
+
+def test_the_order_of_a_set_does_not_count() -> None:
+    assert identity("rate = set([0, 8])") == identity("rate = set([8, 0])")
