@@ -126,6 +126,25 @@ def test_run_all_does_not_repeat_the_background_work_of_its_own_kernel(
     assert notebook.run(call).cards, "the earlier run has ended"
 
 
+def test_get_writes_the_first_run_after_a_refused_duplicate(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    cell = "%%remote --map -b\nys = []\nfor x in range(2):\n    passed = gate.wait()\n    ys.append(x)"
+    notebook.run(cell)
+    refusal = notebook.run(cell).text["stderr"]
+    gate.open()
+    assert "has not started" in refusal
+    assert notebook.run("%rustray get\nys").value == "[0, 1]"
+
+
+def test_cancel_all_does_not_deny_the_task_of_a_cell(notebook: Notebook, tmp_path: Path) -> None:
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run("%%remote -b\ngate.wait()")
+    gate.wait_for_waiters()
+    assert "no tasks" not in notebook.run("%rustray cancel --all").text["stdout"]
+    notebook.run("%rustray get")
+    assert "no tasks" in notebook.run("%rustray cancel --all").text["stdout"]
+
+
 def test_a_shutdown_stops_background_work(tmp_path: Path) -> None:
     with closing(Notebook(RUSTRAY_DATA_DIR=str(tmp_path / "store"))) as notebook:
         notebook.run(OPEN)
