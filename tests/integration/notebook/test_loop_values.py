@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.loops import run_fresh
 from tests.support.notebook import Notebook
+from tests.support.ssh_server import also_over_ssh
 
 
 def test_no_value_of_a_loop_with_a_scratch_file_is_reused(notebook: Notebook, tmp_path: Path) -> None:
@@ -50,3 +51,31 @@ def test_each_kind_of_remote_cell_names_a_lost_setting(notebook: Notebook) -> No
         assert f"`msgspec.option_{number}` stays in the notebook" in note
     shown = notebook.run("%%remote --map\nmsgspec.above = 1\nfor x in [1]: str(msgspec)")
     assert "`msgspec.above` stays in the notebook" in shown.text["stderr"]
+
+
+def test_the_files_of_saved_iterations_are_compared_with_ordered_lines(
+    notebook: Notebook, tmp_path: Path
+) -> None:
+    cell = """
+        best = 9
+        for x in range(3):
+            y = solve(x)
+            np.save(f"{folder}/{x}.npy", y)
+            if y < best:
+                best, kept = y, np.load(f"{folder}/2.npy")
+    """
+    for options in "--cache", "--cache", "--resume":
+        shown = run_fresh(
+            notebook, cell, line=f"%%remote --map --name last {options}", setup=f"folder = '{tmp_path}'"
+        )
+        assert "2.npy, but other iterations" in shown.text["stderr"]
+    assert "Resumed 3 values" in shown.card
+
+
+@also_over_ssh("notebook")
+def test_only_over_ssh_the_card_names_the_file_of_an_ordered_line(
+    notebook: Notebook, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    cell = f"with open('{tmp_path}/scores', 'w') as log:\n    for x in range(3):\n        log.write(str(solve(x)))"
+    is_over_ssh = "ssh" in request.node.callspec.id
+    assert ("scores on this computer" in run_fresh(notebook, cell).card) == is_over_ssh

@@ -34,7 +34,7 @@ SOURCES = "the module ", "the package "
 GENERATOR = "the random generator in "
 """The beginning of the part for the seed of a generator."""
 COLLECTED = "the set of collected variables"
-"""The part for the variables into which a loop writes. The usual repair adds one: `except: failed.append(x)`."""
+"""The part for what the rows of a loop contain. The usual repair changes it: `except: failed.append(x)`."""
 MAX_TITLES = 8
 _WAS_IGNORED = "\nwas ignored"
 _IN = "\nmember of "
@@ -162,7 +162,10 @@ def compare_variables(before: Parts, now: Parts, ignore: Ignore = NOTHING) -> Ve
         if part.endswith(_WAS_IGNORED):
             doubts.append(f"the earlier run has ignored {title_of(part)}")
         elif part == COLLECTED:
-            doubts.append(f"{COLLECTED} has changed (saved iterations write only into the old ones)")
+            doubts.append(
+                f"{COLLECTED} has changed, or the ordered lines need other values "
+                "(saved iterations would write as the old code did)"
+            )
         elif NOT_HASHED in (old[OUTSIDE], new[OUTSIDE]):
             doubts.append(f"{title_of(part)} cannot be compared")
         elif differs_only_inside(old, new):

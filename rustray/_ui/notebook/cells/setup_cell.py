@@ -13,8 +13,8 @@ from rustray._integrations import worker_setup
 from rustray._runtime.api.setup import add_step
 from rustray._ui.notebook.cell_options import RemoteOptions
 from rustray._ui.notebook.cells.cell import cell_id
-from rustray._ui.notebook.cells.process_state import notebook_settings
 from rustray._ui.notebook.code.cell_source import CellCode
+from rustray._ui.notebook.code.library_settings import notebook_settings
 from rustray._ui.notebook.variables.cell_inputs import fetch_for_kernel, remind
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def run_setup_cell(shell: InteractiveShell, code: CellCode, number: int, options
     title = f"The setup cell {options.name or f'In[{number}]'}"
     # Snapshots and the cache find all that a function reads. The code of a module can be the body of a function.
     add_step(name, title, FunctionType(compiled, variables), run_here)
-    notebook_settings(shell).add_setup(ast.parse(code.source).body)
+    notebook_settings(shell).add_setup(code.tree.body)
 
 
 def _variables(shell: InteractiveShell, names: Iterable[str]) -> dict[str, object]:

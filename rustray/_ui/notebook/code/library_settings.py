@@ -12,7 +12,7 @@ import re
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from types import ModuleType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rustray._base.system.modules import imported
 from rustray._integrations import package_of
@@ -29,6 +29,8 @@ STAYS_IN_WORKERS = (
     "The setting `{0}` stays in the workers. The notebook does not get it, and later remote cells may still have it. "
     "Make it in each remote cell that depends on it, or only in a cell with %%remote --setup."
 )
+_SETTINGS_NAME = "__rustray_settings__"
+"""The record is a variable of the notebook, because `%reset` also clears the history that it follows."""
 _SETTER = re.compile(r"([Ss]et|use|enable|disable|register|update)([_A-Z]|$)")
 _WORD = re.compile(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])")
 _WITHOUT_EFFECT_ON_VALUES = re.compile(
@@ -171,6 +173,13 @@ class NotebookSettings:
                     return str(variables_of(value)["__name__"])
                 return f"{package_of(value if callable(value) else type(value))}.{name}"
         return ""
+
+
+def notebook_settings(shell: Any) -> NotebookSettings:
+    """Return the settings of libraries that the notebook's cells have made so far."""
+    settings: NotebookSettings = shell.user_ns.setdefault(_SETTINGS_NAME, NotebookSettings(shell.user_ns))
+    settings.read_history(shell.history_manager.input_hist_parsed)
+    return settings
 
 
 def _without_values(node: ast.expr) -> str:

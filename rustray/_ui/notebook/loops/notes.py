@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import linecache
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from types import FunctionType
 from typing import Any
@@ -16,6 +16,7 @@ from rustray._pickling.serialization.global_names import code_names
 from rustray._pickling.serialization.parts import NEAR_PARTS, parts_of
 from rustray._pickling.serialization.setup_values import reduce_setup_value
 from rustray._ui.notebook.code.once import note_once
+from rustray._ui.notebook.loops.syntax import called_name, calls_in
 
 SET_ORDER = (
     "The loop iterates over the set `{0}`, whose order differs in the workers. Write sorted({0}) wherever the "
@@ -102,22 +103,25 @@ def _needing_gradient(space: Mapping[str, object], names: Iterable[str], *, clas
     return ""
 
 
-def sets_seed(statements: Iterable[ast.stmt], helpers: Sequence[FunctionType]) -> bool:
+def sets_seed(statements: Iterable[ast.stmt], helpers: Collection[FunctionType]) -> bool:
     """Return whether a body, or one of the notebook's functions that it uses, calls something like `random.seed`."""
-    nodes = [node for statement in statements for node in ast.walk(statement)]
+    calls = calls_in(*statements)
     for helper in helpers:
         if any("seed" in name for name in code_names(helper.__code__)):
-            nodes += _nodes_of(helper)
-    called = {_last_name(node.func) for node in nodes if isinstance(node, ast.Call)}
-    return any("seed" in name for name in called.difference(helper.__name__ for helper in helpers))
+            inner = _calls_of(helper)
+            if inner is None:  # the check of ordered lines must not miss a seed
+                return True
+            calls += inner
+    own = {helper.__name__ for helper in helpers}
+    return any("seed" in called_name(call) and ast.unparse(call.func) not in own for call in calls)
 
 
-def _nodes_of(function: FunctionType) -> list[ast.AST]:
-    """Bytecode does not show which names are called. `inspect.getsource` gives invalid code for many lambdas."""
+def _calls_of(function: FunctionType) -> list[ast.Call] | None:
+    """Return None if the source is unknown. `inspect.getsource` would give invalid code for many lambdas."""
     code = function.__code__
     lines = [line for position in code.co_positions() for line in position[:2] if line]
     span = range(code.co_firstlineno, max(lines, default=0) + 1)
-    with contextlib.suppress(SyntaxError, ValueError):  # then the loop gets the note about random numbers
-        cell = ast.parse("".join(linecache.getlines(code.co_filename)))
-        return [node for node in ast.walk(cell) if isinstance(node, ast.expr) and node.lineno in span]
-    return []
+    if cell := "".join(linecache.getlines(code.co_filename)):
+        with contextlib.suppress(SyntaxError, ValueError):
+            return [call for call in calls_in(ast.parse(cell)) if call.lineno in span]
+    return None

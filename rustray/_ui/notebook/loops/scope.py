@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import builtins
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from rustray._pickling.serialization.global_names import code_names, names_in_expression, names_in_query
@@ -165,11 +165,14 @@ class Scope:
         """Return whether the value of a call is not used."""
         return self.original(call) in self._lines
 
+    def helpers(self, *nodes: ast.AST) -> set[FunctionType]:
+        """Return the notebook's functions that this code may call."""
+        return {helper for name in names_in(*nodes) for helper in self.search(name.id).functions}
+
     def called_names(self, *nodes: ast.AST) -> set[str]:
         """Return the names of the functions that this code calls, and all names inside the notebook's functions."""
-        helpers = {helper for name in names_in(*nodes) for helper in self.search(name.id).functions}
         return set(map(called_name, calls_in(*nodes))).union(
-            *(code_names(helper.__code__) for helper in helpers)
+            *(code_names(helper.__code__) for helper in self.helpers(*nodes))
         )
 
 

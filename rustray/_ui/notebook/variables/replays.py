@@ -111,6 +111,21 @@ class Replays:
         for variables in self._partly_written.values():
             variables.difference_update(names)
 
+    def note_repeated(self, name: str) -> None:
+        """A duplicate of this run was refused. The variables that were created for it now wait for this run."""
+        for state, replay in self._waiting.items():
+            if state.layout.name == name:
+                replay.assigned.clear()
+
+    def failed_identity(self, for_line: str, results: Collection[str]) -> str:
+        """Return the identity of the newest failed run of a loop to which a repair may have added results, or ""."""
+        for state, replay in reversed(self.waiting().items()):
+            collected = set(state.layout.collected or ())
+            is_same_loop = state.layout.loop == for_line and collected and collected.issubset(results)
+            if is_same_loop and state.has_ended and state.has_failed:
+                return replay.identity
+        return ""
+
     def runs_for(self, variable: str) -> list[str]:
         """Return the background runs that have yet to write into a variable, the oldest first."""
         runs = self.waiting().items()
