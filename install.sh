@@ -7,6 +7,7 @@
 #   ./install.sh test       run the unit tests, short simulations, and an end-to-end test of each promise of the README
 #   ./install.sh test more  run the other tests that are not marked as slow, and check the source and the documentation
 #   ./install.sh test all   run everything, also with other libraries and with real Ray, Dask and Slurm clusters
+#   ./install.sh test all PART...   run only some parts of it: see CONTRIBUTING.md
 #
 # It uses the newest Python on PATH, from 3.11 to 3.15. The variable PYTHON chooses another one. pip downloads the packages
 # from its configured index. If Python's venv module is missing, apt-get installs it. `test` also installs Chromium; without
@@ -225,6 +226,87 @@ run_tests() {
     return "$failed"
 }
 
+all_parts=(source notebook maps cluster libraries soak slurm engines ssh)
+
+# Prints the tests of a part of `test all`. A test belongs to the part with the longest path, so `cluster` has all the rest.
+paths_of() {
+    case "$1" in
+        source) say tests/{coverage,docs,editors} ;;
+        notebook) say tests/{browser,end_to_end,integration/notebook,jupyter_server} tests/unit/{ui,runtime/cells} ;;
+        maps) say tests/integration/maps tests/unit/runtime/{fingerprints,maps} ;;
+        cluster) say tests ;;
+        libraries) say tests/{differential,integration/programs} tests/unit/{integrations,pickling} ;;
+        soak) say tests/integration/notebook/test_soak.py ;;
+        slurm) say tests/launchers ;;
+        engines) say tests/engines ;;
+        ssh) say tests/ssh ;;
+        *) return 1 ;;
+    esac
+}
+
+# pytest_of PART ARGUMENTS: runs pytest on the tests of a part.
+pytest_of() {
+    local own part path selection=()
+    for own in $(paths_of "$1"); do
+        selection+=("$own")
+        for part in "${all_parts[@]}"; do
+            for path in $(paths_of "$part"); do
+                if [[ $path == "$own"/* ]]; then selection+=("--ignore=$path"); fi
+            done
+        done
+    done
+    "$venv/bin/python" -m pytest --need-packages --durations=10 "${@:2}" "${selection[@]}"
+}
+
+# Runs the tests of a part in parallel, and then its tests that need a whole core.
+pytest_in_parallel() {
+    local failed=0 no_tests=5
+    pytest_of "$1" "${in_parallel[@]}" -m "not serial" -o faulthandler_timeout=3660 || failed=1
+    pytest_of "$1" -m serial || [ $? -eq "$no_tests" ] || failed=1
+    return "$failed"
+}
+
+# The values of faulthandler_timeout exceed the longest time limit of a test.
+run_part() {
+    local failed=0 began=$SECONDS result=passed
+    case "$1" in
+        source)
+            check_source || failed=1
+            "$venv/bin/python" -m tests.dask_types || failed=1
+            pytest_in_parallel source || failed=1
+            "$venv/bin/python" -m pytest "${in_parallel[@]}" -p tests.support.jumping_clock -m "not slow" tests/unit || failed=1
+            ;;
+        soak) pytest_of soak -o faulthandler_timeout=3660 || failed=1 ;;
+        engines | slurm | ssh) pytest_of "$1" -o faulthandler_timeout=1260 || failed=1 ;;
+        *) pytest_in_parallel "$1" || failed=1 ;;
+    esac
+    if [ "$failed" -ne 0 ]; then result=failed; fi
+    say "The part $1 has $result after $((SECONDS - began)) s" | tee -a "$summary"
+    return "$failed"
+}
+
+# run_parts PART...: continues after a failure, and repeats the result of each part at the end.
+run_parts() {
+    local part summary slurm="" failed=0
+    summary=$(mktemp)
+    for part in "$@"; do
+        if [ "$part" = slurm ] && [[ " $* " == *" slurm engines "* ]]; then
+            run_part slurm >"$venv/slurm.log" 2>&1 &  # its tests mostly wait for time limits
+            slurm=$!
+            continue
+        fi
+        run_part "$part" || failed=1
+        if [ -n "$slurm" ]; then
+            wait "$slurm" || failed=1
+            cat "$venv/slurm.log"
+            slurm=""
+        fi
+    done
+    if [ $# -gt 1 ]; then cat "$summary"; fi
+    rm "$summary"
+    return "$failed"
+}
+
 case "$*" in
     "")
         install jupyter,examples
@@ -253,7 +335,12 @@ case "$*" in
         add_chromium
         run_tests -m "not slow" "${first_folders[@]/#/--ignore=}"
         ;;
-    "test all")
+    "test all" | "test all "*)
+        chosen=("${all_parts[@]}")
+        if [ $# -gt 2 ]; then chosen=("${@:3}"); fi
+        for part in "${chosen[@]}"; do
+            paths_of "$part" >/dev/null || die "there is no part '$part'. The parts are: ${all_parts[*]}"
+        done
         create_venv
         "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 15))' \
             || die "some libraries of these tests have no wheels for Python 3.15. Run: PYTHON=python3.14 ./install.sh test all"
@@ -265,23 +352,9 @@ case "$*" in
         add_ssh_wheels
         add_chromium
         add_servers
-        failed=0
-        # The soak tests have a time limit of 3,600 s.
-        run_tests --need-packages -m "not serial" -o faulthandler_timeout=3660 || failed=$?
-        "$venv/bin/python" -m pytest --need-packages -m serial || failed=$?
-        "$venv/bin/python" -m tests.dask_types || failed=$?
-        "$venv/bin/python" -m pytest "${in_parallel[@]}" -p tests.support.jumping_clock -m "not slow" tests/unit || failed=$?
-        # pytest runs the following tests only if their folders are named. Those of Slurm mostly wait for time limits.
-        "$venv/bin/python" -m pytest --need-packages tests/launchers >"$venv/launchers.log" 2>&1 &
-        launchers=$!
-        # The tests of engines have a time limit of 1,200 s.
-        "$venv/bin/python" -m pytest --need-packages -o faulthandler_timeout=1260 tests/engines || failed=$?
-        wait "$launchers" || failed=$?
-        cat "$venv/launchers.log"
-        "$venv/bin/python" -m pytest --need-packages tests/ssh || failed=$?
-        exit "$failed"
+        run_parts "${chosen[@]}"
         ;;
     *)
-        die "usage: ./install.sh [demo|docs|test|test more|test all]"
+        die "usage: ./install.sh [demo|docs|test|test more|test all [PART...]]"
         ;;
 esac

@@ -11,6 +11,10 @@ permissions:
 
 jobs:
   test-all:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [source, notebook, maps, cluster, libraries, soak, slurm, engines, ssh]
     runs-on: ubuntu-latest
     timeout-minutes: 240
     steps:
@@ -21,7 +25,7 @@ jobs:
         with:
           python-version: "3.14"
       # Without root, the tests of partitions, SSH and Slurm would be skipped.
-      - run: sudo env "PATH=$PATH" PYTHON=python3.14 ./install.sh test all
+      - run: sudo env "PATH=$PATH" PYTHON=python3.14 ./install.sh test all ${{ matrix.part }}
 
   coverage:
     if: github.event_name != 'push'  # a release does not wait for it

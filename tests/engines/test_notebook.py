@@ -66,7 +66,8 @@ def test_a_loop_shows_its_progress(notebook: Notebook) -> None:
     assert shown.card.startswith("loop: 6 of 6 done")
     assert len(shown.text["stdout"].splitlines()) == 6
     assert notebook.run("half").value == "[0.0, 0.5, 1.0, 1.5, 2.0, 2.5]"
-    shown = notebook.run("rustray.get(rustray.progress([late.remote(n) for n in range(4)]))")
+    notebook.run("@rustray.remote\ndef slow(n):\n    time.sleep(3)\n    return n")
+    shown = notebook.run("rustray.get(rustray.progress([slow.remote(n) for n in range(4)]))")
     assert "4 of 4 done" in shown.card
 
 
