@@ -105,6 +105,8 @@ class _Scope(ast.NodeVisitor):
         self._is_guarded = False
         self._globals: set[str] = set()
         self._in_magics: set[Use] = set()
+        self._in_comprehensions: set[Use] = set()
+        self._declared_inside: set[Use] = set()  # an inner function has a `global` statement for them
         self._statement = statement
         self._loop: ast.stmt | None = None
 
@@ -289,8 +291,11 @@ class _Scope(ast.NodeVisitor):
         for use in inner.uses:
             # While a local variable has no value, a magic takes the global one.
             falls_back = use in inner._in_magics and use.action is Action.READ and not use.is_assigned
-            if falls_back or use.name in inner._globals or use.name not in own:
+            is_declared = use.name in inner._globals or use in inner._declared_inside
+            if falls_back or is_declared or use.name not in own:
                 self._add(use.name, use.action, use.line, is_deferred=True)
+            if is_declared:
+                self._declared_inside.add(self.uses[-1])
 
     def visit_Lambda(self, node: ast.Lambda) -> None:
         self._function(node.args, node.body)
@@ -306,7 +311,7 @@ class _Scope(ast.NodeVisitor):
         for use in inner.uses:
             # A method does not see the variables of its class, and `rate = rate` reads the global variable.
             is_input = use.action is Action.READ and not use.is_assigned
-            if use.is_deferred or is_input or use.name in inner._globals:
+            if use.is_deferred or is_input or use.name in inner._globals or use in inner._in_comprehensions:
                 self._add(use.name, use.action, use.line, is_deferred=use.is_deferred)
         self._bind(node.name, node.lineno)
 
@@ -318,6 +323,7 @@ class _Scope(ast.NodeVisitor):
         for use in self._inner(first.target, *first.ifs, *others, *element).uses:
             if use.name not in own:
                 self._add(use.name, use.action, use.line, is_deferred=use.is_deferred)
+                self._in_comprehensions.add(self.uses[-1])
 
     visit_AsyncFunctionDef = visit_FunctionDef
     visit_SetComp = visit_DictComp = visit_GeneratorExp = visit_ListComp
