@@ -6,7 +6,6 @@ import io
 import os
 import pickle
 from collections.abc import Collection, Mapping, Sequence
-from contextvars import ContextVar
 from types import FunctionType
 from typing import Any
 
@@ -26,17 +25,14 @@ from rustray._pickling.serialization.pickler import (
     remember_reducer,
 )
 from rustray._pickling.serialization.random_generators import GeneratorSearch
+from rustray._pickling.serialization.shared_globals import (
+    Receiver,
+    globals_of_receiver,
+    receiving,
+)
 from rustray._runtime.cells.variables.buffers import Sources, join
 from rustray._runtime.cells.variables.records import Bundle
 from rustray._runtime.maps.records import Item, decode
-from rustray.stable import stable_name
-
-_receiver: ContextVar[dict[str, Any]] = ContextVar("receiver")
-
-
-@stable_name("globals_of_receiver")
-def _globals_of_receiver() -> dict[str, Any]:
-    return _receiver.get()
 
 
 class OnGpu(Exception):
@@ -51,7 +47,7 @@ class _Pickler(ByValuePickler):
     def __init__(self, file: Any, space: dict[str, Any], *, allows_gpu: bool) -> None:
         self.buffers: list[pickle.PickleBuffer] = []
         pickle.Pickler.__init__(self, file, 5, buffer_callback=self.buffers.append)
-        self.globals_ref: dict[int, Any] = {id(space): OnArrival(_globals_of_receiver)}
+        self.globals_ref: dict[int, Any] = {id(space): OnArrival(globals_of_receiver)}
         self._cells = {}
         self._space = space
         self._allows_gpu = allows_gpu
@@ -147,9 +143,9 @@ class Writer:
         places = list(filter(None, map(place_of, used)))
         return bundle._replace(places=places, copies=copies, reads=bundle.reads | pickler.reads)
 
-    def bundle_of_value(self, name: str, value: object) -> Bundle:
-        """Pickle a value as if it were the variable `name`. Raises any error of pickle."""
-        return _new_bundle([name], *self._dump({name: value}, referred=(), allows_gpu=True))
+    def bundle_of_values(self, values: dict[str, object]) -> Bundle:
+        """Pickle values as if they were variables with these names. Raises any error of pickle."""
+        return _new_bundle(list(values), *self._dump(values, referred=(), allows_gpu=True))
 
     def _dump(self, value: object, referred: Collection[int], allows_gpu: bool) -> tuple[Item, _Pickler]:
         file = io.BytesIO()
@@ -182,17 +178,16 @@ def load(
     `originals` are the receiver's objects at `bundle.places`. If it lacks them (None), the bundle's copies are used.
     """
     builtins = space.get("__builtins__")
-    token = _receiver.set(space)
     try:
-        item = join(bundle.item, bundle.extents, sources)
-        if bundle.copies is None:
-            return dict(decode(item))
-        if originals is None:
-            originals = decode(join(bundle.copies, bundle.extents_of_copies, sources))
-        unpickler = NumberedUnpickler(io.BytesIO(item.pickle), buffers=list(map(writable, item.buffers)))
-        unpickler.objects = originals
-        return dict(unpickler.load())
+        with receiving(Receiver(space)):
+            item = join(bundle.item, bundle.extents, sources)
+            if bundle.copies is None:
+                return dict(decode(item))
+            if originals is None:
+                originals = decode(join(bundle.copies, bundle.extents_of_copies, sources))
+            unpickler = NumberedUnpickler(io.BytesIO(item.pickle), buffers=list(map(writable, item.buffers)))
+            unpickler.objects = originals
+            return dict(unpickler.load())
     finally:
-        _receiver.reset(token)
         if builtins is not None:
             space["__builtins__"] = builtins  # cloudpickle replaces the module by its dict

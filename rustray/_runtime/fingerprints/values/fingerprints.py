@@ -32,7 +32,7 @@ from rustray._runtime.fingerprints.values.comparison import (
     name_of,
     names_for,
 )
-from rustray._runtime.fingerprints.values.parts import PartHasher
+from rustray._runtime.fingerprints.values.parts import PartHasher, Unread
 from rustray._runtime.fingerprints.values.setup_keys import add_setup
 from rustray._runtime.fingerprints.values.texts import Strings
 from rustray._runtime.fingerprints.values.values import ValueHasher
@@ -85,6 +85,7 @@ class Subject:
     is_resumable: bool = True
     depends_on: Dependencies | None = None
     ignore: Ignore = NOTHING
+    unread: Unread | None = None
 
 
 class Key(Struct, frozen=True, gc=False):
@@ -153,11 +154,11 @@ class Fingerprint:
         skipped = NOTHING
         if options.cache:
             skipped = subject.ignore
-        whole = for_cache = PartHasher(options.cache, streams, skipped)
+        whole = for_cache = PartHasher(options.cache, streams, skipped, subject.unread)
         for_cache.add_plain(IGNORE_PART, skipped.names, is_code=True)
         self.digest = _add_subject(for_cache, subject, options)[:KEY_BYTES]
         if skipped.names:
-            whole = PartHasher(options.cache, streams)
+            whole = PartHasher(options.cache, streams, unread=subject.unread)
             whole.identities = for_cache.identities
             _add_subject(whole, subject, options)
         self.parts = for_cache.parts
@@ -180,7 +181,7 @@ class Fingerprint:
         if self._declared is not None:
             self.possible_outputs = whole.strings
             self.strings = self._declared.paths
-        self._inputs = _InputHasher(options.cache, skipped)
+        self._inputs = _InputHasher(options.cache, skipped, subject.unread)
 
     def compare(self, saved: Parts) -> Verdict:
         """Compare the `variables` of a saved run with the present ones. Their names become `ignorable`."""
@@ -311,9 +312,10 @@ def input_hash(value: object) -> bytes:
 class _InputHasher(ValueHasher):
     """Hashes inputs. The code in them, such as their class, is hashed only once."""
 
-    def __init__(self, with_versions: bool, ignore: Ignore) -> None:
+    def __init__(self, with_versions: bool, ignore: Ignore, unread: Unread | None = None) -> None:
         super().__init__({})
         self._ignore = ignore
+        self._unread = unread
         self._with_versions = with_versions
         self._code: dict[int, tuple[bytes, bytes, PartHasher]] = {}
 
@@ -331,7 +333,7 @@ class _InputHasher(ValueHasher):
 
     def _add_code(self, value: FunctionType | type | ModuleType) -> None:
         if id(value) not in self._code:
-            hasher = PartHasher(self._with_versions, {}, self._ignore)
+            hasher = PartHasher(self._with_versions, {}, self._ignore, self._unread)
             hasher.add("the input", value)
             whole = hasher.finish()
             variables = sha256(ascii(sorted(hasher.variables.items())).encode()).digest()

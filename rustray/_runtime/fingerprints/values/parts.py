@@ -16,7 +16,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from hashlib import sha256
 from types import CellType, CodeType, FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from rustray._base.system.modules import lazy_import_of
 from rustray._integrations import class_name
@@ -75,6 +75,13 @@ class _Body:
         self.arguments = arguments
 
 
+class Unread(NamedTuple):
+    """Global variables of the notebook whose present values no element sees, because each one assigns its own."""
+
+    space: dict[str, Any]
+    names: frozenset[str]
+
+
 class PartHasher(ValueHasher):
     """The hasher of a fingerprint. It starts from a function or cell, and collects each part that this code can reach.
 
@@ -94,7 +101,13 @@ class PartHasher(ValueHasher):
         The top-level names of the modules that the code uses, except its own Python modules.
     """
 
-    def __init__(self, with_versions: bool, streams: Mapping[int, object], ignore: Ignore = NOTHING) -> None:
+    def __init__(
+        self,
+        with_versions: bool,
+        streams: Mapping[int, object],
+        ignore: Ignore = NOTHING,
+        unread: Unread | None = None,
+    ) -> None:
         super().__init__(streams)
         self.parts: dict[str, bytes] = {}
         self.variables: dict[str, bytes] = {}
@@ -113,6 +126,8 @@ class PartHasher(ValueHasher):
         )
         self._large: list[LargePackage] = []
         self._bindings = Bindings(skips=self._is_large)
+        self._unread = unread or Unread({}, frozenset())
+        self._bindings.hide(*self._unread)
         self._bound = 0
 
     def add(self, title: str, value: object, identity: Hashable = None, is_code: bool = False) -> str:
@@ -393,7 +408,10 @@ class PartHasher(ValueHasher):
         if not self._use_module(module) and variables is vars(sys.modules.get(module, sys)):
             return  # such as the wrapper of a library's decorator
         names = global_names(function)
-        for name in sorted(variables.keys() & {*names.used, *names.mentioned} - {"__builtins__"}):
+        read = {*names.used, *names.mentioned} - {"__builtins__"}
+        if variables is self._unread.space:
+            read -= self._unread.names
+        for name in sorted(variables.keys() & read):
             self._write(name, self._add_global(variables, name))
 
     def _add_class(self, cls: type) -> None:

@@ -11,8 +11,9 @@ import os
 import pickle
 import threading
 from array import array
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from time import perf_counter
 from typing import Any
 
@@ -23,6 +24,9 @@ from rustray._base.text.code import line_of
 from rustray._base.wire.messages.tasks import CallBegun, Stall
 from rustray._integrations.settings.cell_settings import use_settings
 from rustray._pickling.serialization import Packed, deserialize
+from rustray._pickling.serialization.shared_globals import (
+    receiving,
+)
 from rustray._runtime.client.objects import ObjectRef
 from rustray._runtime.client.records import Running
 from rustray._runtime.maps.limits import SEND_S, SEND_TURNS, WARM_UP_S
@@ -34,7 +38,7 @@ from rustray._runtime.maps.worker.async_loop import (
     persistent_loop,
     run_in,
 )
-from rustray._runtime.maps.worker.batch import BatchRunner, has_failed_to_load
+from rustray._runtime.maps.worker.batch import BatchRunner, LoadedMap, has_failed_to_load
 from rustray._runtime.maps.worker.groups import rows_of, wrong_result
 from rustray._runtime.maps.worker.usage import UsageMeter
 from rustray._runtime.worker.channel import running
@@ -66,14 +70,14 @@ class AsyncHost:
         # Each call inherits the context variables that the constructor has set, for example in a setup step.
         try:
             self._runner: BatchRunner = deserialize(code.pickle)
-            self._loaded = self._runner.load(map_id)
+            self._loaded: LoadedMap = self._runner.load(map_id)
         except Exception as error:  # the calls fail with it, as the tasks of other maps do
             self._load_error = error
 
     async def start(self) -> None:
         """Do nothing. The answer shows the owner that this actor has started and can run elements."""
 
-    async def run(self, packed: Elements | bytes, source: Any) -> tuple[Outcome, None]:
+    async def run(self, packed: Elements | bytes, source: Any) -> Iterable[object]:
         """Await one call of the user's function, and return its outcome.
 
         `packed` contains one element, or one group with `batch_size`. `source` is None, or the encoded array or table
@@ -98,6 +102,8 @@ class AsyncHost:
             raise asyncio.CancelledError
         if error is not None:
             raise PartialFailure(error, {0: outcome})
+        if elements.ends_loop:
+            return self._loaded.copy.with_leftovers(outcome, task)
         return outcome, None
 
     async def join_threads(self, number: int) -> None:
@@ -137,8 +143,15 @@ class AsyncHost:
         loaded.copy.begin_batch()
         began = perf_counter()
         try:
-            with use_settings(loaded.settings), files.element(lambda: 0), self._reporting(task):
-                outcome = await self._call(task, items, is_group=elements.batch_size is not None)
+            with (
+                use_settings(loaded.settings),
+                files.element(lambda: 0),
+                self._reporting(task),
+                receiving(loaded.copy.receiver),
+            ):
+                outcome = await self._call(
+                    task, items, is_group=elements.batch_size is not None, ends_loop=elements.ends_loop
+                )
         except BaseException as raised:
             if _is_own_cancellation(raised):
                 raise
@@ -168,7 +181,7 @@ class AsyncHost:
             self._lingering[task.number] = element
         return outcome, error
 
-    async def _call(self, task: Running, items: Any, *, is_group: bool) -> Outcome:
+    async def _call(self, task: Running, items: Any, *, is_group: bool, ends_loop: bool) -> Outcome:
         """Decode the inputs, await the user's function within its time limit, and encode the values."""
         name = self._runner.name
         if ObjectRef in map(type, items):
@@ -177,6 +190,8 @@ class AsyncHost:
         else:
             inputs = list(map(decode, items))
         function: Any = self._loaded.copy.call
+        if ends_loop:
+            function = partial(function, is_last=True)
         with contextlib.ExitStack() as limits:
             if isinstance(task.clock, Clock):
                 limits.enter_context(time_limit(task.clock))

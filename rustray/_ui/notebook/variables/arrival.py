@@ -134,7 +134,7 @@ def receive(
     interrupt = None
     for bundle in returned.bundles:
         try:
-            loaded = _load(bundle, space, pickles.find_originals(bundle.places, received), sources)
+            loaded = load_bundle(bundle, space, pickles.find_originals(bundle.places, received), sources)
         except KeyboardInterrupt as error:  # the old values must not stay in use
             interrupt = error
             groups.append(postponed(bundle, bundle.names, Reason.LARGE, byte_size(bundle.size)))
@@ -221,7 +221,7 @@ def fetch(shell: InteractiveShell, names: Iterable[str]) -> list[str]:
         groups = table.groups()
         group = groups[name]
         try:
-            loaded = _load(group.bundle(name), space, group.originals, group.sources)
+            loaded = load_bundle(group.bundle(name), space, group.originals, group.sources)
         except ObjectLostError:
             raise ObjectLostError(table.lost_text(name)) from None
         except OptionError:
@@ -267,7 +267,7 @@ def free_memory() -> int:
     return max(0, limit - used)
 
 
-def _load(
+def load_bundle(
     bundle: Bundle, space: dict[str, Any], originals: list[object] | None, sources: Sources
 ) -> dict[str, object]:
     objects = download(_listed(bundle.names), bundle.extents, sources)

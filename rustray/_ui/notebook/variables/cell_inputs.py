@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from rustray._base.model.atoms import ATOMS
 from rustray._integrations.autoreload import autoreloaded
 from rustray._pickling.serialization import modules
-from rustray._pickling.serialization.global_names import names_in_text
+from rustray._pickling.serialization.global_names import names_in_query, names_in_text
 from rustray._pickling.serialization.parts import NEAR_PARTS, parts_of
 from rustray._pickling.serialization.pickler import can_be_pickled
 from rustray._pickling.serialization.snapshot import Overlay
@@ -24,6 +24,9 @@ from rustray._ui.notebook.variables.waiting import WaitingGroup, waiting_table
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
+
+MAX_FIELDS = 10
+"""A longer container in an input is data, and is not searched for formulas."""
 
 
 def for_plain_cell(shell: InteractiveShell, code: CellCode, cell: CellInput) -> None:
@@ -54,11 +57,12 @@ def _aliases(shell: InteractiveShell, cell: CellInput) -> dict[str, object]:
     }
 
 
-def for_map(shell: InteractiveShell, code: CellCode, cell: CellInput) -> None:
-    """Add the variables of a cell with `--map`."""
+def for_map(shell: InteractiveShell, code: CellCode, cell: CellInput, inputs: Iterable[object] = ()) -> None:
+    """Add the variables of a cell with `--map`. Its first `inputs` may be formulas, which name further ones."""
     own = cell.own
     reads = [name for name in code.reads if name not in own]
-    mentions = _mentions(shell, code).difference(cell.body.written_names if cell.body else ())
+    mentions = _mentions(shell, code) | (names_in_inputs(inputs) - own)
+    mentions = mentions.difference(cell.body.written_names if cell.body else ())
     # Each element needs its own stream of a random generator. Only the kernel can provide these.
     while with_generators := {
         name: group
@@ -67,6 +71,17 @@ def for_map(shell: InteractiveShell, code: CellCode, cell: CellInput) -> None:
     }:
         fetch_needed(shell, with_generators)
     _collect(shell, cell, reads, mentions, _waiting(shell, code, mentions, own), hidden=own)
+
+
+def names_in_inputs(inputs: Iterable[object], depth: int = 3) -> set[str]:
+    """Return the names in the formulas and queries among these inputs, such as `np` in "y ~ np.log(x)"."""
+    names: set[str] = set()
+    for value in inputs:
+        if isinstance(value, str):
+            names |= names_in_query(value)
+        elif depth and isinstance(value, tuple | list | dict) and len(value) <= MAX_FIELDS:
+            names |= names_in_inputs(value.values() if isinstance(value, dict) else value, depth - 1)
+    return names
 
 
 def for_workspace(shell: InteractiveShell, code: CellCode, cell: CellInput, prepared: Prepared) -> None:

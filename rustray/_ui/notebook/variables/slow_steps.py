@@ -13,6 +13,8 @@ from rustray._integrations.ipykernel import is_batch_run, kernel_shell
 from rustray._runtime.console import cells
 from rustray._runtime.console.bars import colour_bar, draw_bar, laid_out
 
+CARD_S = 2.0
+"""A cell without output for this many seconds gets a card. A card would disturb the output of other cells."""
 QUIET_S = 1.0
 UPDATE_S = 0.5
 

@@ -10,8 +10,7 @@ from rustray._base.errors import RustRayError
 from rustray._base.wire.messages.queries import CountSentBytes
 from rustray._runtime.client.session import Session
 from rustray._runtime.maps.driver.card import MapCard
-from rustray._ui.notebook.cell_card import CARD_S
-from rustray._ui.notebook.variables.slow_steps import Content, SlowStep, transfer_bar
+from rustray._ui.notebook.variables.slow_steps import CARD_S, Content, SlowStep, transfer_bar
 
 ADVICE = "The next cells can use large arrays without sending them again."
 

@@ -1,0 +1,33 @@
+"""Gives advice for loops if a variable or an input cannot be sent, such as a connection or an open file."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+from rustray._base.errors import OptionError, SerializationError, TaskError
+from rustray._pickling.serialization.unpicklable import FOR_TASKS
+
+FOR_VARIABLE = (
+    "Open or create this object inside the loop. To do that only once in each worker, put %%remote --setup above "
+    "the cell that creates it."
+)
+FOR_INPUT = "Loop over paths, names or indexes, and open or create this object inside the loop."
+FOR_SCANDIR = "Loop over Path(folder).iterdir() instead of os.scandir(folder)."
+
+
+@contextlib.contextmanager
+def advising_on_handles() -> Iterator[None]:
+    """Replace the advice about tasks and actors. An error with advice for its kind of object stays as it is."""
+    try:
+        yield
+    except SerializationError as error:
+        if isinstance(error, TaskError) or not str(error).endswith(FOR_TASKS):
+            raise
+        problem = str(error).removesuffix(FOR_TASKS)
+        advice = FOR_VARIABLE
+        if "DirEntry" in error.reason:
+            advice = FOR_SCANDIR
+        elif problem.startswith("element "):
+            advice = FOR_INPUT
+        raise OptionError(f"%%remote --map cannot send {problem}{advice}") from None

@@ -1,0 +1,92 @@
+"""Gives later cells the *leftovers* of a loop: the variables of its last iteration.
+
+First all these names leave the notebook, because their values are outdated. Then the values arrive that the last
+iteration has sent. For a background loop, the second step happens in `%rustray get`.
+`_runtime/cells/leftovers.py` has the worker's side.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterable
+from typing import Any
+
+from rustray._runtime.cells.leftovers import Leftovers
+from rustray._runtime.cells.variables.records import Reason, WaitingSummary
+from rustray._ui.notebook.loops.inputs import LoopInputs
+from rustray._ui.notebook.loops.plan import Plan
+from rustray._ui.notebook.loops.scope import UNKNOWN
+from rustray._ui.notebook.variables.arrival import load_bundle
+from rustray._ui.notebook.variables.waiting import LoopVariables, waiting_table
+
+NOT_RETURNED = (
+    "The last iteration has not assigned it, could not send it, or was loaded from saved values. To get its last "
+    "value, read it below the loop, in the same cell"
+)
+HAS_FAILED = "That loop has failed or was stopped"
+
+
+def _unwritten(plan: Plan, kept: Collection[str]) -> set[str]:
+    """Return the variables of an iteration that no write assigns. `kept` are the variables of `-o`."""
+    own = {name for name in plan.own if not name.startswith("__cell")}
+    return own.difference(kept, plan.body.written_names)
+
+
+def leftover_names(plan: Plan, *, kept: Collection[str]) -> frozenset[str]:
+    """Return the variables that the last iteration sends. The kernel has the unchanged inputs itself."""
+    changed = _unwritten(plan, kept) & (plan.code.binds | plan.code.targets.edited)
+    imported = {entry.name for entry in plan.code.targets.imports}  # the functions in the results need them
+    return frozenset(changed | imported)
+
+
+def leave_variables(
+    space: dict[str, Any], name: str, plan: Plan, inputs: LoopInputs, *, kept: Collection[str]
+) -> None:
+    """Give the variables of the `for` line the last input, and remove the other variables of the run `name`."""
+    unwritten = _unwritten(plan, kept)
+    unchanged = unwritten - leftover_names(plan, kept=kept)
+    last_input = {
+        variable: value
+        for variable, value in inputs.bound(inputs.last).items()
+        if value is not UNKNOWN and variable in unchanged
+    }
+    space.update(last_input)
+    waiting_table(space).forget(last_input)
+    _remove(space, name, unwritten - last_input.keys(), NOT_RETURNED)
+
+
+def remove_after_failure(space: dict[str, Any], name: str, plan: Plan, *, kept: Collection[str]) -> None:
+    """Remove the variables of the iterations. The user would take their older values for those of the failure."""
+    own = {variable for variable in plan.own if not variable.startswith("__cell")}
+    _remove(space, name, own.difference(kept, plan.results, plan.growing), HAS_FAILED)
+
+
+def _remove(space: dict[str, Any], name: str, variables: Iterable[str], reason: str) -> None:
+    summary = WaitingSummary(tuple(sorted(variables)), Reason.NOT_PICKLED, reason)
+    waiting_table(space).add(LoopVariables(name, summary))
+
+
+def receive_leftovers(space: dict[str, Any], run: str, leftovers: Leftovers | None) -> None:
+    """Assign the leftovers of a run that has written its results, unless their names have got newer values."""
+    if leftovers is None:
+        return
+    table = waiting_table(space)
+    of_others = {
+        name
+        for name, group in table.groups().items()
+        if type(group) is not LoopVariables or group.cell != run
+    }
+    skipped = space.keys() | of_others | leftovers.outdated()
+    values = dict(leftovers.of_row)
+    for bundle in leftovers.bundles:
+        if not skipped.issuperset(bundle.names):
+            with contextlib.suppress(Exception):  # the names stay removed, and their use raises NameError
+                values |= load_bundle(bundle, space, originals=None, sources={})
+    values = {name: value for name, value in values.items() if name not in skipped}
+    space.update(values)
+    table.forget(values)
+    if leftovers.stored is None:
+        return
+    for summary in leftovers.waiting:
+        names = tuple(name for name in summary.names if name not in skipped)
+        table.add(LoopVariables(run, summary._replace(names=names), leftovers.stored, len(leftovers.waiting)))
