@@ -108,7 +108,10 @@ def test_the_standard_library_has_the_names_of_the_compiler(module: str) -> None
 )
 def test_a_worker_cannot_remember_a_value_that_depends_on_its_input(reading: str) -> None:
     with pytest.raises(OptionError, match="`reference`"):
-        element_variables(f"{reading}\nif reference is None:\n    reference = level", {"path"})
+        element_variables(
+            read_cell(f"{reading}\nif reference is None:\n    reference = level", "<cell>", ["path"]),
+            {"path"},
+        )
 
 
 @pytest.mark.parametrize("magic", ["{}", "get_ipython().run_cell_magic('time', '', {!r})"])
