@@ -79,6 +79,13 @@ def test_a_plain_loop(notebook: Notebook) -> None:
     assert "The loop has changed `ys`" in refused.text["stderr"]
 
 
+def test_a_loop_leaves_the_variables_of_its_last_iteration(notebook: Notebook) -> None:
+    notebook.run("def size():\n    return small * 2**20")
+    shown = notebook.run("%%remote --map\nfor f in [int, size]:\n    small = 2\n    large = bytes(f())")
+    assert shown.error + shown.text["stderr"] == ""
+    assert notebook.run("small, len(large)").value == "(2, 2097152)"
+
+
 def test_the_dashboard_shows_nodes_resources_and_tasks(notebook: Notebook) -> None:
     notebook.run("@rustray.remote\ndef brief():\n    time.sleep(0.2)\nrustray.get(brief.remote())")
     shown = notebook.run("panels = rustray.dashboard('nodes', 'resources', 'tasks')\npanels")
