@@ -7,7 +7,7 @@ import statistics
 from pathlib import Path
 from typing import NamedTuple, TypedDict
 
-from rows import ROWS, SECTIONS, SIDES, TYPICAL, Row
+from rows import ROWS, SECTIONS, SIDES, WITH_MEAN, Row
 
 HERE = Path(__file__).resolve().parent
 QUIET_CORES = 0.25
@@ -111,6 +111,9 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - [cached_records.py](cached_records.py) does the same for a list of dicts, and also measures `resume=True`.
 - [typical_maps.py](typical_maps.py) runs the cells of [typical_cells.py](typical_cells.py) with `%%remote --map`, and
   the same code with joblib in eight equal batches. The time includes the card and the table that a cell shows.
+- [added_line.py](added_line.py) runs the loops of [plain_loops.py](plain_loops.py) as they are, and with the line
+  `%%remote --map`. For joblib, each loop is rewritten by hand, mostly into one block for each worker. The workers have
+  done their imports, and the plain loop's BLAS may use all cores.
 - [user_code.py](user_code.py) maps the functions of [everyday.py](everyday.py). The program has handled a table before
   `Pool` forks it. Otherwise, `Pool` would need new pages for each temporary array.
 - [model_cells.py](model_cells.py) embeds sentences with MiniLM, after a pause for the warm workers.
@@ -243,7 +246,7 @@ def tables(results: Results, rows: list[Row]) -> str:
                 f"## {title}\n",
                 table(["work", "RustRay", "others", "ratio", "range", "rounds", "version"], lines),
             ]
-            if title == TYPICAL:
+            if title in WITH_MEAN:
                 parts.append(_mean(results, _measured(results, section)))
     return "\n".join(parts)
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 SIDES = {
     "rustray": "RustRay",
     "one_core": "one core",
+    "plain": "the plain loop",
     "loky": "joblib",
     "pool": "`Pool`",
     "dask": "Dask",
@@ -29,6 +30,7 @@ PROGRAMS = {
     "images": "example_programs images",
     "primes": "example_programs primes",
     "code": "user_code",
+    "line": "added_line",
     "typical_files": "typical_maps typical_files",
     "typical_values": "typical_maps typical_values",
     "cached": "cached_map",
@@ -100,6 +102,7 @@ COMPARES = "Each call looks for changes. Ray keeps the first value."
 COPIES_MODEL = "Each cell gets a new copy of the model and its tokenizer, and compares it afterwards."
 RECORDS_FILES = "A map records the version of each file, for the cache and resume."
 OWN_PICKLES = "Each input and each value has its own pickle. joblib pickles a whole batch at once."
+SENDS_ARRAYS = "Each array goes to the kernel, which writes it in the order of the loop."
 ALL = "pool dask ray frisky"
 
 
@@ -121,6 +124,12 @@ def _with_values(name: str, title: str, *, reason: str = "") -> Row:
 
 def _loop(key: str, title: str, *, in_readme: bool = False) -> Row:
     return Row(key, title, "ms", "loops", "loky", in_readme=in_readme)
+
+
+def _added_line(name: str, title: str, *, in_readme: bool = False, reason: str = "") -> Row:
+    return Row(
+        f"line_{name}", f"a loop that {title}", "s", "line", "plain loky", in_readme=in_readme, reason=reason
+    )
 
 
 def _drop_ins(key: str, title: str) -> list[Row]:
@@ -162,9 +171,29 @@ def _large_values(engine: str) -> list[Row]:
 
 
 TYPICAL = "Typical map cells: the CPU time of all processes"
-"""The page also has the geometric mean of this section's ratios."""
+ADDED_LINE = "Plain loops with one added line"
+WITH_MEAN = TYPICAL, ADDED_LINE
+"""The page also has the geometric mean of each of these sections."""
 # fmt: off
 SECTIONS = {
+    ADDED_LINE: [
+        _added_line("image_sum", "adds up 1,500 images of 2 MB", reason=SENDS_ARRAYS),
+        _added_line("histogram", "adds up 12,000 histograms of 80 kB", reason=SENDS_ARRAYS),
+        _added_line("memmap", "fills a memory map with 900 images", reason=SENDS_ARRAYS),
+        _added_line("grid", "fills a grid of 1,200 × 400 numbers"),
+        _added_line("iterrows", "fits 3,000 rows of `iterrows`"),
+        _added_line("groupby", "fits 2,100 groups of a table"),
+        _added_line("frames", "scores 240 video frames from a generator"),
+        _added_line("big_dict", "reads a dict of 300,000 records", reason="Workers check that the dict is unchanged."),
+        _added_line("uneven", "has ten iterations of uneven length"),
+        _added_line("blas", "solves 48 systems with BLAS, which uses all cores already"),
+        _added_line("numba", "calls a Numba function, which each worker compiles again"),
+        _added_line("generator", "scores 90,000 short texts from a generator"),
+    ],
+    "The memory of plain loops: the peak of all processes, above the level before the loop": [
+        Row("line_image_sum_memory", "memory for the sum of 3 GB of images", "MB", "line", "plain loky",
+            reason=SENDS_ARRAYS),
+    ],
     "Real work": [
         Row("grid_search", "a first `GridSearchCV` of 40 small forests", "s", "joblib", "loky dask ray",
             in_readme=True),

@@ -1,0 +1,133 @@
+"""Measures the loops of `plain_loops.py`: as they are, below `%%remote --map`, and rewritten by hand for joblib.
+
+    python -m benchmarks.added_line --pairs 3 [image_sum groupby ...]
+
+Each round has a new kernel, so no worker has seen the variables of a loop. The order of the sides alternates.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import tempfile
+import textwrap
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+from jupyter_client.blocking.client import BlockingKernelClient
+from jupyter_client.manager import start_new_kernel
+from plain_loops import LOOPS, SETUP
+from remote_cell import run
+from rows import ROWS
+from systems import WORKERS, wait_until_idle
+
+SAMPLING_SHARE = 0.03
+"""Measuring the memory takes at most this share of one core."""
+WARM_UP = {
+    "plain": "pass",
+    "rustray": "%%remote --map\nfor _number in range(WORKERS): warm_up()",
+    "loky": "list(each(lambda _number: warm_up(), range(WORKERS)))",
+}
+FORGET = """
+for _name in set(globals()) - {0} - {{"_name"}}:
+    del globals()[_name]
+gc.collect()
+ctypes.CDLL(None).malloc_trim(0)
+"""
+COMPARE = """
+np.testing.assert_allclose(results["loky"], results["plain"], rtol=1e-4)
+# The number of BLAS threads changes the rounding.
+np.testing.assert_allclose(results["rustray"], results["plain"], rtol=1e-6 if {name!r} == "blas" else 0)
+"""
+
+
+def used_bytes() -> int:
+    """Return the private and the shared memory of all processes. Shared memory counts even if nobody has mapped it."""
+    private = 0
+    shared = {}
+    for process in psutil.Process().children(recursive=True):
+        folder = Path(f"/proc/{process.pid}")
+        with contextlib.suppress(OSError, IndexError):  # the process has ended
+            private += 1024 * int((folder / "smaps_rollup").read_text().partition("Pss_Anon:")[2].split()[0])
+            for descriptor in (folder / "fd").iterdir():
+                if os.readlink(descriptor).startswith(("/memfd:", "/dev/shm/")):
+                    status = descriptor.stat()
+                    shared[status.st_ino] = 512 * status.st_blocks
+    return private + sum(shared.values())
+
+
+@contextlib.contextmanager
+def printing_peak(key: str, side: str) -> Iterator[None]:
+    samples = [used_bytes()]
+    has_ended = threading.Event()
+
+    def sample() -> None:
+        while not has_ended.is_set():
+            began = time.thread_time()
+            samples.append(used_bytes())
+            has_ended.wait((time.thread_time() - began) / SAMPLING_SHARE)
+
+    threading.Thread(target=sample, daemon=True).start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+    print(key, side, max(1.0, (max(samples) - samples[0]) / 1e6), flush=True)
+
+
+def measure(client: BlockingKernelClient, name: str, sides: list[str]) -> None:
+    loop = LOOPS[name]
+    plain = textwrap.dedent(loop.plain).strip()
+    cells = {"plain": plain, "rustray": f"%%remote --map\n{plain}", "loky": textwrap.dedent(loop.joblib)}
+    run(client, f"{textwrap.dedent(loop.setup)}\nresults = {{}}\nof_loop = {{*globals(), 'of_loop'}}")
+    memory_key = f"line_{name}_memory"
+    has_memory_row = any(row.key == memory_key for row in ROWS)
+    for side in sides:
+        run(client, WARM_UP[side])
+        with printing_peak(memory_key, side) if has_memory_row else contextlib.nullcontext():
+            print(f"line_{name}", side, run(client, cells[side]), flush=True)
+        run(client, f"results[{side!r}] = np.array({loop.result}, float)")
+        run(client, FORGET.format("of_loop"))
+        Path("cube.bin").unlink(missing_ok=True)  # the disk would still write it during the next side
+    run(client, COMPARE.format(name=name))
+    run(client, FORGET.format("of_all"))
+
+
+def run_round(names: list[str], sides: list[str]) -> None:
+    # compare.py limits BLAS to one thread, but a plain loop may use all cores.
+    variables = {name: value for name, value in os.environ.items() if not name.endswith("_NUM_THREADS")}
+    manager, client = start_new_kernel(env=variables)
+    try:
+        run(client, f"%load_ext rustray\nrustray.init('local', num_cpus={WORKERS})")
+        run(client, f"WORKERS = {WORKERS}\n{SETUP}")
+        for code in WARM_UP.values():
+            run(client, code)
+        run(client, "of_all = {*globals(), 'of_all'}")
+        wait_until_idle()
+        for name in names:
+            measure(client, name, sides)
+    finally:
+        client.stop_channels()
+        manager.shutdown_kernel()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", default=list(LOOPS), help=" ".join(LOOPS))
+    parser.add_argument("--pairs", type=int, default=3)
+    arguments = parser.parse_args()
+    sides = list(WARM_UP)
+    for _round in range(arguments.pairs):
+        with tempfile.TemporaryDirectory() as data, tempfile.TemporaryDirectory() as project:
+            os.environ["RUSTRAY_DATA_DIR"] = data
+            with contextlib.chdir(project):
+                run_round(arguments.names, sides)
+        sides.reverse()
+
+
+if __name__ == "__main__":
+    main()
