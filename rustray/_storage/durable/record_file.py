@@ -55,14 +55,23 @@ def append(path: str, parts: list[memoryview]) -> None:
 
 def read(path: str, marker: bytes, *, with_blobs: bool = True) -> Iterator[FileRecord]:
     """Yield the intact records. Raises OSError."""
+    for _offset, record in read_from(path, marker, 0, with_blobs=with_blobs):
+        yield record
+
+
+def read_from(
+    path: str, marker: bytes, offset: int, *, with_blobs: bool = True
+) -> Iterator[tuple[int, FileRecord]]:
+    """Yield the intact records from this offset on, each with its own offset. Raises OSError."""
     with open(path, "rb") as file:
+        file.seek(offset)
         size = os.fstat(file.fileno()).st_size
         while (start := file.tell()) < size:
             record = read_record(file, marker, size, with_blobs)
             if record is None:
                 file.seek(_next_marker(file, marker, start + 1, size))
             else:
-                yield record
+                yield start, record
 
 
 def read_record(file: BinaryIO, marker: bytes, file_size: int, with_blobs: bool) -> FileRecord | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import marshal
 import os
 import sys
 from collections.abc import Collection, Mapping
@@ -15,9 +16,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from rustray._base import runtime_env
-from rustray._base.model.atoms import NUMBERS
+from rustray._base.model.atoms import NUMBERS, PRIMITIVES
 from rustray._base.model.options import TaskOptions
 from rustray._integrations import Settings, class_name, duckdb
+from rustray._pickling.serialization.hashing import fast_hash
 from rustray._runtime.client.session import current_or_none
 from rustray._runtime.fingerprints.files.dependencies import Dependencies
 from rustray._runtime.fingerprints.files.stamps import Paths, Use
@@ -34,8 +36,8 @@ from rustray._runtime.fingerprints.values.comparison import (
 )
 from rustray._runtime.fingerprints.values.parts import PartHasher, Unread
 from rustray._runtime.fingerprints.values.setup_keys import add_setup
-from rustray._runtime.fingerprints.values.texts import Strings
-from rustray._runtime.fingerprints.values.values import ValueHasher
+from rustray._runtime.fingerprints.values.texts import MAX_PATH, Strings
+from rustray._runtime.fingerprints.values.values import FEW_STRINGS, ValueHasher
 
 KEY_BYTES = 20
 MAX_NAME = 1000
@@ -74,6 +76,8 @@ class Subject:
         Whether the name identifies this code among the other runs. False for a cell without any name or id.
     depends_on, ignore
         The user's options of these names.
+    is_loop
+        Whether it is a plain loop, whose inputs get quicker keys. The keys of maps must stay as they are.
     """
 
     name: str
@@ -86,6 +90,7 @@ class Subject:
     depends_on: Dependencies | None = None
     ignore: Ignore = NOTHING
     unread: Unread | None = None
+    is_loop: bool = False
 
 
 class Key(Struct, frozen=True, gc=False):
@@ -181,7 +186,8 @@ class Fingerprint:
         if self._declared is not None:
             self.possible_outputs = whole.strings
             self.strings = self._declared.paths
-        self._inputs = _InputHasher(options.cache, skipped, subject.unread)
+        hasher_class = _LoopInputHasher if subject.is_loop else _InputHasher
+        self._inputs = hasher_class(options.cache, skipped, subject.unread)
 
     def compare(self, saved: Parts) -> Verdict:
         """Compare the `variables` of a saved run with the present ones. Their names become `ignorable`."""
@@ -343,3 +349,21 @@ class _InputHasher(ValueHasher):
         self._code_digests = sha256(self._code_digests + whole).digest()
         self.strings |= hasher.strings
         self.doubts |= hasher.doubts
+
+
+class _LoopInputHasher(_InputHasher):
+    """Hashes the inputs of a plain loop. For these inputs, the usual hash may take longer than their iteration."""
+
+    def key(self, value: object, identities: dict[bytes, bytes]) -> Key:
+        parts = value if type(value) is tuple else (value,)
+        if len(parts) > FEW_STRINGS or not PRIMITIVES.issuperset(map(type, parts)):
+            return super().key(value, identities)
+        name = fast_hash()
+        name.update(marshal.dumps(value, 2))  # type: ignore[arg-type]  # later formats depend on reference counts
+        strings = [part for part in parts if type(part) is str and len(part) <= MAX_PATH]
+        return Key(name.digest(), strings=strings)
+
+    def _add_buffer(self, buffer: memoryview) -> None:
+        content = fast_hash()
+        content.update(buffer)
+        self._hash.update(content.digest())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -29,10 +30,11 @@ class InputsAbandoned:
 class Tick:
     """A chance to start batches, after all earlier events are handled. No other event starts batches.
 
-    `workers` is the number of workers that have a batch.
+    `workers` is the number of workers that have a batch. No batch begins at the index `horizon`, or after it.
     """
 
     workers: int
+    horizon: float = math.inf
 
 
 @dataclass(slots=True)

@@ -60,6 +60,10 @@ class RunJob(Protocol):
         """Return the state, and the pieces after the first `received` ones. Wait up to `timeout` seconds for some."""
         return replace(self.state, pieces=self.state.pieces[received:])
 
+    def drop_written(self, count: int, *, is_writing: bool) -> None:
+        """Free the values of the first `count` iterations of a loop: see `EarlyValues`."""
+        return
+
     def stop(self) -> Stopped:
         """Stop the tasks, and return within a few seconds. Tasks that still run then count as `left`."""
         return Stopped()

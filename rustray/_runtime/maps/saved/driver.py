@@ -36,6 +36,8 @@ class SavedValues(Protocol):
 
     chunk_size: int = MAX_CHUNK
     """How many inputs `chunk` should get at once."""
+    value_bytes: float = 0.0
+    """In a loop, the mean bytes of saved values that the last chunk has loaded for each input."""
 
     @property
     def may_refuse(self) -> bool:
@@ -142,6 +144,8 @@ def _destination(work: Work, *, is_on_server: bool) -> Destination:
 def _subject(spec: RunSpec) -> Subject:
     """Return what resume and the cache compare."""
     subject = spec.work.subject
+    if spec.layout.loop:
+        subject = dataclasses.replace(subject, is_loop=True)
     if (cell := spec.work.cached_cell) is not None:
         return dataclasses.replace(subject, name=cell.name)
     if spec.repeated is not None:

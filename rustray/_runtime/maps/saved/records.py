@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import starmap
 from typing import Any, NamedTuple
+
+from msgspec.structs import astuple
 
 from rustray._runtime.fingerprints.files.stamps import Stamps
 from rustray._runtime.fingerprints.files.verdicts import Evidence
@@ -110,6 +113,14 @@ class InputKeys(NamedTuple):
     evidence: Mapping[int, Evidence]
     reused_ids: Mapping[int, int]
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # The pickle of a `Key` takes several times as long as the pickle of its fields.
+        return _load_input_keys, (tuple(self._replace(keys=())), list(map(astuple, self.keys)))
+
+
+def _load_input_keys(fields: tuple[Any, ...], keys: list[tuple[Any, ...]]) -> InputKeys:
+    return InputKeys(*fields)._replace(keys=list(starmap(Key, keys)))
+
 
 @dataclass
 class NewHashes:
@@ -150,8 +161,11 @@ class Saved(NamedTuple):
     """The owner's report on saving, for a driver that has received the end of a run.
 
     `notes` explain why values are not saved. `files` is None unless the map uses `resume` or the cache.
+    `resumable` is the number of values that resume finds in this run. With `has_skipped`, it has left out some.
     """
 
     can_resume: bool = False
     notes: Sequence[str] = ()
     files: WatchedFiles | None = None
+    resumable: int = 0
+    has_skipped: bool = False

@@ -34,6 +34,14 @@ def test_batches_follow_the_run_time(element_s: float, size: int) -> None:
     assert span(take(warm(10**6, element_s))) == (1, 1 + size)
 
 
+def test_a_slow_check_makes_batches_longer_and_large_values_make_them_shorter() -> None:
+    plan = warm(10**6, element_s=0.125)
+    plan.check_s = 0.25
+    assert take(plan).size == 30
+    plan.element_bytes = 2 << 20
+    assert take(plan).size == 4
+
+
 def test_batches_grow_when_no_further_worker_arrives_and_shrink_towards_the_end() -> None:
     plan = warm(20_000, 0.01)
     plan.on_workers(64, now=1.0)

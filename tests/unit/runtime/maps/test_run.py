@@ -20,6 +20,8 @@ from rustray._runtime.client.node_backend import NodeBackend
 from rustray._runtime.client.session import Session
 from rustray._runtime.fingerprints.values.fingerprints import Subject
 from rustray._runtime.maps import progress
+from rustray._runtime.maps.driver import feeder
+from rustray._runtime.maps.driver import inputs as inputs_module
 from rustray._runtime.maps.driver import run as run_module
 from rustray._runtime.maps.driver.inputs import Inputs
 from rustray._runtime.maps.driver.options import MapOptions
@@ -61,6 +63,9 @@ class ScriptedOwner:
         if not self._script:
             raise ActorDiedError("The cell server has died.")
         return Stopped(dropped=1)
+
+    def drop_written(self, count: int, *, is_writing: bool) -> None:
+        self.calls.append("drop_written")
 
     def conclude(self, conclusion: Conclusion) -> None:
         self.calls.append("conclude")
@@ -113,6 +118,48 @@ def test_a_stop_keeps_the_values_that_finish_during_it(session: Session) -> None
     assert progress.summary(run.state) == "3 of 4 done, 1 stopped"
     assert "run it again with resume=True" in raised.value.__notes__[-1]
     assert owner.calls == ["add", "stop", "settle", "drop_results", "conclude"]
+
+
+class WorkingOwner(ScriptedOwner):
+    """Finishes its oldest chunk whenever the driver waits."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.chunks: list[Chunk] = []
+        self.most_waiting = 0
+        self.last_label: object = None
+
+    def add(self, chunk: Chunk) -> None:
+        self.chunks.append(chunk)
+        self.most_waiting = max(self.most_waiting, sum(len(waiting.indices) for waiting in self.chunks))
+        self.last_label = [self.last_label, *chunk.labels][-1]
+
+    def report(self, received: int, timeout: float) -> Report:
+        if not timeout:
+            return Report()
+        chunk = self.chunks.pop(0)
+        return finished(chunk.indices, Status.DONE if chunk.is_last else Status.RUNNING)
+
+
+@pytest.mark.parametrize("container", [list, iter])
+def test_a_loop_reads_few_inputs_ahead_and_frees_them(
+    session: Session, monkeypatch: pytest.MonkeyPatch, container: type
+) -> None:
+    monkeypatch.setattr(inputs_module, "CHUNK_BYTES", 10_000)
+    monkeypatch.setattr(feeder, "CHUNK_BYTES", 10_000)
+    monkeypatch.setattr(feeder, "AHEAD_BYTES", 40_000)
+    texts = [(number, "x" * 2000) for number in range(100)]
+    inputs = Inputs(container(texts), expected=100)
+    work = Work(Subject("fit", abs), abs, functools.partial(FunctionCaller, False), content=b"fit")
+    layout = Layout("fit", inputs.total, outputs=("value",), expected=100, loop="for text in texts")
+    owner = WorkingOwner()
+    spec = RunSpec(work, inputs, layout, TaskOptions(), MapOptions())
+    run = MapRun(session, spec, OwnerSite(lambda *_request: owner, is_detached=True))
+    run.run()
+    assert run.state.done == 100
+    assert owner.most_waiting <= 20
+    assert owner.last_label == "element 99"
+    assert (run.state.inputs[99] is texts[99]) is (container is list)
 
 
 def test_a_stop_from_elsewhere_is_an_error_for_the_caller(session: Session) -> None:

@@ -51,6 +51,15 @@ def test_only_finished_runs_are_evicted_and_only_if_that_helps() -> None:
     assert cleanup(71) == ([], [], 10)
 
 
+def test_nothing_is_evicted_for_a_run_whose_later_values_cannot_fit() -> None:
+    saved = [RunSize("old", 2.0, 90, evictable=90)]
+    for later, evicted in (80, ["old"]), (81, []):
+        assert (
+            plan_cleanup(saved, now=10.0, limit=100, disk=LARGE_DISK, needed=20, later=later).evicted
+            == evicted
+        )
+
+
 def test_a_part_of_the_disk_stays_free() -> None:
     assert cleanup(20, limit=10**6, disk=DiskSpace(total=1000, free=105)) == ([], ["old"], 35)
 

@@ -43,7 +43,9 @@ class ChunkInputs:
     @functools.cached_property
     def is_numeric(self) -> bool:
         """Whether all values are numbers. A number needs no hash: it is its own `Key.name`, and contains no path."""
-        return self.keys is None and (type(self.values) is range or set(map(type, self.values)) <= NUMBERS)
+        return self.keys is None and (
+            type(self.values) is range or all(map(NUMBERS.__contains__, map(type, self.values)))
+        )
 
     def keys_of(self, indices: Iterable[int]) -> list[Key]:
         first = self.indices.start

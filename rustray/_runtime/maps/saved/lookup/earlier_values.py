@@ -191,7 +191,7 @@ class EarlierValues:
                 self._lookup.note_miss("the earlier run", reason)
         self._require_force(kept, keys)
         records: dict[Origin, dict[int, SavedElement]] = defaultdict(dict)
-        for index, candidate in kept.items():
+        for index, candidate in runs.with_values(kept).items():
             records[candidate.origin][index] = candidate.record
             stored = candidate.source.stored
             self._resumed.add(stored.run.started, is_earlier_code=candidate.origin is Origin.EARLIER)

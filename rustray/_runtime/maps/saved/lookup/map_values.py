@@ -6,6 +6,7 @@ There are three sources: `cached_values` is asked first, and then `earlier_value
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import signal
 import threading
@@ -22,7 +23,16 @@ from rustray._runtime.fingerprints.values.ignoring import check_names
 from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
 from rustray._runtime.maps.driver.options import Resume
 from rustray._runtime.maps.driver.spec import RunSpec
-from rustray._runtime.maps.records import Chunk, Item, Origin, Outcome, Piece, Status
+from rustray._runtime.maps.records import (
+    LARGE_LOOP_BYTES,
+    Chunk,
+    Item,
+    Origin,
+    Outcome,
+    Piece,
+    Status,
+    decode,
+)
 from rustray._runtime.maps.saved.entries import SavedElement
 from rustray._runtime.maps.saved.lookup.cached_values import CachedValues, open_cache
 from rustray._runtime.maps.saved.lookup.describer import ChunkInputs, Describer, Send
@@ -34,6 +44,7 @@ from rustray._runtime.maps.saved.lookup.resumed import ResumedValues
 from rustray._runtime.maps.saved.manifests import Continued
 from rustray._runtime.maps.saved.records import Destination, Identity, NewHashes, Saved
 from rustray._runtime.maps.saved.writing.cache import noting
+from rustray._runtime.maps.saved.writing.costs import is_cheaper_to_repeat
 from rustray._runtime.maps.saved.writing.saved import with_identities
 from rustray._runtime.maps.saved.writing.scripts import is_script
 from rustray._runtime.maps.saved.writing.segments import addresses_of
@@ -41,6 +52,8 @@ from rustray._runtime.maps.state import MapState
 
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 25 ms."""
+PORTION_BYTES = 16 << 20
+"""A loop loads about this many bytes of saved values at once."""
 TERMINATE_S = 10.0
 """After SIGTERM, a map has this long to save its run."""
 UNSEEN = (
@@ -82,11 +95,14 @@ class SavedMapValues:
         self._cached: CachedValues | None = None
         self._earlier = EarlierValues(lookup, destination.series, resume, self._resumed)
         self._given: GivenValues | None = None
+        self._bounds_memory = spec.layout.has_only_writes and spec.map_options.block
+        self._earlier.runs.leaves_values_on_disk = self._bounds_memory
         # The run time of a call of a service says nothing about its price. Only a blocking map saves at SIGTERM.
         self._is_requested = self._earlier.is_requested or calls_service
         self._is_urgent = calls_service or (self._earlier.is_requested and not spec.map_options.block)
         self._is_copy = is_copy
         self._is_identified = False
+        self._awaited = 0  # the owner can free the values before this index only when it has their hashes
         self._describer = Describer(snapshot_s=lookup.state.elapsed_s)
         # If an element of another map has started this one, it depends on the same files.
         self._outer = [observation.files() for observation in observations()]
@@ -96,6 +112,9 @@ class SavedMapValues:
             lookup.splitter.undo()  # the corrected map must get the same streams
             raise
         self.chunk_size = CACHED_CHUNK if self._cached else MAX_CHUNK
+        self.value_bytes = 0.0
+        if self._bounds_memory and (self._cached or self._earlier.runs.largest_on_disk):
+            self.chunk_size = 1  # the size of a value is still unknown
         can_defer_hashing = self._can_defer_hashing(spec)
         self._describes_at_once = self._is_requested or self._cached is not None or not can_defer_hashing
         if uses_cache or resume or lookup.subject.depends_on or not can_defer_hashing:
@@ -180,10 +199,19 @@ class SavedMapValues:
             self._lookup.note(f"Saved values are used without comparing {quoted}.")
         rest = [index for index in indices if index not in cached and index not in earlier]
         items = [read.items[index - indices.start] for index in rest]
-        if self._cached is not None:
+        if self._bounds_memory:
+            self._plan_portion(known, len(indices))
+        elif self._cached is not None:
             # Each look-up reads most blocks of the table. While all inputs are found, no worker waits for a larger one.
             self.chunk_size = CACHED_CHUNK if rest else min(4 * self.chunk_size, MAX_CHUNK)
         return Chunk(read.labels, known, rest, items, read.is_plain)
+
+    def _plan_portion(self, known: list[Piece], count: int) -> None:
+        """Choose the size of the next chunk, after one with `count` inputs and these saved values."""
+        self.value_bytes = sum(decode(piece.outcome).size for piece in known) / max(1, count)
+        expected_bytes = max(1, self.value_bytes, self._earlier.runs.largest_on_disk)
+        largest = CACHED_CHUNK if self._cached else MAX_CHUNK
+        self.chunk_size = min(8 * self.chunk_size, largest, math.ceil(PORTION_BYTES / expected_bytes))
 
     def _add_inputs(self, indices: range, read: InputChunk) -> ChunkInputs:
         seeds = list(self._lookup.splitter.seeds.values())
@@ -240,7 +268,9 @@ class SavedMapValues:
 
     def add(self, pieces: Sequence[tuple[Piece, Outcome]]) -> None:
         """Take ended elements. An element of an outer map depends on their files too."""
-        for _piece, outcome in pieces:
+        for piece, outcome in pieces:
+            if self._bounds_memory and piece.indices and not is_cheaper_to_repeat(outcome):
+                self._awaited = max(self._awaited, piece.indices[-1] + 1)
             if self._outer and (report := outcome.reads) is not None:
                 for stamps in report.loaded, *report.own.values():
                     self._pass_to_outer(stamps)
@@ -255,6 +285,10 @@ class SavedMapValues:
 
     def after_report(self, status: Status, send: Send) -> None:
         if status is Status.RUNNING:
+            is_large = self._lookup.state.result_bytes >= LARGE_LOOP_BYTES
+            if is_large and self._awaited and not self._describer.is_empty:
+                self._describer.send(self._completing(send), count=self._awaited)
+                self._awaited = 0
             self._describer.send_due(self._completing(send))
         self._end_if_terminated(send)
 
@@ -362,6 +396,6 @@ class SavedMapValues:
                 self._store,
                 self._run_id,
                 resumes=self._earlier.is_requested,
-                can_resume=saved.can_resume,
+                saved=saved,
             )
             state.set_resume_hint(hint)

@@ -22,4 +22,5 @@ Start with `saver` for writing, and with `resume` for reading.
 5. A successful run with `resume` keeps all values, because its script may still die (`scripts`). Other successful
    runs keep some values if they took long, so that the user can look at them later.
 6. After a ResumeError, a run without `resume` *dismisses* the refused attempts with which it shares an input.
+7. A large loop lets no value wait in memory. It saves the value at once, or never if `costs` finds it cheap.
 """

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import math
 from bisect import bisect_left, bisect_right
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -86,8 +87,10 @@ class ElementSaver:
         None if the map does not use the cache.
     most_bytes
         No further segment is written once the values have this size.
-    can_resume
-        Whether at least one value is saved with its hashes.
+    resumable
+        The number of values that are saved with their hashes.
+    has_skipped
+        Whether `skip` has left out some elements.
     has_omitted
         Whether a value is left out because it contains refs or actor handles, which work only in their cluster.
     reasons
@@ -101,7 +104,10 @@ class ElementSaver:
         self._unwritten: deque[Stamped] = deque()
         self.most_bytes = float("inf")
         self.has_all_inputs = False
-        self.can_resume = False
+        self.resumable = 0
+        self.has_skipped = False
+        self._skipped_reports: list[FileReport] = []
+        self._saved_count = 0
         self.has_omitted = False
         self.reasons: dict[str, None] = {}
         self._session = session
@@ -149,6 +155,25 @@ class ElementSaver:
             for index, files in evidence.items():
                 if files.stamps or files.folders:
                     self.stamper.files.add_saved(index, files)
+
+    def skip(self, piece: Piece, report: FileReport | None) -> None:
+        """Leave out ended elements. Their report counts, because later elements may use files that they loaded."""
+        self.has_skipped = True
+        keys = self._inputs_of(piece.indices[0]).keys
+        for index in piece.indices:
+            keys.pop(index, None)
+        if report is not None and not self._writer.problem:
+            self._skipped_reports.append(report)
+
+    def skip_batches(self, batches: Container[bytes]) -> None:
+        """Leave out the waiting elements of these batches."""
+        waiting = self.waiting
+        self.waiting = deque()
+        for piece, report in waiting:
+            if report is not None and report.batch in batches:
+                self.skip(piece, report)
+            else:
+                self.waiting.append((piece, report))
 
     def _inputs_of(self, index: int) -> _ChunkInputs:
         return self._chunks[bisect_right(self._chunks, index, key=lambda inputs: inputs.first) - 1]
@@ -222,6 +247,9 @@ class ElementSaver:
     def _begin(self, stamper: Stamper, most: int) -> int:
         """Give up to `most` waiting elements to the stamper, until one lacks its hash. Return their number."""
         begun = 0
+        for skipped in self._skipped_reports:
+            stamper.files.add_report(skipped)
+        self._skipped_reports.clear()
         while self.waiting:
             piece, report = self.waiting[0]
             count = min(self._described(piece), most - begun)
@@ -308,10 +336,14 @@ class ElementSaver:
             if files:
                 self._add_hashes(segment, Finished(part, report, keys[start:stop]), files[start:stop])
             is_copy = piece.origin in (Origin.RESUMED, Origin.EARLIER)
-            if writer.size >= self.most_bytes or not writer.append(segments.pack(segment), is_copy=is_copy):
+            if writer.size >= self.most_bytes:
+                return
+            share = writer.share_of(self._saved_count + len(part.indices), is_cut=self.most_bytes < math.inf)
+            if not writer.append(segments.pack(segment), is_copy=is_copy, share=share):
                 return
             self._saved.append(part.indices)
-            self.can_resume |= len(segment.names) > len(segment.unusable)
+            self._saved_count += len(part.indices)
+            self.resumable += max(0, len(segment.names) - len(segment.unusable))
 
     def _segment(self, piece: Piece, outcome: Outcome) -> ValueSegment:
         indices = piece.indices

@@ -17,18 +17,20 @@ from functools import cached_property, partial
 from hashlib import sha256
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from rustray._runtime.client.notebook_identity import adoption_hint
 from rustray._runtime.fingerprints.files.verdicts import SAME, Manifest, State, Verdict, worst
 from rustray._runtime.fingerprints.values.comparison import SHARING, differences, listed, title_of
 from rustray._runtime.fingerprints.values.fingerprints import IGNORE_PART, VERSION_PART, Key
-from rustray._runtime.maps.records import Origin
+from rustray._runtime.maps.records import LARGE_LOOP_BYTES, Origin
 from rustray._runtime.maps.saved.entries import SavedElement
 from rustray._runtime.maps.saved.manifests import Manifests
 from rustray._runtime.maps.saved.writing import segments
+from rustray._runtime.maps.saved.writing.portions import ValueOnDisk, list_segments, load_values
 from rustray._runtime.maps.saved.writing.repairs import Attempt, can_be_repair
 from rustray._runtime.maps.saved.writing.saved import with_identities
 from rustray._runtime.maps.saved.writing.scripts import this_script
-from rustray._runtime.maps.saved.writing.segments import ValueSegment
 from rustray._storage.durable.access import StoreAccess
 from rustray._storage.durable.record_file import FileRecord
 from rustray._storage.durable.runs import (
@@ -147,6 +149,10 @@ class EarlierRuns:
         Whether a notebook without a known file has a run of this name, with other code.
     has_used_orphan
         Whether the map has taken values from a script that has died.
+    leaves_values_on_disk
+        Whether the values of a large run are loaded only by `with_values`.
+    largest_on_disk
+        The bytes of the largest such value, or 0 once all are loaded.
     """
 
     def __init__(self, access: StoreAccess, series: str) -> None:
@@ -157,6 +163,9 @@ class EarlierRuns:
         self.is_latest_unfinished = False
         self.has_unrelated_runs = False
         self.has_used_orphan = False
+        self.leaves_values_on_disk = False
+        self.largest_on_disk = 0
+        self._on_disk: set[int] = set()  # the ids of these values
         self._code = b""  # the hash of the new map's code
         self._of_other_versions: set[str] = set()  # the ids of the attempts from before an upgrade of RustRay
         self._unfinished: list[SourceRun] = []  # also with changed variables, the oldest first
@@ -252,7 +261,8 @@ class EarlierRuns:
         if not source.allows_repair:
             source.accepted = self._access(partial(_read_accepted, stored.folder))
         candidates: dict[int, tuple[bytes, Candidate]] = {}
-        for segment in self._access(partial(_segments, stored.folder)):
+        with_values = not self.leaves_values_on_disk or stored.size <= LARGE_LOOP_BYTES
+        for segment in self._access(partial(list_segments, stored.folder, with_values=with_values)):
             origin = Origin.EARLIER
             if not source.edit and segment.origin is not Origin.EARLIER:
                 origin = Origin.RESUMED
@@ -266,6 +276,9 @@ class EarlierRuns:
                     record = SavedElement(
                         value, segment.seconds[at], segment.files[at], segment.drawn.get(index, ()), ids[at]
                     )
+                    if type(value) is ValueOnDisk:
+                        self._on_disk.add(record.id)
+                        self.largest_on_disk = max(self.largest_on_disk, value.size)
                     code = segment.codes.get(index, b"")
                     candidates[index] = addresses[at], Candidate(record, source.verdict, origin, code, source)
         if self._orphans:
@@ -358,6 +371,28 @@ class EarlierRuns:
                 taken[index] = candidate
                 self._note_taken(candidate)
         return taken
+
+    def with_values(self, taken: Mapping[int, Candidate]) -> Mapping[int, Candidate]:
+        """Load the values that have stayed on the disk. Leave out those that another program has removed since."""
+        places = {
+            index: saved.record.value
+            for index, saved in taken.items()
+            if type(saved.record.value) is ValueOnDisk
+        }
+        if not places:
+            return taken
+        values = self._access(partial(load_values, list(places.values())))
+        loaded = dict(taken)
+        for index in places:
+            record = taken[index].record
+            self._on_disk.discard(record.id)
+            if record.id in values:
+                loaded[index] = taken[index]._replace(record=replace(record, value=values[record.id]))
+            else:
+                del loaded[index]
+        if not self._on_disk:
+            self.largest_on_disk = 0
+        return loaded
 
     def _with_edit(self, candidate: Candidate, key: Key) -> Candidate:
         """Mark a value of an unfinished attempt if any code has changed on which it depends."""
@@ -459,12 +494,6 @@ def _attempts(series: str, store: RunStore) -> list[StoredRun]:
 
 def _is_latest_unfinished(series: str, store: RunStore) -> bool:
     return any(not stored.is_finished for stored in read_all(store.attempts(series)[:1]))
-
-
-def _segments(folder: RunFolder, _store: RunStore) -> list[ValueSegment]:
-    return [
-        record for record in segments.read_values(folder) if isinstance(record, ValueSegment) and record.names
-    ]
 
 
 def _inputs_of(folders: list[RunFolder], _store: RunStore) -> list[dict[bytes, bytes]]:

@@ -142,20 +142,23 @@ def pack(content: ValueSegment | Attachment) -> FileRecord:
 
 def read_values(folder: RunFolder) -> Iterator[ValueSegment | Attachment]:
     """Yield the records of a run. Two segments may have the same element."""
-    for head, blobs in folder.records(VALUES):
-        kind = head.pop("kind")
-        if kind != _ELEMENTS:
-            yield Attachment(kind, _with_items(head["values"], blobs))
-            continue
-        head.pop("failed", None)  # version 0.3 has not written it
-        body = marshal.loads(blobs[-1])
-        distinct = {id(plain): plain for plain in body["files"]}
-        evidence = {key: evidence_from(*plain) for key, plain in distinct.items()}
-        body["files"] = [evidence[id(plain)] for plain in body["files"]]
-        body["labels"] = _with_items(body["labels"], blobs)
-        body["values"] = _with_items(body["values"], blobs)
-        body["origin"] = Origin[body["origin"]]
-        yield ValueSegment(**head, **body)
+    return map(unpack, folder.records(VALUES))
+
+
+def unpack(record: FileRecord) -> ValueSegment | Attachment:
+    head, blobs = record
+    kind = head.pop("kind")
+    if kind != _ELEMENTS:
+        return Attachment(kind, _with_items(head["values"], blobs))
+    head.pop("failed", None)  # version 0.3 has not written it
+    body = marshal.loads(blobs[-1])
+    distinct = {id(plain): plain for plain in body["files"]}
+    evidence = {key: evidence_from(*plain) for key, plain in distinct.items()}
+    body["files"] = [evidence[id(plain)] for plain in body["files"]]
+    body["labels"] = _with_items(body["labels"], blobs)
+    body["values"] = _with_items(body["values"], blobs)
+    body["origin"] = Origin[body["origin"]]
+    return ValueSegment(**head, **body)
 
 
 def has_hashes(folder: RunFolder) -> bool:

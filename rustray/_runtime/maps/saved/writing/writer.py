@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import os
 import threading
 import time
@@ -11,7 +12,7 @@ from collections.abc import Iterator
 
 from rustray._base import config
 from rustray._base.text import byte_size
-from rustray._runtime.maps.records import Layout
+from rustray._runtime.maps.records import LARGE_LOOP_BYTES, Layout
 from rustray._runtime.maps.saved.records import Destination
 from rustray._runtime.maps.tracker import RunTracker
 from rustray._storage.durable import record_file
@@ -146,10 +147,30 @@ class RunWriter:
             self._has_saved_failure = run.failed > 0
             self.exists = True
 
-    def append(self, record: FileRecord, *, is_copy: bool = False) -> bool:
+    def share_of(self, count: int, *, is_cut: bool) -> float | None:
+        """Return which share of its values a run with `count` saved elements has saved, or None if that is unknown.
+
+        With `is_cut`, the run saves only its first values anyway.
+        """
+        progress = self._tracker.progress
+        total = progress["done"] + progress["failed"] if self._tracker.has_ended else progress["total"]
+        if is_cut:
+            return 1.0
+        return None if total is None else count / max(count, total)
+
+    def _final_size(self, size: int, share: float | None) -> float:
+        """Estimate the bytes of all values, from the `size` of this `share` of them."""
+        if share is not None:
+            return size / share
+        # A sum over a generator may have any size. The results of a map must at least fit into the memory.
+        is_unbounded = self._layout.has_only_writes and size > LARGE_LOOP_BYTES
+        return math.inf if is_unbounded else size
+
+    def append(self, record: FileRecord, *, is_copy: bool = False, share: float | None = 1.0) -> bool:
         """Save a record, and return whether it has fitted.
 
         A copy of resumed values may exceed the size limit of the runs, because it will replace its original.
+        `share` comes from `share_of`, and includes this record.
         """
         if self.problem:
             return False
@@ -159,8 +180,10 @@ class RunWriter:
             size = sum(part.nbytes for part in parts)
             if is_copy:
                 self._copied += size
-            if self.size + size > SMALL_BYTES and not self.store.make_space(size, exempt=self._copied):
-                self._give_up(self._lack_of_space(size))
+            grown = self.size + size
+            later = self._final_size(grown, share) - grown
+            if grown > SMALL_BYTES and not self.store.make_space(size, later=later, exempt=self._copied):
+                self._give_up(self._lack_of_space(size + later))
                 return False
             record_file.append(self.folder.file(VALUES), parts)
             self.store.count_growth(self.size, self.size + size)
@@ -168,7 +191,7 @@ class RunWriter:
             self._is_synced = False
         return not self.problem
 
-    def _lack_of_space(self, needed: int) -> str:
+    def _lack_of_space(self, needed: float) -> str:
         store = self.store
         if sum(run.size - run.evictable for run in store.usage()) + needed > store.limit + self._copied:
             return f"the saved runs would exceed {byte_size(store.limit)} ({config.RUNS_GIB.variable})"

@@ -1,0 +1,32 @@
+"""Notices that the iterations of a loop are too short to gain from workers. The result is only for a note."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+LONG_LOOP_S = 2.0
+MANY_ITERATIONS = 1000
+"""With fewer iterations, the costs come from the start or from large values, and blocks would not help."""
+CALL_S = 5e-6
+"""The time in which a worker begins and ends an iteration. A part of it is inside the code of the body."""
+TOO_SHORT = (
+    "The iterations are too short: sending them took longer than running them. Loop over blocks, as in "
+    "`for start in range(0, len(xs), 1000):`, with an inner loop `for x in xs[start:start + 1000]:`."
+)
+
+
+class LoopTimes(NamedTuple):
+    """The seconds of a finished loop. `recording_s` is a part of `workers_s`, and `kernel_s` has none of its code."""
+
+    iterations: int
+    elapsed_s: float
+    workers_s: float
+    recording_s: float
+    kernel_s: float
+
+    @property
+    def are_too_short(self) -> bool:
+        if self.elapsed_s <= LONG_LOOP_S or self.iterations < MANY_ITERATIONS:
+            return False
+        in_workers_s = self.recording_s + self.iterations * CALL_S
+        return self.kernel_s + in_workers_s > self.workers_s - in_workers_s

@@ -1,0 +1,130 @@
+"""A large sum is written while its loop runs. It is right to the bit after each kind of failure and `--resume`."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support import Gate, eventually
+from tests.support.notebook import OPEN, Notebook
+from tests.support.ssh_server import also_over_ssh
+
+SETUP = """
+import os, threading, time, numpy as np
+from rustray._ui.notebook.variables.waiting import waiting_table
+from rustray.util.state import list_objects
+
+def image(i):
+    return np.full(250_000, 1 / (i + 3))
+
+def expected(indices=range(40)):
+    return sum(map(image, indices))
+
+def no_files(i):  # otherwise the files of the gate would count for all iterations
+    return []
+
+def written():
+    runs = waiting_table(globals()).replays.waiting()
+    return max([state.report.written for state in runs if not state.has_ended], default=0)
+
+def report_writes(path):
+    while not written():
+        time.sleep(0.01)
+    open(path, "w").close()
+
+def load(i, problem="", saved=range(0)):
+    if i in saved:
+        time.sleep(0.05)  # so that its value is worth saving
+    if i == 30 and problem:
+        gate.wait()
+        if problem == "error":
+            raise ValueError("no image")
+        if problem == "kill":
+            os._exit(1)
+    return image(i)
+"""
+LOOP = """%%remote --map --name {name} --depends-on no_files {options}
+total = np.zeros(250_000)
+for i in range(40):
+    total += load(i, {arguments})
+"""
+
+
+def start_until_written(notebook: Notebook, folder: Path, cell: str) -> tuple[str, Gate]:
+    """Return when iteration 30 waits, and the job has dropped some values."""
+    gate = notebook.make_gate(folder / "gate")
+    written = folder / "written"
+    notebook.run(
+        f"{SETUP}\nthreading.Thread(target=report_writes, args=[{str(written)!r}], daemon=True).start()"
+    )
+    request = notebook.start(cell)
+    gate.wait_for_waiters()
+    eventually(written.exists)
+    return request, gate
+
+
+def assert_resumes(notebook: Notebook, name: str) -> str:
+    shown = notebook.run(LOOP.format(name=name, options="--resume", arguments=""))
+    assert notebook.run("np.array_equal(total, expected())").value == "True", shown.error
+    return shown.card
+
+
+@pytest.mark.parametrize("problem", ["error", "stop", "kill"])
+def test_a_sum_is_right_after_a_failure_and_resume(notebook: Notebook, tmp_path: Path, problem: str) -> None:
+    name = f"sum_{problem}"
+    cell = LOOP.format(name=name, options="", arguments=f"{problem!r}, saved=range(22)")
+    request, gate = start_until_written(notebook, tmp_path, cell)
+    if problem == "stop":
+        notebook.interrupt()
+    else:
+        gate.open()
+    error = notebook.finish(request).error
+    counts = re.search(
+        r"must compute (\d+) of the (\d+) finished.*written the first (\d+) ", error, re.DOTALL
+    )
+    assert counts, error
+    unsaved, finished, written = map(int, counts.groups())
+    assert notebook.run(f"np.array_equal(total, expected(range({written})))").value == "True"
+    if problem == "error":
+        shown = notebook.run(f"%rustray get {name}")
+        assert notebook.run("np.array_equal(total, expected(set(range(40)) - {30}))").value == "True", shown
+    assert f" {40 - finished + unsaved} computed" in assert_resumes(notebook, name)
+
+
+@pytest.mark.parametrize("crash", [False, True])
+def test_a_later_kernel_resumes_a_sum_and_never_gets_only_its_rest(tmp_path: Path, crash: bool) -> None:
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.run(OPEN)
+        cell = LOOP.format(name="stack", options="", arguments="'wait', saved=range(22)")
+        _request, gate = start_until_written(notebook, tmp_path, cell)
+        notebook.restart(crash)
+        notebook.run(OPEN)
+        notebook.make_gate(gate.path).open()
+        notebook.run(f"{SETUP}\ntotal = np.zeros(250_000)")
+        shown = notebook.run("%rustray get stack")
+        assert "An earlier kernel has written the first" in shown.error + shown.text["stderr"], shown
+        assert notebook.run("bool(total.any())").value == "False"
+        assert "computed" in assert_resumes(notebook, "stack")
+
+
+@also_over_ssh("notebook")
+def test_the_cache_gets_the_values_that_are_written_early(notebook: Notebook) -> None:
+    notebook.run(SETUP)
+    cell = "%%remote --map --cache\ntotal = 0\nfor i in range(40):\n    total += image(i)"
+    notebook.run(cell)
+    assert "40 from the cache" in notebook.run(cell).card
+    assert notebook.run("np.array_equal(total, expected())").value == "True"
+
+
+def test_a_finished_loop_holds_none_of_its_arrays(notebook: Notebook) -> None:
+    notebook.run(f"{SETUP}\nolder = {{row['object_id'] for row in list_objects(limit=10_000)}}")
+    notebook.run(
+        "%%remote --map --name corners\ntotal, corners = 0, []\nfor i in range(8):\n"
+        "    total += image(i)\n    corners.append(np.ones(3))"
+    )
+    assert notebook.run("len(corners)").value == "8"
+    large = "{row['object_id'] for row in list_objects(limit=10_000) if row['object_size'] > 1e6} - older"
+    eventually(lambda: notebook.run(large).value == "set()")
