@@ -5,7 +5,8 @@ a missing chunk.
 
 The gateways and nodes of all notebooks share the folder. A database would need locks, and one stopped process could
 then block all transfers. So the new chunks of a batch become one file, a *pack*, which never changes. A process finds
-the packs of other processes by listing the folder. The modification time of a pack is the time of its last use.
+the packs of other processes by listing the folder. The modification time of a pack is the last time at which all its
+chunks were used. Otherwise a table that is sent daily would keep a secret that was once in the same batch.
 
 A pack contains the number of its chunks, a table with the hash and the size of each chunk, and then the chunks.
 """
@@ -20,6 +21,7 @@ import re
 import shutil
 import struct
 import threading
+import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import BinaryIO, NamedTuple
 
@@ -34,6 +36,8 @@ MAX_BYTES = 1 << 30
 SHARE_OF_FREE_SPACE = 0.1
 MIN_PACK_BYTES = MIN_BYTES
 """A smaller pack counts with this size. This limits the number of files, which each transfer lists."""
+UNUSED_S = 7 * 24 * 3600
+"""Seconds after which an unused pack is removed, even if there is room. It may contain private data."""
 
 _COUNT = struct.Struct("!H")
 _ROW = struct.Struct("!32sI")
@@ -94,20 +98,23 @@ class ChunkStore:
                 write_private(os.path.join(self._folder(), f"{os.urandom(16).hex()}.chunks"), pack)
 
     def _use_packs(self, hashes: Collection[Hash]) -> dict[str, set[Hash]]:
-        """Return the hashes that each pack should have, and mark these packs as used."""
+        """Return the hashes that each pack should have, and mark the packs that are used completely."""
         self._read_new_tables()
         by_pack: dict[str, set[Hash]] = {}
         for key in hashes:
             if key in self._packs:
                 by_pack.setdefault(self._packs[key], set()).add(key)
+        used = set(hashes)
         for path in by_pack:
-            with contextlib.suppress(OSError):
-                os.utime(path)
+            if used.issuperset(self._hashes[path]):
+                with contextlib.suppress(OSError):
+                    os.utime(path)
         return by_pack
 
     def _read_new_tables(self) -> None:
         folder = self._folder()
         os.makedirs(folder, 0o700, exist_ok=True)
+        _remove_unused(folder)
         paths = {entry.path for entry in _files(folder, _PACK_NAME)}
         for path in self._hashes.keys() - paths:
             self._forget(path)
@@ -153,6 +160,14 @@ def _read_chunks(path: str, hashes: set[Hash]) -> dict[Hash, bytes]:
                 if hash_of(chunk) == key:
                     chunks[key] = chunk
     return chunks
+
+
+def _remove_unused(folder: str) -> None:
+    oldest = time.time() - UNUSED_S
+    for entry in _files(folder, _OWN_NAME):
+        with contextlib.suppress(FileNotFoundError):  # another process has removed it
+            if entry.stat().st_mtime < oldest:
+                os.unlink(entry.path)
 
 
 def _make_room(folder: str, size: int) -> bool:

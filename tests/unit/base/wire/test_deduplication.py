@@ -141,6 +141,24 @@ def test_a_store_that_takes_nothing_costs_only_bytes(
     assert not list(tmp_path.glob("*/*"))
 
 
+def make_older(pack: Path, days: int) -> None:
+    used = pack.stat().st_mtime - days * 24 * 3600
+    os.utime(pack, (used, used))
+
+
+def test_chunks_leave_after_a_week_without_use(tmp_path: Path) -> None:
+    chunks = store_in(tmp_path)
+    daily, neighbour, secret, other_secret = map(chunks_of, range(4))
+    for batch in (daily, neighbour | secret, other_secret):
+        chunks.add(batch)
+    for _round in range(2):
+        for pack in tmp_path.iterdir():
+            make_older(pack, days=4)
+        found = chunks.find(daily | neighbour)
+    assert found == daily
+    assert len(list(tmp_path.iterdir())) == 1
+
+
 def test_the_least_recently_used_packs_leave(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "MAX_BYTES", 3.5 * MIN_BYTES)
     first, second = store_in(tmp_path), store_in(tmp_path)
@@ -148,7 +166,7 @@ def test_the_least_recently_used_packs_leave(tmp_path: Path, monkeypatch: pytest
         earlier = set(tmp_path.iterdir())
         first.add(chunks_of(number))
         (pack,) = set(tmp_path.iterdir()) - earlier
-        os.utime(pack, (number, number))
+        make_older(pack, days=3 - number)
         assert pack.stat().st_mode & 0o777 == 0o600
     assert second.find(chunks_of(0)) == chunks_of(0)
     second.add(chunks_of(3))
