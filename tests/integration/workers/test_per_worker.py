@@ -54,6 +54,24 @@ def test_a_changed_environment_variable_of_the_recipe_loads_again(monkeypatch: p
     assert size() == ["large"]
 
 
+def test_a_new_module_that_is_not_imported_counts_by_its_source(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def load(is_verbose: bool = False) -> object:
+        if is_verbose:
+            import lazy_plots  # noqa: F401
+        return object()
+
+    module = tmp_path / "lazy_plots.py"
+    module.write_text("SIZE = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    first = rustray.per_worker(load)()
+    assert rustray.per_worker(load)() is first
+    for source in ("SIZE = 2", "SIZE = ("):
+        module.write_text(source)
+        assert rustray.per_worker(load)() is not first
+
+
 def test_a_recipe_without_a_hash_shares_no_value() -> None:
     first, second = (rustray.per_worker(list, (x for x in "ab")) for _n in range(2))
     assert first() is first() and first() is not second()

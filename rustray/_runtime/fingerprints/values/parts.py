@@ -501,7 +501,7 @@ class PartHasher(ValueHasher):
         if not file.endswith(".py"):
             return self._note_string(file)
         try:
-            facts = modules.read_module(name, file)
+            facts = self._read_module(name, file)
         except Uncacheable as reason:  # `resume` does not compare code
             self.doubts[f"the module {name}"] = str(reason)
             return
@@ -509,6 +509,9 @@ class PartHasher(ValueHasher):
         if name not in sys.modules:  # its variables are not known here
             self._note_constants(facts)
         self._use_imports(facts.imports, package)
+
+    def _read_module(self, name: str, file: str) -> CodeFacts:
+        return modules.read_module(name, file)
 
     def _use_loaded(self, module: str) -> None:
         """Add the version in memory. It is older than the files if the user has upgraded the package since."""
