@@ -82,6 +82,9 @@ class Engine(Protocol):
     def dismiss(self, job: EngineJob) -> None:
         """Keep the engine from printing the error of a lost job, because RustRay raises or reports it."""
 
+    def task_threads(self) -> int:
+        """Return the number of threads in which this worker runs tasks."""
+
     def this_node(self) -> str:
         """Return the name of this worker's machine for `run_on`, or "" if the engine cannot kill workers."""
 

@@ -187,6 +187,9 @@ class DaskEngine:
     def dismiss(self, job: EngineJob) -> None:
         """Do nothing. Dask prints no unread errors."""
 
+    def task_threads(self) -> int:
+        return int(self._worker.state.nthreads)
+
     def this_node(self) -> str:
         return ""
 

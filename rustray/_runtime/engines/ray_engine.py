@@ -150,6 +150,9 @@ class RayEngine:
         for value in job.values:
             self.when_done(value.ref, lambda _error: None)
 
+    def task_threads(self) -> int:
+        return 1
+
     def this_node(self) -> str:
         return str(ray.get_runtime_context().get_node_id())
 

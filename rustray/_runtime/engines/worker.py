@@ -119,6 +119,7 @@ class EngineWorker:
         self._clocks = Clocks(self.interruption, _open_clock_file, self._on_stuck)
         if not engine.runs_one_task:
             hooks.run_alone = self._run_alone
+            hooks.task_threads = engine.task_threads
         hooks.clock = self._clocks.of
         self.executor = TaskExecutor(session, self.interruption, self.output, clocks=self._clocks)
         session.on_tick.append(self._tick)

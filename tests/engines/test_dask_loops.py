@@ -1,0 +1,36 @@
+"""A plain loop gives the values of plain Python, also on a Dask worker with several threads."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.support.notebook import Notebook
+
+
+@pytest.fixture(params=[1, 3])
+def threads(request: pytest.FixtureRequest) -> int:
+    return request.param
+
+
+@pytest.fixture
+def client(threads: int) -> Iterator[Any]:
+    distributed = pytest.importorskip("distributed")
+    with distributed.Client(
+        n_workers=1, threads_per_worker=threads, host="127.0.0.1", dashboard_address="127.0.0.1:0"
+    ) as started:
+        yield started
+
+
+def test_the_iterations_of_a_loop_run_alone(client: Any, threads: int) -> None:
+    body = "random.seed(seed); time.sleep(0.2); values.append(random.random())"
+    address = client.scheduler.address.replace("tcp://", "dask://")
+    with contextlib.closing(Notebook()) as notebook:
+        notebook.run(f"%load_ext rustray\n%rustray init {address}\nimport random, time\nvalues = []")
+        shown = notebook.run(f"%%remote --map\nfor seed in range(9):\n    {body}")
+        assert notebook.run("values == [random.Random(seed).random() for seed in range(9)]").value == "True"
+        assert ("threads_per_worker=1" in shown.card) == (threads > 1)
+        assert "threads_per_worker" not in notebook.run("%%remote --map 'x in range(3)'\nx").card
