@@ -66,12 +66,13 @@ def test_everything_is_in_one_folder_until_it_is_cleaned(hosts: Hosts) -> None:
     run(hosts, "ssh://srv1")
     assert list(home.glob(".rustray/ssh-*/env-*/lib/*/site-packages/rich/__pycache__/__main__.*.pyc"))
     assert not (home / ".cache/uv").exists() and not (home / ".local/share/rustray").exists()
+    assert list(home.glob(".rustray/data/projects/*/files/**/where.py"))
     clean = f"{PYTHON} -m rustray clean ssh://srv1"
     assert "a cluster is running" in hosts("run", "laptop", clean, status=1)
     hosts("run", "laptop", f"{PYTHON} -m rustray stop ssh://srv1")
     assert "stay in /home/ann/.rustray/data" in hosts("run", "laptop", clean)
     assert {path.name for path in home.glob(".rustray/ssh-*/*")} == {"lock", "lock.holder"}
-    assert list(home.glob(".rustray/data/projects/*/files/**/where.py"))
+    assert not list(home.glob(".rustray/data/projects/*/files/**/where.py"))
 
 
 def test_a_needed_login_is_named(hosts: Hosts) -> None:

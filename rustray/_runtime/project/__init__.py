@@ -13,6 +13,7 @@ for it.
 3. The driver replaces or deletes a file only if the task has started from exactly this content.
 4. Nothing is sent until a worker needs a copy. A worker uses a folder itself if it can prove that it is shared.
 5. A copy never gets back a version that was written in it. Its own file is at least as new, and may still be open.
+6. A delivered version is never delivered again, and an undelivered version is never removed: see `receipts.py`.
 
 Read `program.py` for the driver's side, and `worker.py` and then `copies.py` for the node's side.
 """

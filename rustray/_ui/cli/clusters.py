@@ -39,8 +39,8 @@ def add_commands(parser: Parser) -> None:
     clean = parser.add_command(
         "clean",
         run_clean,
-        "Remove what rustray.init() has installed on a server, and the cached copies of transferred data.",
-        "Results and files that tasks have written stay. Stop the clusters first: rustray stop ssh://HOST",
+        "Remove what rustray.init() has installed on a server, the copies of your files, and cached transfers.",
+        "Saved runs and undelivered results stay. Stop the clusters first: rustray stop ssh://HOST",
     )
     clean.add_argument("address", metavar="ssh://HOST", help="the server")
 
@@ -96,7 +96,8 @@ def add_commands(parser: Parser) -> None:
 def run_clean(options: argparse.Namespace) -> int:
     from rustray._cluster.deploy.ssh.login import clean_server
 
-    print(clean_server(options.address))
+    for line in clean_server(options.address):
+        print(line, flush=True)
     return 0
 
 

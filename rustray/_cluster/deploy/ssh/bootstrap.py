@@ -69,9 +69,7 @@ def main() -> None:
         if request["action"] == "stop":
             return send(result={"stopped": stop(request["cluster"])})
         if request["action"] == "clean":
-            return send(
-                result={"removed": clean(request["module"]), "data": DATA if os.path.isdir(DATA) else ""}
-            )
+            return send(result={"lines": clean(request["store_module"], request["copies_module"])})
         if request["action"] == "command":
             return send(result=run_command(request["build"], request["words"]))
         if request["action"] != "rejoin":
@@ -121,9 +119,12 @@ def run_command(build: str, words: List[str]) -> Message:
     return {"status": process.returncode, "stdout": stdout, "stderr": stderr}
 
 
-def clean(store_module: str) -> List[str]:
-    """Remove the installation and the stored chunks, and return the paths. Raises SetupError while a cluster runs."""
-    if not os.path.isdir(ROOT):
+def clean(store_module: str, copies_module: str) -> List[str]:
+    """Remove the installation, the stored chunks and the copies of projects. Return lines for the user.
+
+    Raises SetupError while a cluster runs.
+    """
+    if not os.path.isdir(ROOT) and not os.path.isdir(DATA):
         return []
     with locked():
         paths = [os.path.join(ROOT, name) for name in sorted(os.listdir(ROOT))]
@@ -131,27 +132,46 @@ def clean(store_module: str) -> List[str]:
         for path in paths:
             if _is_running(path):
                 raise SetupError(
-                    "a cluster is running, so nothing was removed. Stop it first with 'rustray stop'."
+                    "a cluster is running, so nothing was removed there. Stop it first with 'rustray stop'."
                 )
-        stores = [folder for path in paths for folder in _remove_chunks(path, store_module)]
+        stores = [
+            line for lines in _run_in_builds(paths, store_module) for line in lines if line.startswith("/")
+        ]
+        copies = _remove_copies(paths, copies_module)
         for path in paths:
             if os.path.isdir(path):
                 shutil.rmtree(path)
             else:
                 os.unlink(path)
-    return paths + stores
+    lines = [f"Removed {path}" for path in paths + stores] + copies
+    if os.path.isdir(DATA):
+        lines.append(f"Saved runs, cached and stored values, and undelivered results stay in {DATA}")
+    return lines
 
 
-def _remove_chunks(folder: str, store_module: str) -> List[str]:
-    """Let the build in this folder remove its chunks, because the settings decide where they are."""
-    script = os.path.join(folder, "python")
-    if not os.path.exists(script):
+def _remove_copies(folders: List[str], copies_module: str) -> List[str]:
+    lines = next(_run_in_builds(folders, copies_module), None)
+    if lines is not None:
+        return lines
+    projects = os.path.join(os.environ.get("RUSTRAY_DATA_DIR") or DATA, "projects")
+    if not glob.glob(os.path.join(glob.escape(projects), "*", "contents")):
         return []
-    # A build without this module fails, and has stored no chunks.
-    answer = subprocess.run(
-        [script, "-P", "-m", store_module], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-    )
-    return [line for line in os.fsdecode(answer.stdout).splitlines() if line.startswith("/")]
+    return [
+        f"Copies of your files may stay in {projects}, because no installed build of RustRay could remove them. "
+        "Connect once with %rustray init, stop the cluster, and clean again."
+    ]
+
+
+def _run_in_builds(folders: List[str], module: str) -> Iterator[List[str]]:
+    """Yield the output of a module in each build that can run it. Only a build knows its settings and formats."""
+    for folder in folders:
+        script = os.path.join(folder, "python")
+        if os.path.exists(script):
+            answer = subprocess.run(
+                [script, "-P", "-m", module], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+            )
+            if answer.returncode == 0:
+                yield os.fsdecode(answer.stdout).splitlines()
 
 
 def _is_installed(path: str) -> bool:
@@ -179,7 +199,7 @@ def _is_running(folder: str) -> bool:
     answer = subprocess.run([script, "-P", "-m", "rustray", "list", "--json"], stdout=subprocess.PIPE)
     if answer.returncode not in (0, 127):  # 127: its Python no longer exists
         raise SetupError(
-            f"'{script} -m rustray list' has failed, so nothing was removed. A cluster may be running."
+            f"'{script} -m rustray list' has failed, so nothing was removed there. A cluster may be running."
         )
     return json.dumps(os.path.basename(folder)).encode() in answer.stdout
 

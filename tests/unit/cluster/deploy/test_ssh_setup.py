@@ -16,6 +16,7 @@ import pytest
 
 from rustray._base.text.command_line import parse_line
 from rustray._cluster.deploy.ssh import bootstrap, login, packages
+from rustray._cluster.deploy.ssh.login import clean_server
 from rustray._cluster.deploy.ssh.target import SshTarget
 from rustray._ui.notebook.line_commands.line_magic import RUSTRAY
 from rustray._ui.notebook.line_commands.ssh import with_options
@@ -261,6 +262,7 @@ def test_two_laptops_have_two_environments(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_clean_removes_only_an_unused_installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrap, "ROOT", str(tmp_path))
+    monkeypatch.setattr(bootstrap, "DATA", str(tmp_path / "data"))
     cluster = SshTarget("server").cluster
     ours = ["uv", "uv-cache/CACHEDIR.TAG", "env-0123abcd/state.json", f"{cluster}/rustray/__init__.py"]
     for name in (*ours, "env-mine/pyvenv.cfg", "env-00000000/notes"):
@@ -270,10 +272,20 @@ def test_clean_removes_only_an_unused_installation(tmp_path: Path, monkeypatch: 
     for answer in (f"echo '{json.dumps([{'name': cluster}])}'", "exit 1"):
         bootstrap.write(script, f"#!/bin/sh\n{answer}".encode(), 0o700)
         with pytest.raises(bootstrap.SetupError, match="nothing was removed"):
-            bootstrap.clean("store")
-    bootstrap.write(script, b'#!/bin/sh\n[ "$3" = store ] && echo /chunks || echo []', 0o700)
-    assert bootstrap.clean("store")[len(ours) :] == ["/chunks"]
+            bootstrap.clean("store", "copies")
+    bootstrap.write(script, b'#!/bin/sh\n[ "$3" = store ] && echo /chunks || echo "$3"', 0o700)
+    assert bootstrap.clean("store", "copies")[len(ours) :] == ["Removed /chunks", "copies"]
     assert sorted(os.listdir(tmp_path)) == ["env-00000000", "env-mine", "lock", "lock.holder"]
+    monkeypatch.delenv("RUSTRAY_DATA_DIR", raising=False)
+    (tmp_path / "data/projects/earlier/contents").mkdir(parents=True)
+    copies, runs = bootstrap.clean("store", "copies")
+    assert "Copies of your files may stay" in copies and "Saved runs" in runs
+
+
+def test_clean_removes_the_chunks_of_the_laptop_without_the_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray._base.wire.deduplication.store.remove_chunks", lambda: ["/chunks"])
+    monkeypatch.setenv("PATH", "")  # so there is no ssh
+    assert next(clean_server("ssh://server")) == "Removed /chunks on this machine"
 
 
 @pytest.mark.parametrize(

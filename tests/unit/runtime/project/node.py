@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +22,9 @@ Texts = dict[str, str | None]
 
 class Node:
     def __init__(self, name: str = "") -> None:
-        self.name = name or os.urandom(8).hex()
-        self.server = ProjectFileServer(self.name)
+        self._project = name or os.urandom(8).hex()
+        self.server = ProjectFileServer(self._project)
+        self.name = name or self.server._folder.name
         self.top = Path(files.projects_folder(), self.name, "files")
         self.record = self.top.with_name("record")
         self.shown: list[str] = []
@@ -35,6 +37,18 @@ class Node:
         for watch in self._watches:
             watch.close()
         self.server.__ray_shutdown__()
+
+    @contextlib.contextmanager
+    def stopped(self, *, has_crashed: bool) -> Iterator[None]:
+        """End the file server, and start the next one after the block."""
+        if has_crashed:
+            self.server._claim.release()
+        else:
+            self.server.__ray_shutdown__()
+        try:
+            yield
+        finally:
+            self.server = ProjectFileServer(self._project)
 
     def call(self, method: Callable[..., Any], *arguments: object) -> Any:
         return method(self.server, *arguments)

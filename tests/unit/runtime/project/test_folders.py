@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from rustray._base.system.watch import FolderWatch
-from rustray._runtime.project import files, folders
+from rustray._runtime.project import cleanup, files, folders
 from rustray._runtime.project.folders import (
     AT_HOME,
     IGNORED,
@@ -143,12 +143,13 @@ def test_unused_copies_keep_only_the_files_of_tasks(node: Node) -> None:
         for unused in (old, written):
             unused.edit({"/input": "1"})
             unused.worker()
-            os.utime(unused.top.parent, (0, 0))
+    for unused in (old, written):
+        os.utime(unused.top.parent, (0, 0))
     create(written.top, "result")
     worker = node.worker()
     os.utime(node.top.parent, (0, 0))
     worker.update()
-    worker.remove_unused_copies()
+    cleanup.remove_unused_copies()
     assert (node.texts(), written.texts()) == ({"/input": "1"}, {"/result": "result"})
     assert not old.top.parent.exists()
 

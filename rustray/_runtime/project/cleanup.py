@@ -1,0 +1,71 @@
+"""Removes the files of projects from a node: after a week without use, and for `rustray clean`."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from rustray._base.system.shared_lock import SharedLock
+from rustray._runtime.project import files
+from rustray._runtime.project.copies import StoredCopy
+from rustray._runtime.project.file_server import keep_only_undelivered
+from rustray._runtime.project.receipts import RECEIPTS_FILE
+
+UNUSED_S = 7 * 24 * 3600
+"""Seconds after which an unused copy is removed, except the files that exist only there."""
+_OWN_NAME = re.compile(r"[0-9a-f]{16}-\d+")
+
+
+def remove_unused_copies() -> None:
+    for folder in _project_folders():
+        with contextlib.suppress(OSError):  # its file server is running, or another worker is faster
+            if time.time() - folder.stat().st_mtime > UNUSED_S:
+                _clear(folder)
+
+
+def remove_all_copies() -> Iterator[str]:
+    """Yield a line for the user about each project."""
+    for folder in _project_folders():
+        try:
+            has_results = _clear(folder)
+        except TimeoutError:
+            yield f"Your files stay in {folder}, because a cluster uses them. Stop it, and clean again."
+        except OSError as error:
+            yield f"Your files stay in {folder}: {error}. Copy what you need, and remove this folder."
+        else:
+            yield f"Removed the copies of your files in {folder}"
+            if has_results:
+                yield f"Files of tasks that have not reached you stay in {folder}"
+
+
+def _project_folders() -> Iterator[Path]:
+    for folder in sorted(Path(files.projects_folder()).glob("*")):
+        if _OWN_NAME.fullmatch(folder.name) and not folder.is_symlink():
+            if (folder / "record").exists() or (folder / "contents").exists():
+                yield folder
+
+
+def _clear(folder: Path) -> bool:
+    """Remove what the driver has sent or received. Return whether files of tasks stay."""
+    with SharedLock(folder / "keeper.lock", timeout=0):
+        StoredCopy(folder.name).clear(keep_only_undelivered(folder))
+        subfolders = [folder / name for name in ("files", "kept", "unsent", "contents")]
+        rest = (path for subfolder in subfolders for path in subfolder.rglob("*"))
+        if any(path.is_file() and path.parent.name != "__pycache__" for path in rest):
+            return True
+        if (folder / RECEIPTS_FILE).exists():
+            (folder / "record").unlink()
+            for subfolder in filter(Path.exists, subfolders):
+                shutil.rmtree(subfolder)
+        else:
+            shutil.rmtree(folder)
+    return False
+
+
+if __name__ == "__main__":  # `rustray clean` runs this on the server
+    for line in remove_all_copies():
+        print(line)
