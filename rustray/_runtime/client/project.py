@@ -4,10 +4,19 @@ from __future__ import annotations
 
 import pickle
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
 from rustray._base.runtime_env import PreparedEnv
+
+
+class UnsentInput(NamedTuple):
+    """An input of a map names a file that was not sent. `name` starts at `folder`. Each map has another `id`."""
+
+    folder: str
+    name: str
+    note: str
+    id: str
 
 
 class ProjectState(NamedTuple):
@@ -29,12 +38,18 @@ class ProjectState(NamedTuple):
     """The folders with the program's local modules."""
     proofs: dict[str, str]
     """For each folder, the text for `project.folders.is_shared`."""
+    roots: dict[str, str]
+    """The synced folders. For each, the folder in `proofs` that decides whether tasks use a copy."""
+    created_ns: int
+    """The driver's time of this state."""
+    unsent_input: UnsentInput | None
 
 
 class DriverFiles(Protocol):
     """The methods are described at `project.program.ProgramFiles`."""
 
     def prepare(self, env: PreparedEnv | None, is_detached: bool) -> None: ...
+    def check_inputs(self, values: Iterable[object]) -> None: ...
     def list_files(self) -> list[tuple[str, int | None, str]]: ...
     def receive(self) -> None: ...
     def receive_earlier(self) -> None: ...
@@ -78,6 +93,7 @@ class ProjectLink:
                 folder=old.folder,
                 path=list(dict.fromkeys(old.path + new.path)),
                 proofs=old.proofs | new.proofs,
+                roots=old.roots | new.roots,
             )
             if state != self.state:
                 self.packed = pickle.dumps(state)

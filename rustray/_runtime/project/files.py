@@ -42,12 +42,17 @@ class File(NamedTuple):
 
 
 class Written(NamedTuple):
-    """A change by a task on `host`. None means no file. `before` contains the versions that it may replace."""
+    """A change by a task on `host`. None means no file. `before` contains the versions that it may replace.
+
+    A task has not seen the content of an ignored file. `supersedes_ns` is the driver's time until which such content
+    is simply an earlier result. It is 0 if the task has appended to the file.
+    """
 
     path: str
     file: File | None
     before: tuple[File | None, ...]
     host: str
+    supersedes_ns: int = 0
 
 
 def same(file: File | None, other: File | None) -> bool:
@@ -161,3 +166,8 @@ def is_inside(path: str, folder: str) -> bool:
 def projects_folder() -> str:
     """Return the folder of this machine for file servers and copies."""
     return os.path.realpath(os.path.join(os.path.dirname(store_folder()), "projects"))
+
+
+def replaced_folder() -> str:
+    """Return the folder for the driver's ignored files that tasks have replaced. RustRay removes nothing there."""
+    return os.path.join(os.path.dirname(store_folder()), "replaced")

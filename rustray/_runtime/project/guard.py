@@ -1,6 +1,7 @@
 """Raises where a task would silently get another result in the copy than in the driver's folder.
 
 1. A folder that was not sent completely cannot be listed. If only contents are missing, a listing prints a line.
+   A folder of the copy that is outside each synced root cannot be listed either.
 2. An absolute path into the driver's folder names another folder on this machine, or none. A task cannot write there,
    list a missing folder, or read a file that differs. Files that exist only on this machine are allowed.
 
@@ -14,7 +15,7 @@ import re
 import socket
 import sys
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from fnmatch import fnmatch
 from types import FrameType
 from typing import Any
@@ -25,18 +26,34 @@ from rustray._pickling.serialization.modules import is_installed
 from rustray._runtime.project import files
 from rustray._runtime.project.copies import ProjectCopy
 from rustray._runtime.project.files import is_inside
-from rustray._runtime.project.folders import PRIVATE
+from rustray._runtime.project.folders import NO_ROOM, OUTSIDE, PRIVATE
 
 _LISTINGS = ("os.listdir", "os.scandir")
 _GLOBS = ("pathlib.Path.glob", "pathlib.Path.rglob")
-_EVENTS = frozenset(("open", "os.mkdir", "os.rename", *_LISTINGS, *_GLOBS))
+_EVENTS = frozenset(("open", "sqlite3.connect", "os.mkdir", "os.rename", *_LISTINGS, *_GLOBS))
 _EXEMPT = re.compile(r"(_frozen_)?importlib|pkgutil|pkg_resources|rustray\.")
 """These modules look for modules, which are always sent, or maintain the copy."""
+_SEARCHES = re.compile(
+    r"_frozen_importlib|importlib\._bootstrap|rustray\._runtime\.fingerprints\.files\.stamps"
+)
+"""An import may look anywhere, also through other modules. So does the search for the files that a map may use."""
 
 
 def is_users_frame(caller: FrameType | None) -> bool:
     """Return whether the code of a task has caused an audit event, and not an import or RustRay."""
     return caller is not None and not _EXEMPT.match(str(caller.f_globals.get("__name__")))
+
+
+def _is_search(frame: FrameType | None) -> bool:
+    while frame is not None:
+        if _SEARCHES.match(str(frame.f_globals.get("__name__"))):
+            return True
+        frame = frame.f_back
+    return False
+
+
+def _keeps_content(flags: int) -> bool:
+    return bool(flags & (os.O_WRONLY | os.O_RDWR)) and not flags & os.O_TRUNC
 
 
 class Guard:
@@ -56,12 +73,18 @@ class Guard:
         self._not_noted = (sys.prefix, sys.base_prefix, files.projects_folder(), own)
         self._has_noted_write = False
         self._listed: set[str] = set()
+        self.roots: Collection[str] = ()
+        """The driver's synced folders."""
 
     def install(self) -> None:
         patches.listen(_EVENTS, self._on_event)
 
     def _on_event(self, event: str, args: tuple[Any, ...], caller: FrameType | None) -> None:
-        if is_users_frame(caller):
+        is_database = event == "sqlite3.connect"
+        if is_database or (event == "open" and _keeps_content(args[2])):
+            if isinstance(args[0], str | bytes | os.PathLike):
+                self._copy.note_append(os.fsdecode(args[0]))
+        if not is_database and is_users_frame(caller):
             self._check(event, args)
 
     def _check(self, event: str, args: tuple[Any, ...]) -> None:
@@ -85,7 +108,10 @@ class Guard:
     def _check_listing(self, path: str) -> None:
         top = self._copy.top
         if is_inside(path, top):
-            if note := self.note_of_folder(path):
+            note = self.note_of_folder(path)
+            if note in (OUTSIDE, NO_ROOM) and _is_search(sys._getframe()):
+                return
+            if note:
                 raise RuntimeEnvSetupError(
                     f"A task on {self._host} cannot list {path.removeprefix(top)}. It {note}."
                 )
@@ -108,10 +134,28 @@ class Guard:
 
     def note_of_folder(self, path: str) -> str:
         """Return why a folder of the copy is incomplete, or "". For a missing path, the nearest folder decides."""
+        if self._is_outside_roots(path):
+            return OUTSIDE
         while not os.path.isdir(path):
             path = os.path.dirname(path)
         file = self._copy.file(f"{path.removeprefix(self._copy.top)}/")
         return file.note if file else ""
+
+    def _is_outside_roots(self, path: str) -> bool:
+        top = self._copy.top
+        # A task may have made a link to a folder of this machine.
+        real = os.path.realpath(path)
+        if not is_inside(real, top):
+            return False
+        folder = f"{real.removeprefix(top)}/"
+        if any(is_inside(folder, root) for root in self.roots):
+            return False
+        # A package on the module path is sent as a whole, even if the driver has not imported it.
+        while folder != "/":
+            if self._copy.file(folder) and self._copy.file(f"{folder}__init__.py"):
+                return False
+            folder = files.parent_of(folder)
+        return True
 
     def _check_read(self, path: str) -> None:
         file = self._copy.file(path)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import json
 import os
 import re
 import shutil
 import signal
+import sqlite3
 import subprocess
 import sys
 import time
@@ -74,6 +76,110 @@ def project(laptop: Path, request: pytest.FixtureRequest, monkeypatch: pytest.Mo
 def run(code: str, node: str = "a", **options: object) -> object:
     task = rustray.remote(lambda: eval(code, {"Path": Path, "os": os}))
     return rustray.get(task.options(resources={node: 1}, **options).remote(), timeout=WAIT_S)
+
+
+def replaced_files(printed: str) -> dict[str, str]:
+    (folder,) = re.findall(r"Your earlier versions stay in (\S+)", printed)
+    return {path.name: path.read_text() for path in Path(folder).rglob("*") if path.is_file()}
+
+
+def enter_notebooks_of_repository() -> None:
+    subprocess.run("git init -q && git add data && mkdir notebooks figures", shell=True, check=True)
+    sys.path.remove(os.getcwd())
+    os.chdir("notebooks")
+
+
+def test_the_project_is_the_git_repository(
+    cluster: Cluster, project: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    enter_notebooks_of_repository()
+    Path("../data/raw.csv").write_text("raw")
+    rustray.init(cluster.address)
+    paths = [Path("../data/x.csv"), Path("../data/raw.csv")] * 3
+    assert rustray.map(lambda path: path.exists(), iter(paths)) == [True, False] * 3
+    printed = capsys.readouterr().err
+    assert printed.index(f"Syncing the project {project}.") < printed.index("Sending")
+    assert printed.count("The inputs of the map name files") == 1
+    for text in "23":
+        Path("../data/x.csv").write_text(text)
+        run("[Path('../figures/a').write_text(path.read_text()) for path in Path('../data').glob('x*')]")
+        assert Path("../figures/a").read_text() == text
+    assert sorted(os.listdir("..")) == [".git", "data", "figures", "notebooks"]
+    with pytest.raises(RuntimeEnvSetupError, match=r"Use the relative path '\.\./data'"):
+        run(f"os.listdir('{project}/data')")
+    with pytest.raises(FileNotFoundError, match=r"add the line '!/data/raw\.csv'"):
+        run("open('../data/raw.csv')")
+    Path("../.rustrayignore").write_text("!/data/raw.csv")
+    assert all(rustray.map(lambda path: path.exists(), paths))
+    assert "The inputs of the map" not in capsys.readouterr().err
+    Path("../.rustrayignore").unlink()
+    assert not run("os.path.exists('../data/raw.csv')")
+    os.chdir("../data")
+    assert run("open('raw.csv').read()") == "raw"
+    assert "Outside data/" in capsys.readouterr().err
+
+
+def test_an_untracked_module_of_another_notebook_stays(cluster: Cluster, project: Path) -> None:
+    enter_notebooks_of_repository()
+    Path("../helper.py").write_text("VALUE = 1")
+    sys.path.append(str(project))
+    with rustray.init(cluster.address):
+        assert run("os.path.exists('../helper.py')")
+    sys.path.remove(str(project))
+    rustray.init(cluster.address)
+    assert run("os.path.exists('../helper.py')")
+
+
+def test_a_listing_outside_the_roots_raises(cluster: Cluster, project: Path, tmp_path: Path) -> None:
+    for name in ("notebooks", "local_lib"):
+        Path(name).mkdir()
+    Path("local_lib/__init__.py").write_text("import glob\nglob.glob('../plugins/*')")
+    os.chdir("notebooks")
+    rustray.init(cluster.address)
+    for code in (
+        "__import__('glob').glob('../data/*')",
+        "list(Path('..').glob('data/*'))",
+        "os.listdir('..')",
+    ):
+        with pytest.raises(RuntimeEnvSetupError, match="outside the synced folders.*rustrayignore"):
+            run(code)
+    run("os.listdir(__import__('local_lib').__path__[0])")
+    run("os.listdir('../notebooks'), os.listdir('/usr'), list(Path('missing').glob('*'))")
+    run(f"os.symlink('{tmp_path}', '../scratch'), os.listdir('../scratch')")
+    assert rustray.map(lambda _input: len("../data/*.csv"), [0], cache=True) == [13]
+
+
+def test_only_earlier_results_leave_the_project(
+    cluster: Cluster, project: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path(".gitignore").write_text("data/")
+    for name in ("written", "renamed", "continued", "appended", "edited", "database"):
+        Path("data", name).write_text("old")
+    rustray.init(cluster.address)
+    gate = Gate(tmp_path / "gate")
+
+    def write() -> None:
+        gate.wait()
+        for name in ("written", "temporary", "continued", "edited"):
+            Path("data", name).write_text("new")
+        os.replace("data/temporary", "data/renamed")
+        for name in ("continued", "appended"):
+            with open(f"data/{name}", "a") as file:
+                file.write("new")
+        with contextlib.closing(sqlite3.connect("data/database")) as database:
+            database.executescript("create table results(x)")
+
+    ref = rustray.remote(write).options(resources={"a": 1}).remote()
+    gate.wait_for_waiters()
+    Path("data/edited").write_text("mine")
+    run("'a later cell'", "b")
+    gate.open()
+    rustray.get(ref)
+    assert replaced_files(capsys.readouterr().err) == dict.fromkeys(
+        ["written", "renamed", "continued"], "old"
+    )
+    beside = {path.name.partition(".")[0]: path.read_text() for path in project.glob("data/*.from-*")}
+    assert beside == {"appended": "old", "database": "old", "edited": "mine"}
 
 
 def test_files_follow_and_come_back(
@@ -179,7 +285,7 @@ def test_what_cannot_follow_is_named(
         run("open('.env')")
     run("Path('a.log').write_text('task'), Path('new.log').write_text('new')")
     assert Path("a.log").read_text() == "task" and run("open('new.log').read()", "b") == "new"
-    assert [path.read_text() for path in project.glob("a.from-*.log")] == ["private"]
+    assert replaced_files(capsys.readouterr().err) == {"a.log": "private"}
     run("Path('a.log').write_text('again')", "b")
     assert Path("a.log").read_text() == run("open('a.log').read()") == "again"
     Path("a.log").write_text("mine")
@@ -333,12 +439,17 @@ def test_secrets_stay_at_home(cluster: Cluster, project: Path, monkeypatch: pyte
     assert b"EARLY" in journal and secret.encode() not in journal
 
 
-def test_a_shared_folder_is_used_itself(cluster: Cluster, project: Path, tmp_path: Path) -> None:
+def test_a_shared_folder_is_used_itself(
+    cluster: Cluster, project: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     os.chdir(tmp_path)
     sys.path.remove(str(project))
     rustray.init(cluster.address)
     file_servers = current().requests.query(ListActorNames(FILE_SERVER_PREFIX))
     assert run("os.getcwd()") == str(tmp_path)
+    Path("token.txt").touch()
+    assert rustray.map(os.path.exists, ["token.txt"]) == [True]
+    assert "The inputs of the map" not in capsys.readouterr().err
     assert set(current().requests.query(ListActorNames(FILE_SERVER_PREFIX))) <= set(file_servers)
 
 

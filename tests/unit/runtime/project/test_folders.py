@@ -48,7 +48,8 @@ def test_private_ignored_and_large_files_stay(tmp_path: Path, monkeypatch: pytes
     create(tmp_path, ".git/HEAD", "nb/a.csv", "nb/.env", "nb/out/b", "nb/env/pyvenv.cfg", "nb/id_rsa")
     (tmp_path / ".gitignore").write_text("out/")
     (tmp_path / "nb/large").write_bytes(bytes(21))
-    assert notes(tmp_path / "nb") == {"a.csv": "", "out/b": IGNORED, "id_rsa": SECRET, "large": TOO_LARGE}
+    ignored = folders.ignored_note(f"{tmp_path}/nb/out/b", f"{tmp_path}/nb")
+    assert notes(tmp_path / "nb") == {"a.csv": "", "out/b": ignored, "id_rsa": SECRET, "large": TOO_LARGE}
 
 
 def test_a_home_is_not_a_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
