@@ -81,7 +81,7 @@ def repaired(loop: str) -> str:
 
 def test_a_loop_that_would_give_other_values_is_refused(notebook: Notebook) -> None:
     shown = notebook.run("%%remote --map\nu = 1\nfor step in range(3):\n    u = 2 * u")
-    assert "line 4 reads the `u` of an earlier iteration" in shown.text["stderr"]
+    assert "line 4 computes a value, which must wait for the loop's changes of `u`" in shown.text["stderr"]
 
 
 def test_a_sweep_fails_resumes_and_is_cached(notebook: Notebook, tmp_path: Path) -> None:
