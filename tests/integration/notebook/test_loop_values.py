@@ -12,9 +12,24 @@ from tests.support.ssh_server import also_over_ssh
 
 
 def test_no_value_of_a_loop_with_a_scratch_file_is_reused(notebook: Notebook, tmp_path: Path) -> None:
-    setup = f"import pathlib\npath = pathlib.Path({str(tmp_path / 'input.txt')!r})"
-    cell = "ys = []\nfor i in range(6):\n    size = path.write_text(str(i))\n    ys.append(path.read_text())"
+    setup = f"""
+import os, pathlib, time
+path = pathlib.Path({str(tmp_path / "input.txt")!r})
+def wait_for_two_workers():
+    path.with_name(f"{{os.getpid()}}.pid").touch()
+    while len(list(path.parent.glob("*.pid"))) < 2:
+        time.sleep(0.05)
+"""
+    cell = """
+        ys = []
+        for i in range(6):
+            wait_for_two_workers()
+            size = path.write_text(str(i))
+            ys.append(path.read_text())
+    """
     for _attempt in range(2):
+        for file in tmp_path.glob("*.pid"):
+            file.unlink()
         shown = run_fresh(notebook, cell, line="%%remote --map --name scratch --cache --resume", setup=setup)
         assert "input.txt and then read it" in shown.text["stderr"]
         assert notebook.run("ys, rustray_cells['scratch']._state.saved_s").value == "([], 0.0)"

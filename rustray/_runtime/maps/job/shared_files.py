@@ -60,7 +60,8 @@ class SharedFiles:
         if self._with_lost_rows:
             return Refusal(LOST_ROWS.format(self._with_lost_rows))
         is_scratch_file = self._read_backs[self._most_read_back] > max(1, iterations / 2)
-        if is_scratch_file and not self._is_serial:
+        # A file such as f"{os.getpid()}.tmp" belongs to one worker.
+        if is_scratch_file and not self._is_serial and len(self._truncating[self._most_read_back]) > 1:
             return Refusal(SCRATCH_FILE.format(self._most_read_back))
         return None
 

@@ -67,6 +67,7 @@ def run(
         ("write('t.csv', 'w' if i == 7 else 'a')", "t.csv anew"),
         (SCRATCH, "in.txt and then read"),
         (f"{SCRATCH}; os.remove('in.txt')", "in.txt and then read"),
+        ("write('in.txt'); os.system('test -f in.txt')", "in.txt and then read"),
         (f"if i > 2: {SCRATCH}", "in.txt and then read"),
     ],
 )
@@ -79,6 +80,15 @@ def test_a_shared_file_refuses_only_a_plain_loop(body: str, reason: str) -> None
 
 def test_a_stop_does_not_keep_the_values_from_a_scratch_file() -> None:
     assert run(SCRATCH, stop_at=3)[0] is Status.REFUSED
+
+
+def test_each_worker_may_have_its_own_scratch_file() -> None:
+    assert run("write(f'{i % 2}.tmp'); read(f'{i % 2}.tmp')", stop_at=3)[0] is Status.STOPPED
+
+
+def test_a_missing_download_is_no_scratch_file() -> None:
+    outcome = outcome_of("if not os.path.exists('data'): write('data')\nread('data')", 0)
+    assert outcome.reads is not None and outcome.reads.writes[0].read_back == []
 
 
 def test_iterations_that_never_overlap_may_share_a_scratch_file() -> None:
