@@ -203,7 +203,8 @@ SECTIONS = {
     ],
     "Real work": [
         Row("grid_search", "a first `GridSearchCV` of 40 small forests", "s", "joblib", "loky dask ray"),
-        Row("first_fits", "the first four small fits with pandas and scikit-learn", "s", "fits", "loky pool dask ray", reason=FORKS),
+        Row("first_fits", "the first four small fits with pandas and scikit-learn", "s", "fits", "loky pool dask ray",
+            reason=FORKS),
         Row("worker_memory", "private memory of a worker after such fits", "MiB", "fits", "loky pool dask ray",
             reason=FORKS),
         _map("table_groups", "a statistic for 5,000 groups of a DataFrame"),

@@ -88,6 +88,8 @@ def test_a_sum_is_right_after_a_failure_and_resume(notebook: Notebook, tmp_path:
     assert counts, error
     unsaved, finished, written = map(int, counts.groups())
     assert notebook.run(f"np.array_equal(total, expected(range({written})))").value == "True"
+    resumed = LOOP.format(name=name, options="--resume", arguments="")
+    assert "would be added again" in notebook.run(resumed.replace("total = ", "other = ")).text["stderr"]
     if problem == "error":
         shown = notebook.run(f"%rustray get {name}")
         assert notebook.run("np.array_equal(total, expected(set(range(40)) - {30}))").value == "True", shown

@@ -84,3 +84,16 @@ def test_a_map_cannot_add_rows_by_length(notebook: Notebook) -> None:
     ):
         shown = notebook.run(f"{line}\n{cell}")
         assert shown.error + shown.text["stderr"] == "", cell
+
+
+def test_cached_functions_find_the_variables_of_their_loop(notebook: Notebook) -> None:
+    cell = """
+        curves = []
+        for x in (1, 2):
+            def line(t, slope): return slope * t
+            curves.append(lambda t, slope=x: line(t, slope))
+    """
+    for _run in range(2):
+        shown = run_fresh(notebook, cell, line="%%remote --map --cache")
+        assert notebook.run("[curve(3) for curve in curves]").value == "[3, 6]"
+    assert "2 from the cache" in shown.card
