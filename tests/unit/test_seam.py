@@ -57,6 +57,7 @@ from rustray._runtime.engines.worker import run_task
 class Engine:
     name, runs_one_task, lend, event_address = "Test", False, None, None
     def is_connected(self): return True
+    def task_threads(self): return 1
 
 code, request = pickle.load(sys.stdin.buffer)
 pickle.dump(run_task(Engine, code, request), sys.__stdout__.buffer)
