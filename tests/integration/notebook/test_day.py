@@ -23,11 +23,11 @@ def test_a_day(front_end: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("RUSTRAY_RUNTIME_DIR", folder_until_exit("rr-"))
     file = tmp_path / "project" / "study.ipynb"
     file.parent.mkdir()
-    monkeypatch.chdir(file.parent)
     open_notebook = partial(Notebook, JPY_SESSION_NAME=str(file))
     if front_end == "VS Code":
         open_notebook = partial(VsCodeNotebook, file)
-    day = Day(open_notebook, "%rustray init --name study", "polars", tmp_path, str(tmp_path))
+    init = f"%cd -q {file.parent}\n%rustray init --name study"
+    day = Day(open_notebook, init, "polars", tmp_path, str(tmp_path))
     try:
         day.live(shut_down=lambda notebook: notebook.close())
     finally:
