@@ -20,6 +20,7 @@ from rustray._base.model.atoms import NUMBERS, PRIMITIVES
 from rustray._base.model.options import TaskOptions
 from rustray._integrations import Settings, class_name, duckdb
 from rustray._pickling.serialization.hashing import fast_hash
+from rustray._pickling.serialization.hooks import NUMPY_NUMBERS
 from rustray._runtime.client.session import current_or_none
 from rustray._runtime.fingerprints.files.dependencies import Dependencies
 from rustray._runtime.fingerprints.files.stamps import Paths, Use
@@ -356,12 +357,18 @@ class _LoopInputHasher(_InputHasher):
 
     def key(self, value: object, identities: dict[bytes, bytes]) -> Key:
         parts = value if type(value) is tuple else (value,)
-        if len(parts) > FEW_STRINGS or not PRIMITIVES.issuperset(map(type, parts)):
+        if len(parts) > FEW_STRINGS:
             return super().key(value, identities)
         name = fast_hash()
+        for position, part in enumerate(parts):
+            if type(part) not in PRIMITIVES:
+                kind = class_name(type(part))
+                if kind not in NUMPY_NUMBERS:
+                    return super().key(value, identities)
+                name.update(f"{position} {kind}".encode())  # `marshal` writes only the bytes of such a number
         name.update(marshal.dumps(value, 2))  # type: ignore[arg-type]  # later formats depend on reference counts
         strings = [part for part in parts if type(part) is str and len(part) <= MAX_PATH]
-        return Key(name.digest(), strings=strings)
+        return Key(name.digest(), strings=tuple(strings))
 
     def _add_buffer(self, buffer: memoryview) -> None:
         content = fast_hash()
