@@ -121,6 +121,18 @@ def test_the_cache_gets_the_values_that_are_written_early(notebook: Notebook) ->
     assert notebook.run("np.array_equal(total, expected())").value == "True"
 
 
+@also_over_ssh("notebook")
+def test_a_sum_of_many_small_arrays(notebook: Notebook) -> None:
+    loop = (
+        "total, edges = np.zeros(10_000), []\nfor i in range(1500):\n    counts = np.full(10_000, 1 / (i + 3))\n"
+        "    total += counts\n    edges.append(counts[:2].copy())"
+    )
+    notebook.run(f"{SETUP}\n{loop}\nplain = total, edges, counts\ndel counts")
+    shown = notebook.run(f"%%remote --map\n{loop}")
+    assert not shown.error
+    assert notebook.run("all(map(np.array_equal, plain, (total, edges, counts)))").value == "True"
+
+
 def test_a_finished_loop_holds_none_of_its_arrays(notebook: Notebook) -> None:
     notebook.run(f"{SETUP}\nolder = {{row['object_id'] for row in list_objects(limit=10_000)}}")
     notebook.run(

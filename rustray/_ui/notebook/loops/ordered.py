@@ -7,7 +7,7 @@ import copy
 import sys
 from collections.abc import Callable, Collection, Mapping
 from types import CodeType
-from typing import Any
+from typing import Any, NamedTuple
 
 from rustray._base.errors import OptionError
 from rustray._base.model.atoms import ATOMS
@@ -22,6 +22,13 @@ ORIGINAL_DEPTH = 3
 
 class LateRefusal(OptionError):
     """The replay has shown that the loop differs from plain Python."""
+
+
+class Step(NamedTuple):
+    """The index of an iteration, and how often an inner loop has run the present ordered line before."""
+
+    iteration: int
+    repeat: int
 
 
 def _compile(statements: list[ast.stmt], file: str) -> CodeType:
@@ -73,11 +80,18 @@ class OrderedLines:
         self._detached: list[ObjectState] = []
         self.index = 0
         self.originals: dict[int, object] = {}
+        self._runs: dict[str, int] = {}  # of each line, in this iteration
+        self._repeat = 0
+
+    def step(self) -> Step:
+        return Step(self.index, self._repeat)
 
     def run(self, key: str, values: dict[str, object], source: str) -> None:
         """Run a line. The worker's variables are global meanwhile, because functions and magics may read them."""
         if key not in self._code:
             self._code[key] = _compile(ast.parse(source).body, "<loop>")
+        self._repeat = self._runs.get(key, 0)
+        self._runs[key] = self._repeat + 1
         space = self._space
         values = {**self._restored, **values, _HANDLED: self._check_handled, _ONCE: None}
         hidden = {name: space.pop(name) for name in (*self._own, *values) if name in space}
@@ -138,6 +152,8 @@ class OrderedLines:
 
     def end_iteration(self) -> None:
         self.originals = {}
+        self._runs.clear()
+        self._repeat = 0
         if self._in_use is not None:
             state, self._in_use = self._in_use, None
             _check(state)

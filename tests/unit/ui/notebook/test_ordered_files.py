@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 
+from rustray._base.errors import OptionError
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
 from rustray._ui.notebook.loops.files import OrderedFiles
+from rustray._ui.notebook.loops.ordered import Step
+from tests.support.loops_in_process import assert_like_plain
 
 
 @pytest.fixture(autouse=True)
@@ -29,7 +32,7 @@ def replayed(in_worker: str, ordered: str) -> OrderedFiles:
         with workers.element(lambda: space["i"]):
             exec(f"for i in range(3): {in_worker}", space)
         files = OrderedFiles(workers.report(range(3)).own)
-        with files.observing(space, lambda: space["i"]):
+        with files.observing(space, lambda: Step(space["i"], repeat=0)):
             exec(f"for i in range(3): {ordered}", space)
     return files
 
@@ -64,6 +67,63 @@ def test_a_file_that_needs_the_plain_order(in_worker: str, ordered: str, reason:
 )
 def test_other_files_are_allowed(in_worker: str, ordered: str) -> None:
     assert replayed(in_worker, ordered).conflict() == ""
+
+
+INNER_LOOP = """
+report = Report()
+for i in range(3):
+    {}
+    for k in range(3):
+        {}
+texts = report.texts
+del report
+"""
+REPORT = """
+from pathlib import Path
+for name in "012":
+    Path(name).write_text("old")
+
+def save(name, value):
+    Path(str(name)).write_text(str(value))
+
+def load(name):
+    return Path(str(name)).read_text()
+
+class Report:
+    def __init__(self):
+        self.texts = []
+
+    def attach(self, name):
+        self.texts.append(load(name))
+
+    def log(self, name, text):
+        self.texts.append(text)
+        with open(str(name), "a") as file:
+            file.write(text)
+"""
+
+
+@pytest.mark.parametrize(
+    "inner",
+    ["save(i, k); report.last = report.attach(i)", "text = load(i); report.last = report.log(i, text)"],
+)
+def test_the_passes_of_an_inner_loop_cannot_share_a_file(inner: str) -> None:
+    with pytest.raises(OptionError, match="the file 0 in several passes"):
+        assert_like_plain(INNER_LOOP.format("pass", inner), setup=REPORT)
+
+
+@pytest.mark.parametrize(
+    ("above", "inner"),
+    [
+        ("pass", "save((i, k), k); report.last = report.attach((i, k))"),
+        ("pass", "save((i, k), k); report.last = report.attach((i, k)); report.attach((i, k))"),
+        ("save(i, 'title')", "report.last = report.log(i, 'row')"),
+        ("pass", "text = load('a'); report.last = report.attach('a')"),
+        ("pass", "text = load(i); report.last = report.log('all', text)"),
+    ],
+)
+def test_other_files_of_an_inner_loop_are_allowed(above: str, inner: str) -> None:
+    assert_like_plain(INNER_LOOP.format(above, inner), setup=REPORT)
 
 
 def test_the_note_for_ssh_needs_a_written_file() -> None:
