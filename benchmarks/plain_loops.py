@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from rows import ITERATIONS_US
+
 
 class Loop(NamedTuple):
     """The code that creates the data, the loop, the same work for joblib, and an expression for their result."""
@@ -15,7 +17,7 @@ class Loop(NamedTuple):
 
 
 SETUP = '''
-import ctypes, gc, itertools, math, time
+import ctypes, gc, itertools, math, time, timeit
 import joblib, numba, numpy as np, pandas as pd
 
 def warm_up():
@@ -216,3 +218,22 @@ LOOPS = {
         result="total",
     ),
 }
+
+
+def _with_length(microseconds: int) -> Loop:
+    """Return a loop of 1.5 s, whose iterations have this length on the present machine."""
+    return Loop(
+        setup=f"""
+            step_us = min(timeit.repeat(lambda: orbit(1, 100_000), number=1)) * 10
+            steps = round({microseconds} / step_us)
+            starts = np.linspace(0, 1, {1_500_000 // microseconds})""",
+        plain="""
+            ends = []
+            for start in starts:
+                ends.append(orbit(start, steps))""",
+        joblib="ends = sum(shares(lambda part: [orbit(start, steps) for start in part], starts), [])",
+        result="ends",
+    )
+
+
+LOOPS |= {f"{length}_us": _with_length(length) for length in ITERATIONS_US}

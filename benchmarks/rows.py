@@ -169,6 +169,7 @@ def _large_values(engine: str) -> list[Row]:
 
 TYPICAL = "Typical map cells: the CPU time of all processes"
 ADDED_LINE = "Plain loops with one added line"
+ITERATIONS_US = 30, 100, 1000
 IN_README = (
     "line_uneven",
     "line_iterrows",
@@ -196,6 +197,9 @@ SECTIONS = {
         _added_line("blas", "solves 48 systems with BLAS, which uses all cores already"),
         _added_line("numba", "calls a Numba function, which each worker compiles again"),
         _added_line("generator", "scores 90,000 short texts from a generator"),
+    ],
+    "From which length of an iteration the line pays": [
+        _added_line(f"{length}_us", f"has iterations of {length / 1000:g} ms") for length in ITERATIONS_US
     ],
     "The memory of plain loops: the peak of all processes, above the level before the loop": [
         Row("line_image_sum_memory", "memory for the sum of 3 GB of images", "MB", "line", "plain loky",
