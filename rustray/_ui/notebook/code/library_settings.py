@@ -126,8 +126,8 @@ class NotebookSettings:
                     ast.Call(ast.Attribute(attr="run_cell_magic"), [ast.Constant("time" | "capture"), *_])
                 ):
                     yield from self._find(magic_statements(node.value))
-                case ast.Expr(ast.Call(ast.Name(id=name) | ast.Attribute(attr=name) as function)):
-                    if _SETTER.match(name):
+                case ast.Expr(ast.Call(ast.Name(id=name) | ast.Attribute(attr=name) as function) as call):
+                    if _SETTER.match(name) and not self._changes_argument(call):
                         yield from self._setting(function, node)
                 case (
                     ast.Name(name, ast.Store())
@@ -138,6 +138,15 @@ class NotebookSettings:
                     self._imports.pop(name, None)
                 case ast.stmt() | ast.Tuple() | ast.withitem():
                     yield from self._find(ast.iter_child_nodes(node))
+
+    def _changes_argument(self, call: ast.Call) -> bool:
+        """Return whether a call looks like `nx.set_node_attributes(graph, values)`, which is no setting."""
+        if len(call.args) + len(call.keywords) < 2:
+            return False
+        match call.args:
+            case [ast.Name(name), *_]:
+                return name not in self._imports and not isinstance(self._space.get(name), str | int | float)
+        return False
 
     def _add_import(self, statement: ast.Import | ast.ImportFrom) -> None:
         for alias in statement.names:

@@ -37,6 +37,8 @@ def notes(settings: NotebookSettings, body: str = "", *, is_workspace: bool = Fa
     [
         (DATE, "ql.Settings.instance().date"),
         ("ql.set_key('SECRET')", "ql.set_key"),
+        ("ql.set_calendar(calendar)", "ql.set_calendar"),
+        ("ql.set_option(key, 'SECRET')", "ql.set_option"),
         ("config['api_key'] = 'SECRET'", "config['api_key']"),
         ("config.tokens['SECRET-1'] = True", "config.tokens[...]"),
         ("if True:\n    ql.catalog.update(key='SECRET')", "ql.catalog.update"),
@@ -45,7 +47,7 @@ def notes(settings: NotebookSettings, body: str = "", *, is_workspace: bool = Fa
     ],
 )
 def test_a_setting_is_named_once_and_without_its_value(line: str, shown: str) -> None:
-    settings = after(line)
+    settings = after(line, key="token")
     note = notes(settings)
     assert f"`{shown}` stays in the notebook" in note
     assert "SECRET" not in note
@@ -58,6 +60,7 @@ def test_a_setting_is_named_once_and_without_its_value(line: str, shown: str) ->
         "pd.set_option('mode.copy_on_write', True)",
         "os.environ['KEY'] = 'a'",
         "sns.set()",
+        "ql.set_node_attributes(graph, values, 'size')",
         "ql.set_log_level(1); ql.disableWarnings(); ql.settings.set_figure_params(); ql.set_seed(1)",
         "option = ql.Option()\noption.setEngine(1)\noption.rate = 1",
         "ql.read('a').set_index('id')",
