@@ -143,7 +143,7 @@ def _cached(folder: Path) -> int:
 
 
 def _read(folder: Path, name: str) -> str:
-    return read_system_file(f"{folder}/{name}").decode()
+    return read_system_file(os.path.join(folder, name)).decode()
 
 
 def _read_number(folder: Path, name: str) -> int | None:

@@ -32,6 +32,9 @@ def sleep_unobserved(x):
 def short(x):
     time.sleep(0.0002)
 
+def fail_sometimes(x):
+    return 1 / (x % 100 - 50)
+
 def print_in_c(x):
     os.write(1, b"converged " * 200 + b"\\n")
     time.sleep(0.3)  # meanwhile, the worker reads this text from its log
@@ -68,6 +71,11 @@ def has_note(name: str, count: int = 1, **options: Any) -> bool:
 def test_no_note_while_the_worker_watches_its_memory(name: str) -> None:
     rustray.map(run("def f(x): 1 / x")["f"], [0], errors="keep")  # it watches while it keeps a failure
     assert not has_note(name)
+
+
+def test_no_note_for_a_failure_within_a_batch() -> None:
+    # The worker reads the size of the memory before it keeps the failure.
+    assert not has_note("fail_sometimes", count=900, errors="keep")
 
 
 def test_no_note_for_many_short_elements_with_a_time_limit() -> None:
