@@ -32,6 +32,7 @@ def wait_for_two_workers():
             file.unlink()
         shown = run_fresh(notebook, cell, line="%%remote --map --name scratch --cache --resume", setup=setup)
         assert "input.txt and then read it" in shown.text["stderr"]
+        assert shown.card.count("input.txt") == 1
         assert notebook.run("ys, rustray_cells['scratch']._state.saved_s").value == "([], 0.0)"
 
 

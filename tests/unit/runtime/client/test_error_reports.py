@@ -16,7 +16,7 @@ def test_a_thousand_errors_are_one_message_and_later_a_count() -> None:
         reports.on_unread(ERROR._replace(text=f"KeyError: {number}"), now=0.0)
     assert reports.take_due(FIRST_S / 2) == []
     (message,) = reports.take_due(FIRST_S)
-    assert "1000 calls of add() failed at main.py:3 with KeyError: 0" in message
+    assert "1,000 calls of add() failed at main.py:3 with KeyError: 0" in message
     reports.on_unread(ERROR, now=10.0)
     reports.on_unread(ERROR, now=20.0)
     assert reports.take_due(AGAIN_S) == []
