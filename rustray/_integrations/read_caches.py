@@ -37,8 +37,8 @@ def cache_attributes(kind: type) -> frozenset[str]:
 def canonical_parts(value: Any) -> tuple[object, ...] | None:
     """Return the content of a compressed sparse matrix or of a masked array, or None for any other value.
 
-    `spsolve` and many other functions sort the indices of their argument in place, which changes no entry. A masked array
-    stores its default fill value at the first use, for example in `filled()` or `repr`.
+    `spsolve` and many other functions sort the indices of their argument in place, which changes no entry.
+    A masked array stores its default fill value at the first use, for example in `filled()` or `repr`.
     """
     if class_name(type(value)) in ("numpy.ma.MaskedArray", "numpy.ma.core.MaskedArray"):
         return value.data, value.mask, value.view().fill_value, value.hardmask

@@ -32,8 +32,9 @@ def sleep_unobserved(x):
 def short(x):
     time.sleep(0.0002)
 
-def fail_sometimes(x):
-    return 1 / (x % 100 - 50)
+def measure_memory(x):
+    from rustray._base.system.limits import memory
+    memory()
 
 def print_in_c(x):
     os.write(1, b"converged " * 200 + b"\\n")
@@ -73,9 +74,8 @@ def test_no_note_while_the_worker_watches_its_memory(name: str) -> None:
     assert not has_note(name)
 
 
-def test_no_note_for_a_failure_within_a_batch() -> None:
-    # The worker reads the size of the memory before it keeps the failure.
-    assert not has_note("fail_sometimes", count=900, errors="keep")
+def test_no_note_if_the_thread_of_the_elements_measures_the_memory() -> None:
+    assert not has_note("measure_memory")
 
 
 def test_no_note_for_many_short_elements_with_a_time_limit() -> None:
