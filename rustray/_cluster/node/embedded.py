@@ -110,6 +110,8 @@ class Server(Daemon[ServerSettings]):
         self._serving = self.loop.create_task(self._serve_grpc())
 
     async def _serve_grpc(self) -> None:
+        from asyncio import sleep
+
         try:
             # The import takes at least 0.1 s. In another thread, it does not block drivers and workers.
             module = await self.loop.run_in_executor(
@@ -117,6 +119,9 @@ class Server(Daemon[ServerSettings]):
             )
             from rustray._base.wire.security import Security
 
+            # On a busy machine, the import takes seconds. The driver may have reached the process limit meanwhile.
+            while not can_start_threads(SERVICE_THREADS):
+                await sleep(SERVICES_DELAY_S)
             reason = "this cluster belongs to one driver, so other nodes cannot join it"
             server = module.GrpcServer(
                 self.settings.socket,
