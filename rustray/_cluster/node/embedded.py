@@ -120,7 +120,7 @@ class Server(Daemon[ServerSettings]):
             from rustray._base.wire.security import Security
 
             # On a busy machine, the import takes seconds. The driver may have reached the process limit meanwhile.
-            while not can_start_threads(SERVICE_THREADS):
+            while not can_start_threads(SERVICE_THREADS):  # noqa: ASYNC110  # no event reports it
                 await sleep(SERVICES_DELAY_S)
             reason = "this cluster belongs to one driver, so other nodes cannot join it"
             server = module.GrpcServer(
