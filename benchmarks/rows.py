@@ -85,6 +85,7 @@ class Row:
     group: str
     rivals: str = ""
     once: bool = False
+    in_readme: bool = False
     reason: str = ""
 
     @property
@@ -105,8 +106,8 @@ SENDS_ARRAYS = "Each array goes to the kernel, which writes it in the order of t
 ALL = "pool dask ray frisky"
 
 
-def _map(key: str, title: str, *, once: bool = False, reason: str = "") -> Row:
-    return Row(key, title, "s", group=key, rivals="pool", once=once, reason=reason)
+def _map(key: str, title: str, *, once: bool = False, in_readme: bool = False, reason: str = "") -> Row:
+    return Row(key, title, "s", group=key, rivals="pool", once=once, in_readme=in_readme, reason=reason)
 
 
 def _code(name: str, title: str, *, reason: str = "") -> Row:
@@ -121,12 +122,14 @@ def _with_values(name: str, title: str, *, reason: str = "") -> Row:
     return Row(f"typical_{name}", f"a cell that {title}", "ms", "typical_values", "loky", reason=reason)
 
 
-def _loop(key: str, title: str) -> Row:
-    return Row(key, title, "ms", "loops", "loky")
+def _loop(key: str, title: str, *, in_readme: bool = False) -> Row:
+    return Row(key, title, "ms", "loops", "loky", in_readme=in_readme)
 
 
-def _added_line(name: str, title: str, *, reason: str = "") -> Row:
-    return Row(f"line_{name}", f"a loop that {title}", "s", "line", "plain loky", reason=reason)
+def _added_line(name: str, title: str, *, in_readme: bool = False, reason: str = "") -> Row:
+    return Row(
+        f"line_{name}", f"a loop that {title}", "s", "line", "plain loky", in_readme=in_readme, reason=reason
+    )
 
 
 def _drop_ins(key: str, title: str) -> list[Row]:
@@ -136,12 +139,12 @@ def _drop_ins(key: str, title: str) -> list[Row]:
     ]
 
 
-def _reading(key: str, action: str) -> Row:
-    return Row(key, f"300 tasks that {action}", "s", "tasks", "ray", reason=COMPARES)
+def _reading(key: str, action: str, *, in_readme: bool = False) -> Row:
+    return Row(key, f"300 tasks that {action}", "s", "tasks", "ray", in_readme=in_readme, reason=COMPARES)
 
 
-def _day(key: str, title: str, unit: str) -> Row:
-    return Row(f"day_{key}", title, unit, "day", "whole", once=True)
+def _day(key: str, title: str, unit: str, *, in_readme: bool = False) -> Row:
+    return Row(f"day_{key}", title, unit, "day", "whole", once=True, in_readme=in_readme)
 
 
 def _many_workers(count: int) -> list[Row]:
@@ -170,16 +173,6 @@ def _large_values(engine: str) -> list[Row]:
 TYPICAL = "Typical map cells: the CPU time of all processes"
 ADDED_LINE = "Plain loops with one added line"
 ITERATIONS_US = 30, 100, 1000
-IN_README = (
-    "line_uneven",
-    "line_iterrows",
-    "line_groupby",
-    "line_grid",
-    "line_image_sum",
-    "line_big_dict",
-    "line_numba",
-    "line_generator",
-)
 WITH_MEAN = TYPICAL, ADDED_LINE
 """The page also has the geometric mean of each of these sections."""
 # fmt: off
@@ -206,12 +199,13 @@ SECTIONS = {
             reason=SENDS_ARRAYS),
     ],
     "Real work": [
-        Row("grid_search", "a first `GridSearchCV` of 40 small forests", "s", "joblib", "loky dask ray"),
+        Row("grid_search", "a first `GridSearchCV` of 40 small forests", "s", "joblib", "loky dask ray",
+            in_readme=True),
         Row("first_fits", "the first four small fits with pandas and scikit-learn", "s", "fits", "loky pool dask ray",
-            reason=FORKS),
+            in_readme=True, reason=FORKS),
         Row("worker_memory", "private memory of a worker after such fits", "MiB", "fits", "loky pool dask ray",
             reason=FORKS),
-        _map("table_groups", "a statistic for 5,000 groups of a DataFrame"),
+        _map("table_groups", "a statistic for 5,000 groups of a DataFrame", in_readme=True),
         Row("matrices_1000", "a product of matrices with 1,000 rows", "s", "matrices", "one_core"),
         Row("matrices_2000", "a product of matrices with 2,000 rows", "s", "matrices", "one_core"),
         Row("matrices_4000", "a product of matrices with 4,000 rows", "s", "matrices", "one_core"),
@@ -253,7 +247,7 @@ SECTIONS = {
               reason="A map observes files with an audit hook, which Python also calls when a line reads frames."),
     ],
     "Optimisers and samplers": [
-        _loop("emcee_map", "a step of emcee: two maps of 16 short calls"),
+        _loop("emcee_map", "a step of emcee: two maps of 16 short calls", in_readme=True),
         _loop("evolution_map", "a step of SciPy's `differential_evolution`"),
         _loop("milliseconds_map", "a map of 32 calls of 1 ms"),
         _loop("parameter_map", "a map of 32 tiny calls with a new parameter"),
@@ -310,7 +304,7 @@ SECTIONS = {
     ],
     "A remote cell": [
         Row("cell_matrices", "a cell that multiplies two matrices of 5,000 x 5,000", "s", "cell", "kernel"),
-        Row("table_day", "ten cells on a table of 0.5 GB", "s", "table", "kernel"),
+        Row("table_day", "ten cells on a table of 0.5 GB", "s", "table", "kernel", in_readme=True),
         Row("table_day_cpu", "the CPU time of these cells", "s", "table", "kernel"),
         Row("table_day_memory", "the most memory between these cells", "MiB", "table", "kernel"),
         Row("model_cells", "six short cells and two maps with a model of transformers", "s", "model", "kernel",
@@ -321,11 +315,11 @@ SECTIONS = {
         Row("cell_instances", "the CPU time of a cell that reads 50,000 instances", "s", "variables", "pickle"),
     ],
     "The cost of a task": [
-        Row("first_result", "from `import` to the first result", "s", "tasks", f"loky {ALL}",
+        Row("first_result", "from `import` to the first result", "s", "tasks", f"loky {ALL}", in_readme=True,
             reason="RustRay also starts a node with its store and scheduler. `Pool` only forks the program."),
         Row("idle_memory", "memory of all idle processes", "MiB", "tasks", ALL, reason=FORKS),
         Row("one_by_one", "empty tasks, one at a time", "/s", "tasks", ALL),
-        Row("many_at_once", "empty tasks, many at once", "/s", "tasks", ALL),
+        Row("many_at_once", "empty tasks, many at once", "/s", "tasks", ALL, in_readme=True),
         Row("calls_one_by_one", "empty actor calls, one at a time", "/s", "tasks", "ray"),
         Row("calls_at_once", "empty actor calls, many at once", "/s", "tasks", "ray"),
         Row("wait_loop", "`done, rest = wait(rest)` over 3,000 refs", "s", "tasks", "ray"),
@@ -368,7 +362,7 @@ SECTIONS = {
         Row("ssh_results_seconds", "over SSH, 150 results of 200 kB", "s", "over_ssh", "numbers"),
     ],
     "A day over SSH": [
-        _day("seconds", "three runs of a notebook over a slow SSH link", "s"),
+        _day("seconds", "three runs of a notebook over a slow SSH link", "s", in_readme=True),
         _day("first", "the first of these runs", "s"),
         _day("restart", "the second run, after a restart of the kernel", "s"),
         _day("new_cluster", "the third run, with a new cluster", "s"),
