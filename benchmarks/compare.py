@@ -32,7 +32,7 @@ import report
 from report import HERE, Measured, Results
 from rows import NOISY_GROUPS, NOISY_ROUNDS, PROGRAMS, ROWS, SCRIPTS, Row
 
-TIMEOUT_S = 1200.0
+TIMEOUT_S = 2400.0
 RESULTS = HERE / "results.json"
 
 
@@ -87,7 +87,7 @@ def commands_of(rows: list[Row], number: int, size: float) -> list[list[str]]:
     keys = defaultdict(list)
     for row in rows:
         sides = row.sides
-        if number > 0 and not row.in_readme:
+        if number > 0:
             sides = sides[:2]
         for side in sides:
             keys[side].append(row.key)
@@ -99,7 +99,7 @@ def commands_of(rows: list[Row], number: int, size: float) -> list[list[str]]:
 
 
 def plan(rows: list[Row], rounds: int, size: float) -> list[Step]:
-    """The first round has all rows and sides. The groups of the README are then repeated before the others."""
+    """The first round has all rows and sides. Later rounds have only RustRay and its first rival."""
     first = []
     repeats = []
     for number in range(rounds):
@@ -118,7 +118,6 @@ def plan(rows: list[Row], rounds: int, size: float) -> list[Step]:
                 first.append(Step(members, commands_of(members, number, size), is_repeat=False))
             elif repeated := [row for row in members if not row.once]:
                 repeats.append(Step(repeated, commands_of(repeated, number, size), is_repeat=True))
-    repeats.sort(key=lambda step: not any(row.in_readme for row in step.rows))
     return first + repeats
 
 

@@ -7,7 +7,7 @@ import statistics
 from pathlib import Path
 from typing import NamedTuple, TypedDict
 
-from rows import ROWS, SECTIONS, SIDES, WITH_MEAN, Row
+from rows import IN_README, ROWS, SECTIONS, SIDES, WITH_MEAN, Row
 
 HERE = Path(__file__).resolve().parent
 QUIET_CORES = 0.25
@@ -93,7 +93,7 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - Each system has two workers and runs in a new process. Libraries use one thread. [workloads.py](workloads.py) has
   the code, which checks the results.
 - RustRay and the first system under "others" run in turns. With an even number of rounds, the worse of the two middle
-  ratios counts. Further systems run once, except in the rows of the README, where their values are medians.
+  ratios counts. Further systems usually run once. Otherwise their values are medians.
   Short work is repeated for 0.6 s in each process.
 - Compare values only within a row. The machine is virtual, and its speed varies by a factor of up to two.
   [results.json](results.json) has all samples, and the date and the versions of each row.
@@ -270,15 +270,18 @@ def results_page(results: Results) -> str:
 
 
 def readme_table(results: Results) -> str:
-    """Compare RustRay with the best rival of each row. The largest win comes first."""
-    best = {row: min(pairs) for row in ROWS if row.in_readme and (pairs := _median_pairs(results, row))}
-    rows = sorted(best, key=lambda row: best[row].ratio, reverse=True)
+    """Show loops as they are, with the added line, and with joblib. The largest gain comes first."""
+    rows = _measured(results, [row for row in ROWS if row.key in IN_README])
+    pairs = {row: median_pair(pairs_with(results, row, "plain")) for row in rows}
     lines = []
-    for row in rows:
-        pair = best[row]
-        alternative = f"{SIDES[pair.side]}: {_value(row, pair.theirs)}"
-        lines.append([row.title, _value(row, pair.ours), alternative, _times(pair.ratio)])
-    return f"{table(['work', 'RustRay', 'best alternative', 'ratio'], lines)}\n{conditions(results, rows)}"
+    for row in sorted(rows, key=pairs.__getitem__, reverse=True):
+        pair = pairs[row]
+        with_joblib = median_pair(pairs_with(results, row, "loky"))
+        title = row.title.removeprefix("a loop that ")
+        times = [_value(row, pair.theirs), _value(row, pair.ours)]
+        lines.append([title, *times, _times(pair.ratio), _times(with_joblib.ratio)])
+    header = ["a loop that", "plain", "with the line", "against plain", "against joblib"]
+    return f"{table(header, lines)}\n{conditions(results, rows)}"
 
 
 def pages(results: Results) -> dict[Path, str]:

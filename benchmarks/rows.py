@@ -85,7 +85,6 @@ class Row:
     group: str
     rivals: str = ""
     once: bool = False
-    in_readme: bool = False
     reason: str = ""
 
     @property
@@ -103,11 +102,12 @@ COPIES_MODEL = "Each cell gets a new copy of the model and its tokenizer, and co
 RECORDS_FILES = "A map records the version of each file, for the cache and resume."
 OWN_PICKLES = "Each input and each value has its own pickle. joblib pickles a whole batch at once."
 SENDS_ARRAYS = "Each array goes to the kernel, which writes it in the order of the loop."
+KEYS = "The kernel alone reads the inputs, and computes a key for each, so that a failed loop can resume."
 ALL = "pool dask ray frisky"
 
 
-def _map(key: str, title: str, *, once: bool = False, in_readme: bool = False, reason: str = "") -> Row:
-    return Row(key, title, "s", group=key, rivals="pool", once=once, in_readme=in_readme, reason=reason)
+def _map(key: str, title: str, *, once: bool = False, reason: str = "") -> Row:
+    return Row(key, title, "s", group=key, rivals="pool", once=once, reason=reason)
 
 
 def _code(name: str, title: str, *, reason: str = "") -> Row:
@@ -122,14 +122,12 @@ def _with_values(name: str, title: str, *, reason: str = "") -> Row:
     return Row(f"typical_{name}", f"a cell that {title}", "ms", "typical_values", "loky", reason=reason)
 
 
-def _loop(key: str, title: str, *, in_readme: bool = False) -> Row:
-    return Row(key, title, "ms", "loops", "loky", in_readme=in_readme)
+def _loop(key: str, title: str) -> Row:
+    return Row(key, title, "ms", "loops", "loky")
 
 
-def _added_line(name: str, title: str, *, in_readme: bool = False, reason: str = "") -> Row:
-    return Row(
-        f"line_{name}", f"a loop that {title}", "s", "line", "plain loky", in_readme=in_readme, reason=reason
-    )
+def _added_line(name: str, title: str, *, reason: str = "") -> Row:
+    return Row(f"line_{name}", f"a loop that {title}", "s", "line", "plain loky", reason=reason)
 
 
 def _drop_ins(key: str, title: str) -> list[Row]:
@@ -139,12 +137,12 @@ def _drop_ins(key: str, title: str) -> list[Row]:
     ]
 
 
-def _reading(key: str, action: str, *, in_readme: bool = False) -> Row:
-    return Row(key, f"300 tasks that {action}", "s", "tasks", "ray", in_readme=in_readme, reason=COMPARES)
+def _reading(key: str, action: str) -> Row:
+    return Row(key, f"300 tasks that {action}", "s", "tasks", "ray", reason=COMPARES)
 
 
-def _day(key: str, title: str, unit: str, *, in_readme: bool = False) -> Row:
-    return Row(f"day_{key}", title, unit, "day", "whole", once=True, in_readme=in_readme)
+def _day(key: str, title: str, unit: str) -> Row:
+    return Row(f"day_{key}", title, unit, "day", "whole", once=True)
 
 
 def _many_workers(count: int) -> list[Row]:
@@ -173,6 +171,16 @@ def _large_values(engine: str) -> list[Row]:
 TYPICAL = "Typical map cells: the CPU time of all processes"
 ADDED_LINE = "Plain loops with one added line"
 ITERATIONS_US = 30, 100, 1000
+IN_README = (
+    "line_uneven",
+    "line_iterrows",
+    "line_groupby",
+    "line_grid",
+    "line_image_sum",
+    "line_big_dict",
+    "line_numba",
+    "line_generator",
+)
 WITH_MEAN = TYPICAL, ADDED_LINE
 """The page also has the geometric mean of each of these sections."""
 # fmt: off
@@ -183,13 +191,13 @@ SECTIONS = {
         _added_line("memmap", "fills a memory map with 900 images", reason=SENDS_ARRAYS),
         _added_line("grid", "fills a grid of 1,200 × 400 numbers"),
         _added_line("iterrows", "fits 3,000 rows of `iterrows`"),
-        _added_line("groupby", "fits 2,100 groups of a table"),
+        _added_line("groupby", "fits 2,100 groups of a table", reason=KEYS),
         _added_line("frames", "scores 240 video frames from a generator"),
         _added_line("big_dict", "reads a dict of 300,000 records", reason="Workers check that the dict is unchanged."),
         _added_line("uneven", "has ten iterations of uneven length"),
         _added_line("blas", "solves 48 systems with BLAS, which uses all cores already"),
         _added_line("numba", "calls a Numba function, which each worker compiles again"),
-        _added_line("generator", "scores 90,000 short texts from a generator"),
+        _added_line("generator", "scores 90,000 short texts from a generator", reason=KEYS),
     ],
     "From which length of an iteration the line pays": [
         _added_line(f"{length}_us", f"has iterations of {length / 1000:g} ms") for length in ITERATIONS_US
@@ -199,13 +207,12 @@ SECTIONS = {
             reason=SENDS_ARRAYS),
     ],
     "Real work": [
-        Row("grid_search", "a first `GridSearchCV` of 40 small forests", "s", "joblib", "loky dask ray",
-            in_readme=True),
+        Row("grid_search", "a first `GridSearchCV` of 40 small forests", "s", "joblib", "loky dask ray"),
         Row("first_fits", "the first four small fits with pandas and scikit-learn", "s", "fits", "loky pool dask ray",
-            in_readme=True, reason=FORKS),
+            reason=FORKS),
         Row("worker_memory", "private memory of a worker after such fits", "MiB", "fits", "loky pool dask ray",
             reason=FORKS),
-        _map("table_groups", "a statistic for 5,000 groups of a DataFrame", in_readme=True),
+        _map("table_groups", "a statistic for 5,000 groups of a DataFrame"),
         Row("matrices_1000", "a product of matrices with 1,000 rows", "s", "matrices", "one_core"),
         Row("matrices_2000", "a product of matrices with 2,000 rows", "s", "matrices", "one_core"),
         Row("matrices_4000", "a product of matrices with 4,000 rows", "s", "matrices", "one_core"),
@@ -247,7 +254,7 @@ SECTIONS = {
               reason="A map observes files with an audit hook, which Python also calls when a line reads frames."),
     ],
     "Optimisers and samplers": [
-        _loop("emcee_map", "a step of emcee: two maps of 16 short calls", in_readme=True),
+        _loop("emcee_map", "a step of emcee: two maps of 16 short calls"),
         _loop("evolution_map", "a step of SciPy's `differential_evolution`"),
         _loop("milliseconds_map", "a map of 32 calls of 1 ms"),
         _loop("parameter_map", "a map of 32 tiny calls with a new parameter"),
@@ -304,7 +311,7 @@ SECTIONS = {
     ],
     "A remote cell": [
         Row("cell_matrices", "a cell that multiplies two matrices of 5,000 x 5,000", "s", "cell", "kernel"),
-        Row("table_day", "ten cells on a table of 0.5 GB", "s", "table", "kernel", in_readme=True),
+        Row("table_day", "ten cells on a table of 0.5 GB", "s", "table", "kernel"),
         Row("table_day_cpu", "the CPU time of these cells", "s", "table", "kernel"),
         Row("table_day_memory", "the most memory between these cells", "MiB", "table", "kernel"),
         Row("model_cells", "six short cells and two maps with a model of transformers", "s", "model", "kernel",
@@ -315,11 +322,11 @@ SECTIONS = {
         Row("cell_instances", "the CPU time of a cell that reads 50,000 instances", "s", "variables", "pickle"),
     ],
     "The cost of a task": [
-        Row("first_result", "from `import` to the first result", "s", "tasks", f"loky {ALL}", in_readme=True,
+        Row("first_result", "from `import` to the first result", "s", "tasks", f"loky {ALL}",
             reason="RustRay also starts a node with its store and scheduler. `Pool` only forks the program."),
         Row("idle_memory", "memory of all idle processes", "MiB", "tasks", ALL, reason=FORKS),
         Row("one_by_one", "empty tasks, one at a time", "/s", "tasks", ALL),
-        Row("many_at_once", "empty tasks, many at once", "/s", "tasks", ALL, in_readme=True),
+        Row("many_at_once", "empty tasks, many at once", "/s", "tasks", ALL),
         Row("calls_one_by_one", "empty actor calls, one at a time", "/s", "tasks", "ray"),
         Row("calls_at_once", "empty actor calls, many at once", "/s", "tasks", "ray"),
         Row("wait_loop", "`done, rest = wait(rest)` over 3,000 refs", "s", "tasks", "ray"),
@@ -362,7 +369,7 @@ SECTIONS = {
         Row("ssh_results_seconds", "over SSH, 150 results of 200 kB", "s", "over_ssh", "numbers"),
     ],
     "A day over SSH": [
-        _day("seconds", "three runs of a notebook over a slow SSH link", "s", in_readme=True),
+        _day("seconds", "three runs of a notebook over a slow SSH link", "s"),
         _day("first", "the first of these runs", "s"),
         _day("restart", "the second run, after a restart of the kernel", "s"),
         _day("new_cluster", "the third run, with a new cluster", "s"),

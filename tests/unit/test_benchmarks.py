@@ -57,10 +57,10 @@ def test_the_typical_cells_have_a_geometric_mean(report: ModuleType) -> None:
     assert "The geometric mean of these 2 ratios is **0.5x**. Without the best row, it is 0.25x." in page
 
 
-def test_the_readme_shows_the_best_rival_and_the_worse_of_two_middle_pairs(report: ModuleType) -> None:
-    samples = {"rustray": [1, 4], "loky": [8, 8], "pool": [3, 2]}
-    results = {"first_fits": measured(samples)}
-    assert "scikit-learn | 4 s | `Pool`: 2 s | 0.5x |" in report.readme_table(results)
+def test_the_readme_shows_both_rivals_and_the_worse_of_two_middle_pairs(report: ModuleType) -> None:
+    samples = {"rustray": [1, 4], "loky": [8, 8], "plain": [3, 2]}
+    results = {"line_grid": measured(samples)}
+    assert "numbers | 2 s | 4 s | 0.5x | 2x |" in report.readme_table(results)
 
 
 @pytest.mark.slow
