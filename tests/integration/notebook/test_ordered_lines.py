@@ -97,3 +97,19 @@ def test_cached_functions_find_the_variables_of_their_loop(notebook: Notebook) -
         shown = run_fresh(notebook, cell, line="%%remote --map --cache")
         assert notebook.run("[curve(3) for curve in curves]").value == "[3, 6]"
     assert "2 from the cache" in shown.card
+
+
+def test_the_best_pass_of_an_inner_loop_needs_its_own_file(notebook: Notebook, tmp_path: Path) -> None:
+    notebook.run(
+        f"import pathlib, shutil\nfolder = pathlib.Path({str(tmp_path)!r})\n"
+        "def solve(path, score):\n    path.write_text(str(score))\n    return score"
+    )
+    loop = (
+        "best = 0\nfor i in range(3):\n    for k in 3, 1, 2:\n        path = folder / f'run{i}'\n"
+        "        score = solve(path, i + k)\n        if score > best:\n            best = score\n"
+        "            shutil.copy(path, folder / 'best')"
+    )
+    for options in "", "--cache", "--cache":
+        assert "Give each pass" in notebook.run(f"%%remote --map {options}\n{loop}").text["stderr"]
+    assert not notebook.run("%%remote --map\n" + loop.replace("{i}", "{i}-{k}")).text["stderr"]
+    assert (tmp_path / "best").read_text() == "5"

@@ -8,12 +8,12 @@ paths are computed and libraries open the files.
 from __future__ import annotations
 
 import contextlib
-import io
+import math
 import os
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
 
+from rustray._runtime.cells.later_files import LaterUses, open_outputs, position_in
 from rustray._runtime.fingerprints.files.element_files import is_of_user
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
 from rustray._runtime.fingerprints.files.stamps import FOLDER, WRITES, Stamps, Use
@@ -27,54 +27,53 @@ READ_TOO_LATE = (
     "an ordered line has read the file {}, but other iterations had already written it in their workers. So the "
     "results may be wrong. Give each iteration its own file, or keep the content in a variable."
 )
-SHARED_BY_PASSES = (
-    "an ordered line has used the file {} in several passes of an inner loop, but the worker had already run all these "
-    "passes. So the results may be wrong. Give each pass its own file, or keep the content in a variable."
+USED_TOO_LATE = (
+    "an ordered line has used the file {}, but the rest of its iteration had already used it in the worker. So the "
+    "results may be wrong. Give each pass of an inner loop its own file, or keep the content in a variable."
 )
 ON_THIS_COMPUTER = "An ordered line has written the file {} on this computer, and not on the server."
 _READS = frozenset({Use.READ, Use.PASSED, Use.UPDATED})
-_HANDLES = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom, io.FileIO
 
 
 class OrderedFiles:
-    """The files of one replay. `of_workers` has the files of each iteration in its worker, by index."""
+    """The files of one replay. Both arguments are from the workers, by the index of the iteration."""
 
-    def __init__(self, of_workers: Mapping[int, Stamps]) -> None:
+    def __init__(self, of_workers: Mapping[int, Stamps], later_uses: Mapping[int, LaterUses]) -> None:
         self._of_workers = of_workers
+        self._later_uses = later_uses
         # The first iteration whose ordered lines have done so, by path.
         self._written: dict[str, int] = {}
         self._read: dict[str, int] = {}
-        # The number of passes that have done so, by iteration and path.
-        self._writing_passes: Counter[tuple[int, str]] = Counter()
-        self._reading_passes: Counter[tuple[int, str]] = Counter()
+        # The number of ordered lines before the first one that has done so, by iteration and path.
+        self._lines_before_write: dict[tuple[int, str], int] = {}
+        self._lines_before_read: dict[tuple[int, str], int] = {}
 
     @contextlib.contextmanager
     def observing(self, space: Mapping[str, object], step: Callable[[], Step]) -> Iterator[None]:
         """Observe the ordered lines in this block. `step` returns for what they run at the moment."""
         batch = BatchFiles(Observer(is_copy=False, waits=False))
         # A write into a file that is open already has no event, so it counts for the first iteration.
-        handles: list[Any] = [value for value in list(space.values()) if type(value) in _HANDLES]
-        positions = {handle: _position(handle) for handle in handles}
+        positions = {handle: position_in(handle) for handle in open_outputs(space)}
         numbers: dict[Step, int] = {}
         try:
             with batch.element(lambda: numbers.setdefault(step(), len(numbers))):
                 yield
         finally:
             for handle, before in positions.items():
-                if _position(handle) != before:
+                if position_in(handle) != before:
                     self._written[batch.observer.paths.short(os.fsdecode(handle.name))] = 0
             steps = list(numbers)
             for number, files in sorted(batch.elements.items()):
-                self._add_pass(steps[number].iteration, files.stamps(has_unseen_writes=True))
+                self._add_step(steps[number], files.stamps(has_unseen_writes=True))
 
-    def _add_pass(self, index: int, stamps: Stamps) -> None:
-        uses = list(_files_in(stamps))
-        for path in {path for use, path in uses if use in WRITES}:
-            self._written.setdefault(path, index)
-            self._writing_passes[index, path] += 1
-        for path in {path for use, path in uses if use in _READS}:
-            self._read.setdefault(path, index)
-            self._reading_passes[index, path] += 1
+    def _add_step(self, step: Step, stamps: Stamps) -> None:
+        for use, path in _files_in(stamps):
+            if use in WRITES:
+                self._written.setdefault(path, step.iteration)
+                self._lines_before_write.setdefault((step.iteration, path), step.lines)
+            if use in _READS:
+                self._read.setdefault(path, step.iteration)
+                self._lines_before_read.setdefault((step.iteration, path), step.lines)
 
     def conflict(self) -> str:
         """Return why the loop must be refused, or ""."""
@@ -83,15 +82,23 @@ class OrderedFiles:
             for use, path in _files_in(stamps):
                 if path in self._written and index > self._written[path]:
                     return WRITTEN_TOO_LATE.format(path)
-                is_written_too_late = use in _READS and self._writing_passes[index, path] > 1
-                is_read_too_late = use in WRITES and self._reading_passes[index, path] > 1
-                if is_written_too_late or is_read_too_late:
-                    return SHARED_BY_PASSES.format(path)
                 if path in self._read and use in WRITES:
                     writers[path].add(index)
         for path, indices in writers.items():
             if len(indices) > 1 or max(indices) > self._read[path]:
                 return READ_TOO_LATE.format(path)
+        return self._conflict_within_iteration()
+
+    def _conflict_within_iteration(self) -> str:
+        for index, uses in self._later_uses.items():
+            for (use, path), lines in uses.items():
+                # Only the stamps show whether a program has written a file that it was given.
+                is_by_program = use == Use.PASSED and (Use.UPDATED, path) in self._of_workers.get(index, ())
+                is_write = use in WRITES or is_by_program
+                follows_write = lines > self._lines_before_write.get((index, path), math.inf)
+                follows_read = lines > self._lines_before_read.get((index, path), math.inf)
+                if follows_write or (is_write and follows_read):
+                    return USED_TOO_LATE.format(path)
         return ""
 
     def note_for_ssh(self) -> str:
@@ -104,11 +111,3 @@ def _files_in(stamps: Stamps) -> Iterator[tuple[Use, str]]:
         is_log = use is Use.APPENDED and path.endswith(".log")
         if stamp != FOLDER and not is_log and is_of_user(path):
             yield use, path
-
-
-def _position(handle: Any) -> int | None:
-    """Return None unless this is an open file with a path, into which code can write."""
-    with contextlib.suppress(AttributeError, OSError, ValueError):  # it is in memory, a pipe, or closed
-        if handle.writable() and not isinstance(handle.name, int):
-            return int(handle.tell())
-    return None

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from rustray._base.errors import OptionError
 from rustray._base.model.atoms import ATOMS
+from rustray._runtime.cells.later_files import LaterUses
 from rustray._runtime.cells.loop_check import EARLIER_ITERATION
 from rustray._runtime.cells.read_only import ObjectState
 
@@ -25,10 +26,10 @@ class LateRefusal(OptionError):
 
 
 class Step(NamedTuple):
-    """The index of an iteration, and how often an inner loop has run the present ordered line before."""
+    """The index of an iteration, and the number of its ordered lines that have ended."""
 
     iteration: int
-    repeat: int
+    lines: int
 
 
 def _compile(statements: list[ast.stmt], file: str) -> CodeType:
@@ -57,6 +58,8 @@ class OrderedLines:
     ----------
     originals
         For the running iteration, the notebook's objects by the ids of their copies.
+    later_uses
+        The files that workers have used after ordered lines, by iteration.
     """
 
     def __init__(
@@ -80,18 +83,19 @@ class OrderedLines:
         self._detached: list[ObjectState] = []
         self.index = 0
         self.originals: dict[int, object] = {}
-        self._runs: dict[str, int] = {}  # of each line, in this iteration
-        self._repeat = 0
+        self.later_uses: dict[int, LaterUses] = {}
+        self._ended_lines = 0
 
     def step(self) -> Step:
-        return Step(self.index, self._repeat)
+        return Step(self.index, self._ended_lines)
+
+    def add_later_uses(self, uses: LaterUses) -> None:
+        self.later_uses[self.index] = uses
 
     def run(self, key: str, values: dict[str, object], source: str) -> None:
         """Run a line. The worker's variables are global meanwhile, because functions and magics may read them."""
         if key not in self._code:
             self._code[key] = _compile(ast.parse(source).body, "<loop>")
-        self._repeat = self._runs.get(key, 0)
-        self._runs[key] = self._repeat + 1
         space = self._space
         values = {**self._restored, **values, _HANDLED: self._check_handled, _ONCE: None}
         hidden = {name: space.pop(name) for name in (*self._own, *values) if name in space}
@@ -102,6 +106,7 @@ class OrderedLines:
             for name in values:
                 space.pop(name, None)
             space |= hidden
+        self._ended_lines += 1
 
     def _check_handled(self) -> None:
         error = sys.exception()
@@ -152,8 +157,7 @@ class OrderedLines:
 
     def end_iteration(self) -> None:
         self.originals = {}
-        self._runs.clear()
-        self._repeat = 0
+        self._ended_lines = 0
         if self._in_use is not None:
             state, self._in_use = self._in_use, None
             _check(state)

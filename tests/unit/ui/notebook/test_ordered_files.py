@@ -31,8 +31,8 @@ def replayed(in_worker: str, ordered: str) -> OrderedFiles:
     with open("scores", "w") as space["log"]:
         with workers.element(lambda: space["i"]):
             exec(f"for i in range(3): {in_worker}", space)
-        files = OrderedFiles(workers.report(range(3)).own)
-        with files.observing(space, lambda: Step(space["i"], repeat=0)):
+        files = OrderedFiles(workers.report(range(3)).own, later_uses={})
+        with files.observing(space, lambda: Step(space["i"], lines=0)):
             exec(f"for i in range(3): {ordered}", space)
     return files
 
@@ -79,6 +79,7 @@ texts = report.texts
 del report
 """
 REPORT = """
+import os, shutil
 from pathlib import Path
 for name in "012":
     Path(name).write_text("old")
@@ -105,11 +106,43 @@ class Report:
 
 @pytest.mark.parametrize(
     "inner",
-    ["save(i, k); report.last = report.attach(i)", "text = load(i); report.last = report.log(i, text)"],
+    [
+        "save(i, k); report.last = report.attach(i)",
+        "text = load(i); report.last = report.log(i, text)",
+        "save(i, k)\n        if k == 1: report.last = report.attach(i)",
+        "save((i, k), k); os.replace(str((i, k)), str(i))\n        if k == 1: report.last = report.attach(i)",
+        "load('a'); os.system(f'echo pass{k} > {i}')\n        if k == 1: report.last = report.attach(i)",
+        "text = load(i)\n        if k == 1: report.last = report.log(i, text)",
+    ],
 )
 def test_the_passes_of_an_inner_loop_cannot_share_a_file(inner: str) -> None:
-    with pytest.raises(OptionError, match="the file 0 in several passes"):
+    with pytest.raises(OptionError, match="the file 0, but the rest of its iteration"):
         assert_like_plain(INNER_LOOP.format("pass", inner), setup=REPORT)
+
+
+def test_an_ordered_line_cannot_read_a_file_that_its_worker_has_open() -> None:
+    inner = (
+        "load('a'); print(k, file=out, flush=True); k == 2 and out.close(); report.last = report.attach(i)"
+    )
+    with pytest.raises(OptionError, match="the file 0, but the rest of its iteration"):
+        assert_like_plain(INNER_LOOP.format("out = open(str(i), 'w')", inner), setup=REPORT)
+
+
+def test_the_best_pass_cannot_keep_a_scratch_file() -> None:
+    loop = """
+        best = 0
+        for i in range(3):
+            for k in 3, 1, 2:
+                save(i, k)
+                if i + k > best:
+                    best = i + k
+                    shutil.copy(str(i), "best")
+        text = load("best")
+    """
+    with pytest.raises(OptionError, match="Give each pass of an inner loop its own file"):
+        assert_like_plain(loop, setup=REPORT)
+    repaired = loop.replace("save(i, k)", "save((i, k), k)").replace("str(i)", "str((i, k))")
+    assert_like_plain(repaired, setup=REPORT)
 
 
 @pytest.mark.parametrize(
@@ -118,6 +151,14 @@ def test_the_passes_of_an_inner_loop_cannot_share_a_file(inner: str) -> None:
         ("pass", "save((i, k), k); report.last = report.attach((i, k))"),
         ("pass", "save((i, k), k); report.last = report.attach((i, k)); report.attach((i, k))"),
         ("save(i, 'title')", "report.last = report.log(i, 'row')"),
+        ("save(i, 'title')", "report.last = report.attach(i)"),
+        ("save(i, 'title')", "text = load(i); report.last = report.attach(i)"),
+        ("pass", "save(i, k)\n        if k == 2: report.last = report.attach(i)"),
+        ("pass", "path = Path(load('a') + str(i)); report.last = report.log(path, os.path.basename(path))"),
+        (
+            "pass",
+            "os.makedirs(load('a'), exist_ok=True); report.last = report.log(f'old/{i}', 'row')",
+        ),
         ("pass", "text = load('a'); report.last = report.attach('a')"),
         ("pass", "text = load(i); report.last = report.log('all', text)"),
     ],
