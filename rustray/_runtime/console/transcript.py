@@ -27,6 +27,8 @@ import uuid
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import groupby
+from operator import itemgetter
 from typing import NamedTuple
 
 from rustray._base.wire.messages.tasks import Printed
@@ -377,11 +379,11 @@ def counted(lines: int, chars: int, what: str = "line") -> str:
 
 
 def join_streams(shown: Iterable[tuple[str, str]]) -> Shown:
-    """Join neighbouring texts of the same stream."""
+    """Join neighbouring texts of the same stream. Adding them one by one would take quadratic time."""
     joined: Shown = []
-    for kind, text in shown:
-        if joined and kind in STREAMS and joined[-1][0] == kind:
-            joined[-1] = (kind, joined[-1][1] + text)
+    for kind, neighbours in groupby(shown, key=itemgetter(0)):
+        if kind in STREAMS:
+            joined.append((kind, "".join(text for _kind, text in neighbours)))
         else:
-            joined.append((kind, text))
+            joined.extend(neighbours)
     return joined
