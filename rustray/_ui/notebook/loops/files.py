@@ -13,7 +13,7 @@ import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 
-from rustray._runtime.cells.later_files import LaterUses, open_outputs, position_in
+from rustray._runtime.cells.later_files import LaterUses, OpenFiles, open_outputs, position_in
 from rustray._runtime.fingerprints.files.element_files import is_of_user
 from rustray._runtime.fingerprints.files.observer import BatchFiles, Observer
 from rustray._runtime.fingerprints.files.stamps import FOLDER, WRITES, Stamps, Use
@@ -54,6 +54,10 @@ class OrderedFiles:
         batch = BatchFiles(Observer(is_copy=False, waits=False))
         # A write into a file that is open already has no event, so it counts for the first iteration.
         positions = {handle: position_in(handle) for handle in open_outputs(space)}
+        paths = batch.observer.paths
+        # A database is only `PASSED`. Workers often read one table, while an ordered line fills another.
+        inputs = {path for stamps in self._of_workers.values() for use, path in stamps if use is Use.READ}
+        open_inputs = OpenFiles(list(map(paths.whole, inputs)))
         numbers: dict[Step, int] = {}
         try:
             with batch.element(lambda: numbers.setdefault(step(), len(numbers))):
@@ -61,7 +65,9 @@ class OrderedFiles:
         finally:
             for handle, before in positions.items():
                 if position_in(handle) != before:
-                    self._written[batch.observer.paths.short(os.fsdecode(handle.name))] = 0
+                    self._written[paths.short(os.fsdecode(handle.name))] = 0
+            for path in open_inputs.changed():
+                self._written[paths.short(path)] = 0
             steps = list(numbers)
             for number, files in sorted(batch.elements.items()):
                 self._add_step(steps[number], files.stamps(has_unseen_writes=True))

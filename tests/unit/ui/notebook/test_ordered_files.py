@@ -167,6 +167,81 @@ def test_other_files_of_an_inner_loop_are_allowed(above: str, inner: str) -> Non
     assert_like_plain(INNER_LOOP.format(above, inner), setup=REPORT)
 
 
+LOGGER = f"""
+{REPORT}
+class Logger:
+    def __init__(self, name):
+        self.file = open(str(name), "w")
+
+    def write(self, value):
+        print(value, file=self.file, flush=True)
+
+    def __del__(self):
+        self.file.close()
+"""
+
+
+@pytest.mark.parametrize("condition", ["k == 0", "k == 1", "k < 9"])
+def test_an_ordered_line_cannot_read_a_file_that_a_logger_continues(condition: str) -> None:
+    inner = f"logger.write(k)\n        if {condition}: report.last = report.attach(i)\n    del logger"
+    with pytest.raises(OptionError, match="the file 0, but the rest of its iteration"):
+        assert_like_plain(INNER_LOOP.format("load(i); logger = Logger(i)", inner), setup=LOGGER)
+
+
+@pytest.mark.parametrize(
+    "inner",
+    [
+        "logger.write(k)\n        if k == 2: report.last = report.attach(i)",
+        "logger.write(k); report.last = report.attach('a')",
+        "k == 0 and logger.write(k); report.last = report.attach(i)",
+        "logger = Logger((i, k)); logger.write(k); report.last = report.attach((i, k))",
+        "logger.write(k); report.last = report.attach('a')\n    report.last = report.attach(i)",
+    ],
+)
+def test_other_uses_of_a_logger_are_allowed(inner: str) -> None:
+    assert_like_plain(
+        INNER_LOOP.format("load(i); logger = Logger(i)", f"{inner}\n    del logger"), setup=LOGGER
+    )
+
+
+def test_workers_cannot_read_the_file_of_an_ordered_logger() -> None:
+    loop = """
+        logger = Logger("scores")
+        for i in range(3):
+            size = len(load("scores"))
+            logger.write(size)
+        del logger
+    """
+    with pytest.raises(OptionError, match="written the file scores,"):
+        assert_like_plain(loop, setup=LOGGER)
+    assert_like_plain(loop.replace('load("scores")', "load(i)"), setup=LOGGER)
+
+
+def test_workers_may_read_the_database_that_an_ordered_line_fills() -> None:
+    setup = """
+        import contextlib, sqlite3
+
+        def query(text):
+            with contextlib.closing(sqlite3.connect("db")) as connection:
+                return connection.execute(text).fetchall()
+
+        query("create table if not exists inputs as select 5 as x")
+        query("drop table if exists results")
+        query("create table results (y)")
+    """
+    loop = """
+        database = sqlite3.connect("db")
+        for i in range(3):
+            row = query(f"select x + {i} from inputs")[0]
+            database.execute("insert into results values (?)", row)
+            database.commit()
+        database.close()
+        del database
+        results = query("select y from results")
+    """
+    assert_like_plain(loop, setup=setup)
+
+
 def test_the_note_for_ssh_needs_a_written_file() -> None:
     assert "file best on this computer" in replayed("pass", "write('best')").note_for_ssh()
     assert "file scores on this computer" in replayed("pass", "log.write('1')").note_for_ssh()
