@@ -35,6 +35,8 @@ def test_libraries_send_their_work_to_the_cluster(tmp_path: Path) -> None:
 
 def test_a_notebook_connects_through_its_dask_client() -> None:
     with closing(Notebook()) as notebook:
+        # Dask leaves the resource tracker of multiprocessing, for which ipykernel 7.4 would wait 29 s at its end.
+        notebook.manager.shutdown_wait_time = 5  # Jupyter's default
         started = notebook.run(
             "import distributed, os\n"
             "client = distributed.Client(n_workers=1, host='127.0.0.1', dashboard_address='127.0.0.1:0', timeout=120)\n"

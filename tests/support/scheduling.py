@@ -24,6 +24,8 @@ SHARED_FIXTURES = (
     "tests/jupyter_server/",
 )
 """Packages whose files share a cluster, network or browser. One process runs each package, so these start once."""
+SPLIT_FILES = ("tests/unit/ui/notebook/test_loop_rules.py",)
+"""Long files near the end of the order. All processes share their tests, so that none is idle."""
 
 
 class Scheduling(LoadFileScheduling):
@@ -34,4 +36,6 @@ class Scheduling(LoadFileScheduling):
     def _split_scope(self, nodeid: str) -> str:
         """Return the package or file whose tests must run in the same process as this test."""
         path = super()._split_scope(nodeid)
+        if path in SPLIT_FILES:
+            return nodeid
         return next((package for package in SHARED_FIXTURES if path.startswith(package)), path)
