@@ -112,7 +112,7 @@ def _describe(
     tree: ast.Module, source: str, file: str, given: Collection[str], *, semicolon: int | None
 ) -> CellCode:
     skips = Skips()
-    if given:
+    if given and "continue" in source:  # the copy is slow
         compiled = _compile(skips.visit(copy.deepcopy(tree)), source, file)
     else:
         compiled = _compile(tree, source, file)
