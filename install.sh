@@ -104,7 +104,7 @@ install() {
         pip_install -c constraints.txt "${wanted[@]}"
         printf '%s' "$checksum" >"$stamp"
     fi
-    "$venv/bin/python" -m compileall -qq rustray
+    "$venv/bin/python" -m compileall -qq -j 0 rustray
 }
 
 # Python compiles a module at its first import. This compiles all of them now, except the tests of the packages. Errors

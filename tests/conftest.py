@@ -139,6 +139,12 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+def pytest_unconfigure() -> None:
+    # Each of the tests' many IPython shells runs a full garbage collection at exit. Together, these would take 14 s.
+    gc.collect()
+    gc.freeze()
+
+
 def start_hypothesis() -> None:
     """Run an empty test, so that Hypothesis registers its random generator before `gc.freeze`.
 
