@@ -22,6 +22,8 @@ from rustray._runtime.fingerprints.values.comparison import SHARING, compare_var
 from rustray._runtime.fingerprints.values.fingerprints import Fingerprint, Subject
 from tests.unit.runtime.fingerprints.programs import describe, digest_of, rich, version, write
 
+pytestmark = pytest.mark.usefixtures("without_other_test_files")
+
 OPTIONS = TaskOptions()
 F = "def f(x): return x\n"
 

@@ -21,6 +21,8 @@ from rustray._runtime.fingerprints.values.ignoring import changes_to_itself, che
 from rustray.errors import OptionError
 from tests.unit.runtime.fingerprints.programs import describe, version, write
 
+pytestmark = pytest.mark.usefixtures("without_other_test_files")
+
 IMPORTS = "import argparse, collections, dataclasses, decimal, functools, os, random, numpy\n"
 LAB = """
 import config
