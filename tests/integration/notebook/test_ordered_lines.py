@@ -113,3 +113,23 @@ def test_the_best_pass_of_an_inner_loop_needs_its_own_file(notebook: Notebook, t
         assert "Give each pass" in notebook.run(f"%%remote --map {options}\n{loop}").text["stderr"]
     assert not notebook.run("%%remote --map\n" + loop.replace("{i}", "{i}-{k}")).text["stderr"]
     assert (tmp_path / "best").read_text() == "5"
+
+
+def test_the_best_pass_cannot_copy_the_open_file_of_a_log_handler(notebook: Notebook, tmp_path: Path) -> None:
+    setup = (
+        f"import logging, pathlib, shutil\nfolder = pathlib.Path({str(tmp_path)!r})\n"
+        "def fit(handler, score):\n    handler.emit(logging.makeLogRecord({'msg': score}))\n    return score"
+    )
+    loop = """
+        best = 0
+        for i in range(3):
+            handler = logging.FileHandler(folder / f"run{i}", mode="w")
+            for k in 3, 1, 2:
+                score = fit(handler, 10 * i + k)
+                if score > best:
+                    best = score
+                    shutil.copy(folder / f"run{i}", folder / "best")
+    """
+    assert "Give each pass" in run_fresh(notebook, loop, setup=setup).text["stderr"]
+    assert not run_fresh(notebook, loop.replace("3, 1, 2", "[3]"), setup=setup).text["stderr"]
+    assert (tmp_path / "best").read_text() == "23\n"
