@@ -16,5 +16,5 @@ for it.
 6. A delivered version is never delivered again, and an undelivered version is never removed: see `receipts.py`.
 
 Read `program.py` for the driver's side, and `worker.py` and then `copies.py` for the node's side.
-`folders.py` and `outer_files.py` decide which files are sent.
+`folders.py`, `outer_files.py` and `privacy.py` decide which files are sent.
 """

@@ -58,8 +58,7 @@ def fill(top: str, entries: Download) -> dict[str, Stamp]:
 
 
 def _create(folder: int, name: str, file: File, content: bytes) -> None:
-    mode = 0o777 if file.is_executable else 0o666
-    descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode, dir_fd=folder)
+    descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, file.allowed_mode, dir_fd=folder)
     try:
         if content:
             write_at(descriptor, 0, [memoryview(content)])

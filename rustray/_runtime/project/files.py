@@ -30,6 +30,7 @@ class File(NamedTuple):
 
     `is_written`: the file server received it from a task. `copy`: the id of the copy in which a task wrote it.
     `stays_at`: the path on its node, if a task has written it, and it is too large to be synced.
+    `is_private`: only its owner has access. `same` does not compare this, because each machine has its own umask.
     """
 
     digest: str
@@ -39,6 +40,13 @@ class File(NamedTuple):
     is_written: bool = False
     copy: str = ""
     stays_at: str = ""
+    is_private: bool = False
+
+    @property
+    def allowed_mode(self) -> int:
+        """The most permissions that a copy of this version gets."""
+        mode = 0o777 if self.is_executable else 0o666
+        return mode & stat.S_IRWXU if self.is_private else mode
 
 
 class Written(NamedTuple):
@@ -106,7 +114,13 @@ def read(path: str) -> tuple[File, bytes]:
     with open(path, "rb") as source:
         content = source.read()
         mode = os.fstat(source.fileno()).st_mode
-    return File(hashlib.sha256(content).hexdigest(), len(content), bool(mode & stat.S_IXUSR)), content
+    file = File(
+        hashlib.sha256(content).hexdigest(),
+        len(content),
+        is_executable=bool(mode & stat.S_IXUSR),
+        is_private=not mode & (stat.S_IRWXG | stat.S_IRWXO),
+    )
+    return file, content
 
 
 def write(path: str, file: File, content: bytes) -> None:
@@ -117,10 +131,11 @@ def write(path: str, file: File, content: bytes) -> None:
         return
     new = os.path.join(folder, TEMPORARY_PREFIX + os.urandom(8).hex())
     try:
-        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666), "wb") as target:
+        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, file.allowed_mode), "wb") as target:
             target.write(content)
         mode = stat.S_IMODE(os.stat(path if os.path.isfile(path) else new).st_mode) & 0o666
-        os.chmod(new, mode | (mode & 0o444) >> 2 if file.is_executable else mode)
+        executable = (mode & 0o444) >> 2
+        os.chmod(new, (mode | executable) & file.allowed_mode)
         os.replace(new, path)
     finally:
         with contextlib.suppress(FileNotFoundError):
@@ -135,6 +150,8 @@ def write_for_task(path: str, file: File, content: bytes) -> None:
         return write(path, file, content)
     # A log or a database. After a replacement, the driver would read and write a file that no longer has a name.
     with open(path, "r+b") as target:
+        if file.is_private:
+            os.fchmod(target.fileno(), file.allowed_mode)
         target.write(content)
         target.truncate()
 
@@ -171,3 +188,7 @@ def projects_folder() -> str:
 def replaced_folder() -> str:
     """Return the folder for the driver's ignored files that tasks have replaced. RustRay removes nothing there."""
     return os.path.join(os.path.dirname(store_folder()), "replaced")
+
+
+def contains_home(folder: str) -> bool:
+    return is_inside(os.path.realpath(os.path.expanduser("~")), os.path.realpath(folder))

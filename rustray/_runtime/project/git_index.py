@@ -1,9 +1,10 @@
-"""Asks Git which files it tracks."""
+"""Asks Git which files it tracks, and where the user's own lists of ignored files are."""
 
 from __future__ import annotations
 
 import bisect
 import contextlib
+import functools
 import os
 import subprocess
 
@@ -45,6 +46,21 @@ class GitIndex:
         else:
             end = bisect.bisect_right(self._names, name)
         return end - bisect.bisect_left(self._names, name)
+
+    @functools.cached_property
+    def exclude_files(self) -> tuple[str, str]:
+        """The user's global ignore file and `info/exclude`. A relative path starts at `top`."""
+        settings = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+        return (
+            self._ask_path("config", "--path", "core.excludesFile", default=f"{settings}/git/ignore"),
+            self._ask_path("rev-parse", "--git-path", "info/exclude", default=".git/info/exclude"),
+        )
+
+    def _ask_path(self, *words: str, default: str) -> str:
+        try:
+            return os.fsdecode(self._git(*words)).removesuffix("\n")
+        except (OSError, subprocess.TimeoutExpired):  # there is no such setting, or Git does not work here
+            return default
 
     def _track_nothing(self, reason: str) -> None:
         self._stamp = None

@@ -23,15 +23,16 @@ from rustray._base.runtime_env.listing import (
     IGNORE_FILE,
     Rules,
     ignores,
-    included_names,
     read_rules,
     usable_entries,
 )
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import folders
-from rustray._runtime.project.files import Stamp, is_inside, open_folder, parent_of, stamp_of
+from rustray._runtime.project.files import Stamp, contains_home, is_inside, open_folder, parent_of, stamp_of
 from rustray._runtime.project.folders import Listing
 from rustray._runtime.project.git_index import GitIndex
+from rustray._runtime.project.privacy import Objection, Privacy
+from rustray._runtime.project.repositories import Repositories
 
 
 class _Place(NamedTuple):
@@ -96,14 +97,19 @@ class _Folder:
                     self.size += size
 
 
+def outer_privacy(top: str, repositories: Repositories) -> Privacy:
+    """Git tracks only the text of a link, so that says nothing about its target."""
+    return Privacy(top, folders.PRIVATE, repositories, project=top, link_area=None)
+
+
 class OuterFiles:
     """Scans the project whose root is `top`."""
 
-    def __init__(self, top: str) -> None:
+    def __init__(self, top: str, repositories: Repositories) -> None:
         self._top = top
+        self._repositories = repositories
         self._git = GitIndex(top)
         self._rules: Rules = ()
-        self._included: list[str] = []
         self._folders: dict[str, _Folder] = {}
 
     def extend(self, listing: Listing, working: Collection[str], watch: FolderWatch) -> Listing:
@@ -112,7 +118,6 @@ class OuterFiles:
         rules = ((top, "\n".join(folders.PRIVATE)), *read_rules(top, IGNORE_FILE))
         if self._git.refresh(watch) or rules != self._rules:
             self._rules = rules
-            self._included = included_names(top)
             self._folders = {}
         inner = tuple(f"{folder}/" for folder in working)
         taken = [entry for path, entry in listing.items() if path.startswith(inner)]
@@ -134,6 +139,7 @@ class OuterFiles:
         listing: Listing = {}
         earlier, self._folders = self._folders, {}
         skipped = inner + folders.own_folders()
+        privacy = outer_privacy(self._top, self._repositories)
         distances = _distances(inner)
         top = f"{self._top}/"
         waiting = [_Place(is_ignored=False, distance=distances.get(top, 0), tracked=0, depth=0, path=top)]
@@ -150,10 +156,10 @@ class OuterFiles:
                 stamp = stamp_of(status)
                 folder = earlier.get(place.path)
                 if folder is None or not folder.is_current(place, stamp, room):
-                    if folders.contains_home(place.path):
+                    if contains_home(place.path):
                         listing[place.path] = None, folders.AT_HOME
                         continue
-                    folder = self._read(place, stamp, room, watch)
+                    folder = self._read(place, stamp, room, watch, privacy)
             except OSError as error:
                 listing[place.path] = None, f"was not sent: {error.strerror}"
                 continue
@@ -172,7 +178,7 @@ class OuterFiles:
                 )
         return listing
 
-    def _read(self, place: _Place, stamp: Stamp, room: int, watch: FolderWatch) -> _Folder:
+    def _read(self, place: _Place, stamp: Stamp, room: int, watch: FolderWatch, privacy: Privacy) -> _Folder:
         watch.add(place.path)
         with os.scandir(place.path) as all_entries:
             entries = list(islice(all_entries, room + 1))
@@ -190,16 +196,17 @@ class OuterFiles:
             if path.endswith("/"):
                 folder.subfolders.append((path, reason is not None, self._git.count(path)))
                 continue
-            names = path.removeprefix(self._top).split("/")
             if path in links:
                 target = os.path.realpath(path)
                 watch.add(os.path.dirname(target))
                 watch.add_link(path, target)
-                names.insert(0, os.path.basename(target))  # a link does not hide a credential
-            if not path.endswith(folders.MODULES) and folders.is_secret(names, self._included):
+            objection = privacy.objection(path, is_link=path in links)
+            if objection is Objection.CREDENTIAL:
                 folder.files[name] = f"{folders.SECRET} in {self._top}"
             elif reason is not None:
                 folder.files[name] = folders.ignored_note(path, self._top, reason)
+            elif objection is not None:
+                folder.files[name] = folders.ignored_note(path, self._top, objection.value)
             else:
                 folder.files[name] = ""
         return folder
@@ -246,14 +253,16 @@ class ProjectScanner:
 
     def __init__(self, watch: FolderWatch) -> None:
         self._watch = watch
+        self._repositories = Repositories(watch)
         self._projects: dict[str, OuterFiles] = {}
 
     def scan(self, roots: list[folders.Root]) -> Listing:
-        listing = folders.scan(roots, self._watch)
+        self._repositories.refresh()
+        listing = folders.scan(roots, self._watch, self._repositories)
         working = [root.folder for root in roots if root.is_working_directory]
         for top in dict.fromkeys(root.project for root in roots if root.project):
             if top not in self._projects:
-                self._projects[top] = OuterFiles(top)
+                self._projects[top] = OuterFiles(top, self._repositories)
             inside = [folder for folder in working if is_inside(folder, top)]
             listing = self._projects[top].extend(listing, inside, self._watch)
         return listing

@@ -530,3 +530,19 @@ def test_a_rebuilt_library_is_used_at_once(cluster: Cluster, project: Path) -> N
     for number in (1, 2, 3):
         build(project / "fast.so", f"int value() {{ return {number}; }}")
         assert run(f"__import__('ctypes').CDLL('./fast.so').value(), {number}") == (number, number)
+
+
+def test_private_files_stay_private(
+    cluster: Cluster, project: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    enter_notebooks_of_repository()
+    Path("../.git/info/exclude").write_text("*.csv")
+    rustray.init(cluster.address)
+    for name in ("patients.csv", "later.csv"):
+        Path(name).write_text("private")
+        with pytest.raises(FileNotFoundError, match="info/exclude"):
+            run(f"open({name!r})")
+    assert re.findall(r"ignore file names them: (\S+)", capsys.readouterr().err) == ["patients.csv."]
+    run("Path('own').touch(0o600), Path('usual').touch()")
+    assert Path("own").stat().st_mode & 0o777 == 0o600
+    assert Path("usual").stat().st_mode == Path("later.csv").stat().st_mode

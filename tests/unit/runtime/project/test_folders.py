@@ -24,6 +24,7 @@ from rustray._runtime.project.folders import (
     is_shared,
     prove,
 )
+from rustray._runtime.project.repositories import Repositories
 from tests.unit.runtime.project.node import Node
 
 
@@ -35,7 +36,7 @@ def create(top: Path, *names: str) -> None:
 
 def scan(roots: list[folders.Root]) -> folders.Listing:
     with contextlib.closing(FolderWatch()) as watch:
-        return folders.scan(roots, watch)
+        return folders.scan(roots, watch, Repositories(watch))
 
 
 def notes(top: Path) -> dict[str, str]:
@@ -206,3 +207,13 @@ def test_another_version_always_finds_a_place(tmp_path: Path, monkeypatch: pytes
     assert files.write_other_version(places, written, b"task") == str(tmp_path / "a.from-srv-2.csv")
     path = files.write_other_version(places, written._replace(path="/p/" + "n" * 250), b"task")
     assert Path(path).read_text() == "task"
+
+
+@pytest.mark.parametrize("name", ["new", "old", "open"])
+@pytest.mark.parametrize("mode", [0o600, 0o700])
+def test_a_private_file_arrives_as_a_private_file(tmp_path: Path, name: str, mode: int) -> None:
+    create(tmp_path, "of_task", "old")
+    (tmp_path / "of_task").chmod(mode)
+    with open(tmp_path / "open", "w"):
+        files.write_for_task(str(tmp_path / name), *files.read(str(tmp_path / "of_task")))
+    assert (tmp_path / name).stat().st_mode & 0o777 == mode

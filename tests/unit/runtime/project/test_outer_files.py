@@ -23,12 +23,17 @@ class Project:
         self.top = top
         self.working = top / "notebooks"
         self.working.mkdir(parents=True)
-        self._scanner = ProjectScanner(watch)
+        self.modules: list[folders.Root] = []
+        self.scanner = ProjectScanner(watch)
 
     def create(self, *names: str, text: str = "1") -> None:
         for name in names:
             (self.top / name).parent.mkdir(parents=True, exist_ok=True)
             (self.top / name).write_text(text)
+
+    def link(self, name: str, target: str) -> None:
+        (self.top / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.top / name).symlink_to(os.path.relpath(self.top / target, (self.top / name).parent))
 
     def git(self, *words: str) -> None:
         subprocess.run(["git", *words], cwd=self.top, check=True, capture_output=True)
@@ -39,7 +44,7 @@ class Project:
         self.git("add", *names)
 
     def scan(self) -> folders.Listing:
-        return self._scanner.scan(folders.data_roots(str(self.working)))
+        return self.scanner.scan(folders.data_roots(str(self.working)) + self.modules)
 
     def sent(self) -> set[str]:
         return {
@@ -53,7 +58,10 @@ class Project:
 
 
 @pytest.fixture
-def project(tmp_path: Path) -> Iterator[Project]:
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for variable in ("XDG_CONFIG_HOME", "GIT_CONFIG_GLOBAL"):
+        monkeypatch.delenv(variable, raising=False)
     with contextlib.closing(FolderWatch()) as watch:
         yield Project(tmp_path / "project", watch)
 
@@ -172,3 +180,100 @@ def test_which_inputs_name_unsent_files(project: Project, tmp_path: Path) -> Non
     ):
         assert "'!/data/raw.csv'" in note("../data/sent.csv", value)
     assert note(tmp_path / "elsewhere.csv") == folders.OUTSIDE
+
+
+@pytest.mark.parametrize("place", ["notebooks", "docs", "src/lib"])
+def test_no_link_leads_to_credentials(project: Project, place: str) -> None:
+    project.track("src/lib/__init__.py")
+    project.modules = [folders.Root(f"{project.top}/src", "*")]
+    project.create(".rustrayignore", "src/.rustrayignore", text="!docs/\n!lib/")
+    project.create("../.ssh/config", "../dotfiles/aws/config", "../secrets/db", "../disk/a.csv", "../id_rsa")
+    project.link("../.aws", "../dotfiles/aws")
+    project.link("../chain", "../.ssh")
+    project.link("../disk/inner", "../.ssh")
+    project.link("../disk/other", "../secrets")
+    targets = [
+        ".ssh",
+        ".ssh/config",
+        ".aws",
+        ".aws/config",
+        "chain/config",
+        "secrets",
+        "secrets/db",
+        "project/.git",
+    ]
+    for number, target in enumerate(targets):
+        project.link(f"{place}/{number}", f"../{target}")
+    project.link(f"{place}/data", "../disk")
+    project.link("src/module.py", "../id_rsa")
+    assert project.sent() == {"src/lib/__init__.py", f"{place}/data/a.csv"}
+
+
+@pytest.mark.parametrize(
+    "target", ["../disk", "../.cache/sets", "../.datasets", ".git/annex/objects", "ignored", "../tokenizer"]
+)
+def test_linked_data_in_the_working_directory_is_sent(project: Project, target: str) -> None:
+    project.top /= "trade-secrets/study"
+    project.working = project.top / "notebooks"
+    project.create(".gitignore", text="ignored/")
+    project.git("init")
+    project.create(f"{target}/a.csv", "../.pgpass")
+    (project.top / "notebooks").mkdir()
+    (project.top / "notebooks/data").symlink_to(project.top / target)
+    project.link("notebooks/b.csv", f"{target}/a.csv")
+    project.link("notebooks/database", "../.pgpass")
+    assert project.sent() == {"notebooks/data/a.csv", "notebooks/b.csv"}
+
+
+@pytest.mark.parametrize("place", ["docs", "lib"])
+@pytest.mark.parametrize("target", ["../diary/today", "untracked"])
+def test_an_outer_link_needs_a_tracked_target(project: Project, place: str, target: str) -> None:
+    project.track("lib/__init__.py", "table")
+    project.modules = [folders.Root(str(project.top), "*")]
+    project.create("../diary/today", "untracked")
+    project.git("-C", "../diary", "init")
+    project.git("-C", "../diary", "add", "today")
+    project.link(f"{place}/private", target)
+    project.link(f"{place}/public", "table")
+    project.git("add", place)
+    assert project.sent() == {"lib/__init__.py", "table", f"{place}/public"}
+    project.create(".rustrayignore", text=re.findall("'(.*?)'", project.note(f"{place}/private"))[0])
+    assert f"{place}/private" in project.sent()
+
+
+@pytest.mark.parametrize("file", ["../store/info/exclude", "../.config/git/ignore", "../configured"])
+def test_the_users_own_git_lists_keep_files_here(project: Project, file: str) -> None:
+    project.working = project.top
+    project.modules = [folders.Root(str(project.top), "*")]
+    project.git("init", "--separate-git-dir", "../store")
+    if file == "../configured":
+        project.git("config", "core.excludesFile", "~/configured")
+    project.track("tracked.csv", "lib/__init__.py", "raw/README")
+    project.create("a.csv", "lib/b.csv", "raw/c", "mine.py", "included.csv", "plain", "inner/tracked.csv")
+    project.create(".idea/a.csv", "joblib_cache/a.csv", "a.pyc", "known.csv")
+    project.git("-C", "inner", "init")
+    project.git("-C", "inner", "add", ".")
+    project.link("alias", "a.csv")
+    project.create(".gitignore", text="known.csv")
+    project.create(".rustrayignore", text="!included.csv")
+    assert "a.csv" in project.sent()
+    project.create(file, text="*.csv\n*.pyc\n/raw/\nmine.py")
+    assert project.sent() == {
+        "tracked.csv",
+        "lib/__init__.py",
+        "raw/README",
+        "included.csv",
+        "plain",
+        "inner/tracked.csv",
+    }
+    notes = {path: note for path, (_stamp, note) in project.scan().items()}
+    assert ": a.csv, alias, lib/b.csv, mine.py, raw/c. " in folders.excluded_note(notes, str(project.top))
+
+
+def test_an_excluded_working_directory_keeps_the_other_lines_even_without_git(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", "")
+    project.create("notebooks/a.csv", "notebooks/b.private")
+    project.create(".git/info/exclude", text="notebooks/\n*.private")
+    assert project.sent() == {"notebooks/a.csv"}
