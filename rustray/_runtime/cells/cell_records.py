@@ -189,6 +189,10 @@ class RunRecord:
                     log.warning(
                         "The results of %s stay in memory, because they cannot be saved", self.job.layout.name
                     )
+                case Action.AWAIT_WRITES:
+                    self.job.await_writes()
+                case Action.RECEIVE:
+                    self.job.mark_received()
                 case Action.RELEASE:
                     self.job.release()
                 case Action.DROP:

@@ -6,6 +6,7 @@ Rule 2. If no kernel has received the results `RECEIPT_S` after the end, they ar
 Rule 3. The results of a background run are *held* for the next kernel, until a run of the same name replaces them.
 Rule 4. Only the first `%rustray attach` gets the results of an ended run from the disk.
 Rule 5. Results are *pending* until rule 1 holds. `rustray runs --wait` and `rustray stop` wait for pending results.
+Rule 6. A background or attached loop is received only when its writes are done. Until then, `--resume` can use it.
 
 Kernels may report an event twice or late, even before `ENDED`. So no event is an error.
 """
@@ -25,6 +26,8 @@ class Event(Enum):
     DEADLINE_WITH_READER = auto()  # the same, while a running kernel has the last report
     ATTACHED = auto()  # a later kernel has found the run
     SETTLED = auto()  # a kernel has read the last report
+    UNWRITTEN = auto()  # a kernel is about to settle a loop whose writes wait for `%rustray get`
+    WRITTEN = auto()  # the kernel has carried out these writes
     DELIVERED = auto()  # a kernel has loaded the results, and no later kernel needs them
     REPLACED = auto()  # a new run has the same name
     EVICTED = auto()  # newer held results need the memory
@@ -36,6 +39,8 @@ class Action(Enum):
     TIME_OUT = auto()  # stop the job
     SAVE = auto()  # write the results to the disk, and then report `SAVED` or `NOT_SAVED`
     REPORT = auto()  # warn that the results end with the cluster
+    AWAIT_WRITES = auto()  # let the saved run keep its values, and stay unfinished
+    RECEIVE = auto()  # mark the saved run as finished
     RELEASE = auto()  # mark the saved run, so that no later kernel gets it
     DROP = auto()  # free the memory of the results
 
@@ -49,11 +54,11 @@ class Delivery:
     stays
         Whether the results stay after a kernel has settled the run. It is a background run, or was attached.
     needs_fetch
-        Whether it is a background cell, whose variables arrive only with `%rustray get`.
+        Whether it is a background cell or an unwritten loop, whose variables arrive only with `%rustray get`.
     deadline
         When the next `DEADLINE` is due. Before the end of the job, this is its time limit.
     is_taken
-        Whether a later kernel has attached the ended run, and gets the results at once.
+        Whether a later kernel has attached the ended run.
     is_released
         Whether no later kernel needs the results.
     """
@@ -108,11 +113,17 @@ class Delivery:
                 self.deadline = now + RECEIPT_S
             case Event.ATTACHED:
                 self.stays = True
-                self.is_taken = self.ended_at is not None and not self.needs_fetch
+                self.is_taken = self.ended_at is not None
             case Event.SETTLED:
                 self.is_settled = True
-                if self.is_taken:
+                if self.is_taken and not self.needs_fetch:
                     return self._release()
+            case Event.UNWRITTEN:
+                self.needs_fetch = True
+                return [Action.AWAIT_WRITES]
+            case Event.WRITTEN if self.needs_fetch:
+                self.needs_fetch = False
+                return self._release() if self.is_taken else [Action.RECEIVE]
             case Event.DELIVERED:
                 return self._release() + self._drop()
             case Event.REPLACED if self.stays and self.is_settled:

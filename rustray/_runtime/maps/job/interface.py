@@ -97,6 +97,14 @@ class RunJob(Protocol):
         """Report that the results are no longer pending: see `cells.delivery`. Further calls do nothing."""
         return
 
+    def await_writes(self) -> None:
+        """Let `settle` keep the saved values of a loop for resume, because the notebook has not written them yet."""
+        return
+
+    def mark_received(self) -> None:
+        """Mark the saved run as finished, now that the notebook has written its values."""
+        return
+
     def release(self) -> None:
         """Mark the saved run, so that `%rustray attach` does not bring it to a later kernel."""
 
@@ -128,6 +136,12 @@ class SavingJob(RunJob):
         if self._tracker.awaits_delivery:
             self._tracker.end_delivery()
             self.saver.update_state()
+
+    def await_writes(self) -> None:
+        self.saver.await_writes()
+
+    def mark_received(self) -> None:
+        self.saver.mark_received()
 
     def release(self) -> None:
         self.saver.release()

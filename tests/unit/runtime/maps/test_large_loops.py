@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import weakref
 from array import array
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -15,14 +16,18 @@ from rustray._runtime.fingerprints.files.observer import FileReport
 from rustray._runtime.fingerprints.files.stamps import Use
 from rustray._runtime.fingerprints.values.fingerprints import Fingerprint, Subject
 from rustray._runtime.maps.driver.short_iterations import LoopTimes
-from rustray._runtime.maps.job import events
+from rustray._runtime.maps.job import events, freed_values
 from rustray._runtime.maps.job.core import MapCore
 from rustray._runtime.maps.job.early_values import ABSENT_S, WAITING_BYTES, EarlyValues
 from rustray._runtime.maps.job.reports import Outbox
 from rustray._runtime.maps.plan import Plan
-from rustray._runtime.maps.records import Chunk, Outcome, Piece, Report, encode
+from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece, Report, Status, decode, encode
+from rustray._runtime.maps.saved.writing import segments
 from rustray._runtime.maps.saved.writing.costs import is_cheaper_to_repeat
+from rustray._runtime.maps.saved.writing.portions import ValueOnDisk
 from rustray._runtime.maps.worker.references import is_private
+from rustray._storage.durable import record_file
+from rustray._storage.durable.runs import VALUES, RunFolder
 
 
 def test_workers_wait_only_for_a_kernel_that_writes() -> None:
@@ -59,6 +64,34 @@ def test_a_later_kernel_learns_that_values_were_dropped() -> None:
     outbox.drop_written(3)
     report = outbox.read(received=0, timeout=0.0)
     assert ([list(piece.indices) for piece in report.pieces], report.written) == ([[4, 5], [], [2, 3]], 3)
+
+
+def test_freed_values_return_in_portions_or_as_errors(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(freed_values, "REPORT_BYTES", 1)
+    folder = RunFolder(str(tmp_path))
+    outbox = Outbox(keeps=True)
+    places = {}
+    for index in range(3):
+        value = encode([index], "a value")
+        outbox.add(Piece([index], Outcome([None, value]), offset=1, errors={}))
+        places[index] = [ValueOnDisk(folder, folder.size_of(VALUES), size=1)]
+        segment = segments.ValueSegment([index], [index], [value], [1.0], {}, {}, Origin.COMPUTED)
+        record_file.append(folder.file(VALUES), record_file.frame(segments.pack(segment), folder.marker))
+    outbox.publish(Report(Status.DONE))
+    places[2] = []
+    outbox.free_saved(lambda indices: places[indices[0]])
+    assert list(outbox.in_memory()) == [2]
+
+    def read(received: int) -> tuple[Status, list[object]]:
+        report = outbox.read(received, timeout=0.0)
+        return report.status, [decode(piece.outcome.values[piece.offset]) for piece in report.pieces]
+
+    assert read(0) == (Status.RUNNING, [[0]])
+    assert read(1) == (Status.DONE, [[1], [2]])
+    folder.remove_file(VALUES)
+    assert [list(piece.errors) for piece in outbox.read(1, timeout=0.0).pieces] == [[1], []]
 
 
 def test_only_cheap_values_without_written_files_are_not_saved() -> None:

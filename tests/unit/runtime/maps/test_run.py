@@ -258,3 +258,56 @@ def test_only_its_methods_assign_the_attributes_of_a_map_state() -> None:
             if is_attribute and ast.unparse(target.value).endswith("state"):
                 assignments.append(f"{path.name}:{node.lineno}")
     assert not assignments
+
+
+def run_over(
+    session: Session,
+    owner: ScriptedOwner,
+    values: Iterator[object],
+    *,
+    loop: str = "for x in xs",
+    is_remote: bool = False,
+) -> MapRun:
+    work = Work(Subject("fit", abs), abs, functools.partial(FunctionCaller, False), content=b"fit")
+    layout = Layout("fit", None, outputs=("value",), loop=loop)
+    spec = RunSpec(work, Inputs(values), layout, TaskOptions(), MapOptions())
+    site = OwnerSite(lambda *_request: owner, is_detached=True, keep=list if is_remote else None)
+    return MapRun(session, spec, site)
+
+
+@pytest.mark.parametrize(
+    ("value", "loop", "ahead"),
+    [
+        ((1, 2), "for", 100),
+        ("x" * 1000, "for", 10),
+        ({"text": "x" * 100, "more": "y" * 100}, "for", 45),
+        (bytes(9000), "for", 2),
+        ((1, 2), "", 2),
+    ],
+    ids=["small", "text", "row", "large", "map"],
+)
+def test_a_loop_sends_small_inputs_ahead_even_from_a_slow_iterator(
+    session: Session, monkeypatch: pytest.MonkeyPatch, value: object, loop: str, ahead: int
+) -> None:
+    monkeypatch.setattr(feeder, "MAX_CHUNK", 100)
+    monkeypatch.setattr(feeder, "CHUNK_BYTES", 10_000)
+    monkeypatch.setattr(inputs_module, "READ_S", -1.0)
+    owner = WorkingOwner()
+    run = run_over(session, owner, iter([value] * 200), loop=loop)
+    while run._feed():
+        pass
+    assert [len(chunk.indices) for chunk in owner.chunks] == [1] * ahead
+
+
+@pytest.mark.parametrize(("is_remote", "is_long"), [(True, True), (True, False), (False, True)])
+def test_a_long_remote_run_needs_the_laptop_until_its_inputs_are_sent(
+    session: Session, monkeypatch: pytest.MonkeyPatch, is_remote: bool, is_long: bool
+) -> None:
+    monkeypatch.setattr(feeder, "LONG_RUN_S", 0.0 if is_long else float("inf"))
+    monkeypatch.setattr(inputs_module, "READ_S", -1.0)
+    run = run_over(session, WorkingOwner(), iter(range(3)), is_remote=is_remote)
+    shown = set()
+    while run._feed():
+        shown.update(progress.sentences(run.state))
+    assert (feeder.NEEDS_LAPTOP in shown) is (is_remote and is_long)
+    assert not progress.sentences(run.state)

@@ -36,6 +36,7 @@ from rustray._runtime.maps.saved.writing import segments
 from rustray._runtime.maps.saved.writing.cache import CacheSink
 from rustray._runtime.maps.saved.writing.cell_results import CellRecorder, stored_item
 from rustray._runtime.maps.saved.writing.file_access import FileAccess
+from rustray._runtime.maps.saved.writing.portions import ValueOnDisk
 from rustray._runtime.maps.saved.writing.saved import Finished, Stamped
 from rustray._runtime.maps.saved.writing.segments import Attachment, ValueSegment
 from rustray._runtime.maps.saved.writing.stamping import Stamper
@@ -117,6 +118,7 @@ class ElementSaver:
         self._first_id = new_value_id()
         self._reused_ids: dict[int, int] = {}
         self._saved: list[Sequence[int]] = []
+        self._places: dict[int, tuple[ValueOnDisk, int]] = {}  # by first index: a segment and its length
         self._manifests: dict[bytes, Manifest] = {}
 
     def add_labels(self, labels: Sequence[object] | Rows) -> None:
@@ -339,11 +341,26 @@ class ElementSaver:
             if writer.size >= self.most_bytes:
                 return
             share = writer.share_of(self._saved_count + len(part.indices), is_cut=self.most_bytes < math.inf)
+            offset = writer.size
             if not writer.append(segments.pack(segment), is_copy=is_copy, share=share):
                 return
+            if not segment.omitted:
+                place = ValueOnDisk(writer.folder, offset, size=writer.size - offset)
+                self._places[part.indices[0]] = place, len(part.indices)
             self._saved.append(part.indices)
             self._saved_count += len(part.indices)
             self.resumable += max(0, len(segment.names) - len(segment.unusable))
+
+    def places_of(self, indices: Sequence[int]) -> list[ValueOnDisk]:
+        places = []
+        position = 0
+        while position < len(indices):
+            if indices[position] not in self._places:
+                return []
+            place, count = self._places[indices[position]]
+            places.append(place)
+            position += count
+        return places
 
     def _segment(self, piece: Piece, outcome: Outcome) -> ValueSegment:
         indices = piece.indices

@@ -26,7 +26,7 @@ def _segments_from(folder: RunFolder, start: int) -> Iterator[tuple[int, ValueSe
     with contextlib.suppress(FileNotFoundError):
         for offset, record in record_file.read_from(folder.file(VALUES), folder.marker, start):
             segment = segments.unpack(record)
-            if isinstance(segment, ValueSegment) and segment.names:
+            if isinstance(segment, ValueSegment):
                 yield offset, segment
 
 
@@ -34,6 +34,8 @@ def list_segments(folder: RunFolder, _store: RunStore, *, with_values: bool) -> 
     """Return the segments that resume can use. Without `with_values`, each pickled value is a `ValueOnDisk`."""
     listed = []
     for offset, segment in _segments_from(folder, 0):
+        if not segment.names:
+            continue
         for at, value in enumerate(segment.values):
             if type(value) is Item and not with_values:
                 segment.values[at] = ValueOnDisk(folder, offset, value.size)
@@ -41,14 +43,21 @@ def list_segments(folder: RunFolder, _store: RunStore, *, with_values: bool) -> 
     return listed
 
 
+def segments_at(places: Collection[ValueOnDisk]) -> Iterator[ValueSegment]:
+    """Yield the segments at these places. A removed or damaged segment is missing."""
+    for folder, start in {(place.folder, place.offset) for place in places}:
+        for offset, segment in _segments_from(folder, start):
+            if offset == start:
+                yield segment
+            break
+
+
 def load_values(places: Collection[ValueOnDisk], _store: RunStore) -> dict[int, object]:
     """Return the values in these segments by their ids. A value that was removed meanwhile is missing."""
     values = {}
-    for folder, start in {(place.folder, place.offset) for place in places}:
-        for _offset, segment in _segments_from(folder, start):
-            for index, value_id, value in zip(
-                segment.indices, segment.value_ids(), segment.values, strict=True
-            ):
-                values[value_id] = with_identities(value, segment.identities.get(index, {}), is_saved=True)
-            break
+    for segment in segments_at(places):
+        if not segment.names:  # the owner has written the run again, without hashes
+            continue
+        for index, value_id, value in zip(segment.indices, segment.value_ids(), segment.values, strict=True):
+            values[value_id] = with_identities(value, segment.identities.get(index, {}), is_saved=True)
     return values
