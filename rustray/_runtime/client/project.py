@@ -19,6 +19,13 @@ class UnsentInput(NamedTuple):
     id: str
 
 
+class AbsolutePath(NamedTuple):
+    """A variable or an input is an absolute path into the project. `relative` starts at the working directory."""
+
+    path: str
+    relative: str
+
+
 class ProjectState(NamedTuple):
     """The folders of a driver at the moment of a call. All paths are paths on the driver's machine."""
 
@@ -43,6 +50,7 @@ class ProjectState(NamedTuple):
     created_ns: int
     """The driver's time of this state."""
     unsent_input: UnsentInput | None
+    absolute_path: AbsolutePath | None = None
 
 
 class DriverFiles(Protocol):
@@ -50,6 +58,7 @@ class DriverFiles(Protocol):
 
     def prepare(self, env: PreparedEnv | None, is_detached: bool) -> None: ...
     def check_inputs(self, values: Iterable[object]) -> None: ...
+    def check_absolute_paths(self, values: Iterable[object]) -> None: ...
     def list_files(self) -> list[tuple[str, int | None, str]]: ...
     def receive(self) -> None: ...
     def receive_earlier(self) -> None: ...

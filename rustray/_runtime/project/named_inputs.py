@@ -1,4 +1,4 @@
-"""Finds the inputs of a map that name files which were not sent.
+"""Finds the inputs of a map that name files which were not sent, or that name them by the driver's absolute path.
 
 `if path.exists()` would skip them silently, and `exists` causes no audit event. Only the driver knows that such a file
 exists, and only a worker knows whether it sees the file. So the driver names candidates, and the worker decides.
@@ -11,10 +11,11 @@ import os
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from pathlib import PurePath
+from typing import Any
 
-from rustray._runtime.client.project import UnsentInput
-from rustray._runtime.project.files import File, parent_of
-from rustray._runtime.project.folders import OUTSIDE, Listing
+from rustray._runtime.client.project import AbsolutePath, UnsentInput
+from rustray._runtime.project.files import File, contains_home, is_inside, parent_of
+from rustray._runtime.project.folders import OUTSIDE, Listing, data_roots
 
 MAX_PARTS = 20
 """So many parts of a tuple, a list or a dict are searched."""
@@ -23,18 +24,21 @@ MAX_UNLISTED = 100
 MAX_LENGTH = 1024
 
 
-def possible_paths(values: Iterable[object], depth: int = 2) -> Iterator[str]:
+def possible_paths(values: Iterable[Any], depth: int = 2) -> Iterator[str]:
     """Yield the paths among inputs, such as those of `enumerate(zip(...))`. A plain word is usually not a path."""
     for value in values:
-        if isinstance(value, PurePath):
+        # A proxy, or a subclass of a container, may load data in its own methods.
+        kind = type(value)
+        if issubclass(kind, PurePath):
             yield str(value)
-        elif isinstance(value, str):
+        elif issubclass(kind, str):
             if len(value) <= MAX_LENGTH and ("/" in value or "." in value):
                 yield str(value)
-        elif depth and isinstance(value, (tuple, list)):
-            yield from possible_paths(islice(value, MAX_PARTS), depth - 1)
-        elif depth and isinstance(value, dict):
-            yield from possible_paths(islice(value.values(), MAX_PARTS), depth - 1)
+        elif depth and issubclass(kind, (tuple, list)):
+            parts = tuple.__iter__(value) if issubclass(kind, tuple) else list.__iter__(value)
+            yield from possible_paths(islice(parts, MAX_PARTS), depth - 1)
+        elif depth and issubclass(kind, dict):
+            yield from possible_paths(list(islice(dict.values(value), MAX_PARTS)), depth - 1)
 
 
 def first_unsent(
@@ -53,6 +57,24 @@ def first_unsent(
             note = _note_of_unlisted(path, listing) if unlisted <= MAX_UNLISTED else ""
         if note:
             return UnsentInput(folder, name, note, id=os.urandom(8).hex())
+    return None
+
+
+def paths_into_project(values: Iterable[object], folder: str) -> list[str]:
+    """Return the absolute paths into the project of a working directory. Each machine has its own home folder."""
+    paths = [os.path.normpath(name) for name in possible_paths(values) if os.path.isabs(name)]
+    if not paths or contains_home(folder):
+        return []
+    (root,) = data_roots(folder)
+    return [path for path in paths if is_inside(path, root.project or folder)]
+
+
+def first_synced(paths: Iterable[str], folder: str, listing: Listing) -> AbsolutePath | None:
+    """Return the first path for which a relative path would help. Any other path may be meant for the server."""
+    for path in paths:
+        _stamp, note = listing.get(path) or listing.get(f"{path}/") or (None, OUTSIDE)
+        if not note:
+            return AbsolutePath(path, os.path.relpath(path, folder))
     return None
 
 

@@ -253,16 +253,16 @@ class ProjectScanner:
 
     def __init__(self, watch: FolderWatch) -> None:
         self._watch = watch
-        self._repositories = Repositories(watch)
+        self.repositories = Repositories(watch)
         self._projects: dict[str, OuterFiles] = {}
 
     def scan(self, roots: list[folders.Root]) -> Listing:
-        self._repositories.refresh()
-        listing = folders.scan(roots, self._watch, self._repositories)
+        self.repositories.refresh()
+        listing = folders.scan(roots, self._watch, self.repositories)
         working = [root.folder for root in roots if root.is_working_directory]
         for top in dict.fromkeys(root.project for root in roots if root.project):
             if top not in self._projects:
-                self._projects[top] = OuterFiles(top, self._repositories)
+                self._projects[top] = OuterFiles(top, self.repositories)
             inside = [folder for folder in working if is_inside(folder, top)]
             listing = self._projects[top].extend(listing, inside, self._watch)
         return listing

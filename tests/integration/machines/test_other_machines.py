@@ -506,6 +506,8 @@ def test_a_map_continues_without_the_notebook(cluster: Cluster, project: Path, t
         notebook.run(start)
         notebook.run("%%remote\nPath('cell.txt').write_text(open('data/x.csv').read())")
         assert Path("cell.txt").read_text() == "1"
+        notebook.run("ROOT = Path.cwd()\ndef has(name):\n    return (ROOT / name).exists()")
+        assert "Use the relative path '.'" in notebook.run("%%remote\nhas('data')").text["stderr"]
         gate = notebook.make_gate(tmp_path / "gate")
         notebook.run(
             "%%remote -b --map 'n in range(4)'\ngate.wait()\n"
@@ -546,3 +548,30 @@ def test_private_files_stay_private(
     run("Path('own').touch(0o600), Path('usual').touch()")
     assert Path("own").stat().st_mode & 0o777 == 0o600
     assert Path("usual").stat().st_mode == Path("later.csv").stat().st_mode
+
+
+def test_files_arrive_through_the_users_link(cluster: Cluster, project: Path, tmp_path: Path) -> None:
+    for name in ("disk", "other"):
+        (tmp_path / name).mkdir()
+    Path("models").symlink_to(tmp_path / "disk")
+    rustray.init(cluster.address)
+    for text in "12":
+        run(f"os.makedirs('models/new', exist_ok=True), Path('models/new/a').write_text('{text}')")
+        assert (tmp_path / "disk/new/a").read_text() == text
+    run(
+        f"os.symlink('{tmp_path}/other', 'models/own'), Path('models/own/b').touch(), Path('models/.c').touch()"
+    )
+    assert os.listdir("models") == ["new"]
+    assert not list(project.glob("*.from-*"))
+
+
+def test_an_absolute_path_into_the_project_gets_one_note(
+    cluster: Cluster, project: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    rustray.init(cluster.address)
+    for text in "23":
+        Path("data/x.csv").write_text(text)
+        assert not any(rustray.map(os.path.exists, [project / "data/x.csv"] * 4))
+    assert capsys.readouterr().err.count("Use the relative path 'data/x.csv'") == 1
+    with pytest.raises(FileNotFoundError, match="Use relative paths"):
+        run(f"__import__('numpy').loadtxt('{project}/data/x.csv')")

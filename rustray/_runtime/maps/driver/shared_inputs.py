@@ -128,6 +128,12 @@ def note_owned_parts(*, subject: Subject, cell: CodeType | None) -> None:
         print_separation(names)
 
 
+def values_read_by(subject: Subject, cell: CodeType | None) -> Iterator[object]:
+    """Yield the variables of a cell or function, and of the functions that it calls. Only iterating costs time."""
+    for _name, value in _variables(subject, cell):
+        yield value
+
+
 def _history_of(subject: Subject, cell: CodeType | None) -> _History:
     return _histories[cell or _code_of(subject.code) or subject.name]
 

@@ -13,8 +13,14 @@ import pytest
 
 from rustray._base.system.watch import FolderWatch
 from rustray._runtime.project import folders, git_index, outer_files
+from rustray._runtime.project.destinations import may_write
 from rustray._runtime.project.files import File
-from rustray._runtime.project.named_inputs import first_unsent, possible_paths
+from rustray._runtime.project.named_inputs import (
+    first_synced,
+    first_unsent,
+    paths_into_project,
+    possible_paths,
+)
 from rustray._runtime.project.outer_files import ProjectScanner
 
 
@@ -277,3 +283,40 @@ def test_an_excluded_working_directory_keeps_the_other_lines_even_without_git(
     project.create("notebooks/a.csv", "notebooks/b.private")
     project.create(".git/info/exclude", text="notebooks/\n*.private")
     assert project.sent() == {"notebooks/a.csv"}
+
+
+def test_through_which_links_files_are_delivered(project: Project) -> None:
+    project.git("init")
+    project.create("../.cache/disk/a", "../other/a", "../.ssh/a", "../secrets/a", "../env/pyvenv.cfg")
+    project.create(".gitignore", text="models")
+    project.create(".git/info/exclude", text="excluded")
+    project.create(".rustrayignore", text="!included/")
+    for name in ("notebooks/models", "notebooks/excluded", "included", "outer"):
+        project.link(name, "../.cache/disk")
+    project.link("../.cache/disk/exit", "../other")
+    project.link("notebooks/file", "../other/a")
+    refused = ["excluded/a", "../outer/a", "models/.a", "models/exit/a", "models/../a", "file"]
+    for number, target in enumerate(["../.ssh", "../secrets", "../env", "..", "../unmounted", ".git/hooks"]):
+        project.link(f"notebooks/{number}", target)
+        refused.append(f"{number}/a")
+    allowed = ["models/a", "models/new/", "models/new/a", "../included/b"]
+    roots = folders.data_roots(str(project.working))
+    for name in allowed + refused:
+        path = f"{project.working}/{name}".replace("notebooks/../", "")
+        assert may_write(path, roots, project.scanner.repositories) is (name in allowed), name
+
+
+def test_which_absolute_paths_get_advice(project: Project) -> None:
+    project.track("data/a.csv")
+    project.create("data/copied.h5", ".venv/bin/python", "../project-2/a.csv")
+    top = project.top
+
+    def advice(*values: object, folder: str = str(project.working)) -> str:
+        absolute = first_synced(paths_into_project(values, folder), folder, project.scan())
+        return absolute.relative if absolute else ""
+
+    assert advice(top) == ".."
+    assert advice({"files": [f"{top}/data/a.csv"]}) == "../data/a.csv"
+    assert not advice("../data/a.csv", "/scratch/a.csv", "/", f"{top}-2/a.csv", top / "only_on_server")
+    assert not advice(top / "data/copied.h5", top / ".venv/bin/python")
+    assert not advice(top, folder=str(Path.home()))
