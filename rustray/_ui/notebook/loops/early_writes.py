@@ -108,7 +108,7 @@ class EarlyWrites:
         return self._uses_arrays
 
     def _adds_array(self, records: Sequence[Any]) -> bool:
-        return any(text in self._sums and is_array(values[-1]) for text, values in split_row(records))
+        return any(text in self._sums and _is_or_has_array(values[-1]) for text, values in split_row(records))
 
 
 def _is_or_has_array(value: object) -> bool:

@@ -14,6 +14,7 @@ from rustray._base.model.atoms import ATOMS
 from rustray._runtime.cells.later_files import LaterUses
 from rustray._runtime.cells.loop_check import EARLIER_ITERATION
 from rustray._runtime.cells.read_only import ObjectState
+from rustray._runtime.cells.snapshots import ChangedLater
 
 _ONCE = "__cell_once__"
 _HANDLED = "__cell_handled__"
@@ -136,6 +137,8 @@ class OrderedLines:
         kind = type(value)
         if id(value) in self.originals:
             return self.originals[id(value)]
+        if kind is ChangedLater:
+            return ChangedLater(*(self.with_originals(state, depth) for state in value))
         is_container = isinstance(value, dict) or kind in (tuple, frozenset, list, set)
         if not (is_container and depth and self.originals):
             return value
