@@ -13,6 +13,7 @@ from rustray._ui.notebook.cell_options import MapClause
 from rustray._ui.notebook.code.uses import Action
 from rustray._ui.notebook.loops.effects import Effects
 from rustray._ui.notebook.loops.syntax import jumps
+from rustray._ui.notebook.variables.reads import assigned_globals
 
 
 class Counter(NamedTuple):
@@ -21,8 +22,11 @@ class Counter(NamedTuple):
     step: int
 
 
-def find_counters(effects: Effects) -> list[Counter]:
-    """Return the integers that each iteration advances once by a fixed step, and that other lines read."""
+def find_counters(effects: Effects, iterable: ast.expr) -> list[Counter]:
+    """Return the integers that each iteration advances once by a fixed step, and that other lines read.
+
+    No function may assign them too. `iterable` is the expression of the `for` line, whose inputs may be functions.
+    """
     scope = effects.scope
     counters = []
     for statement in scope.statements:
@@ -43,6 +47,7 @@ def find_counters(effects: Effects) -> list[Counter]:
             continue
         others = [use for use in scope.uses.all if use.statement is not statement]
         is_assigned = any(use.name == name and use.action is not Action.READ for use in others)
+        is_assigned |= name in assigned_globals(scope.helpers(iterable, *scope.statements))
         if not is_assigned and name in effects.reached(use.name for use in others):
             counters.append(Counter(name, start, step if isinstance(operator, ast.Add) else -step))
     return counters

@@ -10,16 +10,14 @@ the kernel send the old `energy`. The second run of a cell would then differ fro
 
 from __future__ import annotations
 
-import dis
 import re
 from collections.abc import Collection, Sequence
 from typing import Any
 
 from rustray._base.errors import OptionError
 from rustray._base.model.option_checks import suggestion, unknown_name
-from rustray._pickling.serialization.global_names import with_inner
 from rustray._ui.notebook.code.cell_source import CellCode
-from rustray._ui.notebook.variables.reads import ReadSearch
+from rustray._ui.notebook.variables.reads import ReadSearch, assigned_globals
 from rustray._ui.notebook.variables.waiting import waiting_table
 
 _UNSEEN_CODE = re.compile(r"\.run_line_magic\('run',|^\s*from \S+ import \*", re.MULTILINE)
@@ -45,13 +43,7 @@ def names_for_last_line(
         space, {name: group.summary.reads for name, group in waiting.items() if group.is_stored}
     )
     search.add_names(code.reads)
-    assigned_by_helpers = {
-        step.argval
-        for function in search.functions
-        for part in with_inner(function.__code__)
-        for step in dis.get_instructions(part)
-        if step.opname == "STORE_GLOBAL"
-    }
+    assigned_by_helpers = assigned_globals(search.functions)
     from_value = []
     for name in others:
         if name in assigned_by_helpers:
