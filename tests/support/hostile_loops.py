@@ -1,6 +1,7 @@
 """Random loops with second names, views, carried values and changed inputs. They may be refused, but never differ.
 
-`python -m tests.support.hostile_loops FIRST LAST [--tables]` tries these seeds, and prints the share that runs.
+`python -m tests.support.hostile_loops FIRST LAST [--tables | --libraries]` tries these seeds, and prints the share that
+runs. Every third seed is a loop of `changing_values`. With `--libraries` all are, and they need PyTorch and xarray.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ import sys
 import tempfile
 
 from rustray._base.errors import OptionError
+from rustray._runtime.cells.loop_check import EARLIER_ITERATION
+from tests.support import changing_values
 from tests.support.loops import assert_equal_variables, described
 from tests.support.loops_in_process import LocalNotebook
 
@@ -31,6 +34,7 @@ column, runs = grid[:, 1], {i: {"v": [i]} for i in range(5)}
 params, sim, sink = {"a": 0.0, "b": 1.0}, types.SimpleNamespace(rate=1.0, log=[]), io.StringIO()
 total, count, best, winner, previous, stack = 0.1, 0, -9.0, None, 0.0, np.zeros(0)
 """
+_SETUP += changing_values.SETUP
 _TABLE_SETUP = """
 import csv, pathlib
 class Station:
@@ -167,6 +171,8 @@ _FAMILIES = [
     zs.append(y)
     total = total + len(item)
     u = item['w'][[0, 1, 1]]
+    zs.append(len(items))
+    y = solve(items[i - 1]['v'])
     """,
 ]
 _TABLE_FAMILIES = [
@@ -230,9 +236,11 @@ _TABLE_FAMILIES = [
 _BLOCKS = ["if y > 0.45:", "if i % 2:", "for j in range(i % 3):", "try:", "if i != 2:", "if total > 0.7:"]
 
 
-def hostile_loop(seed: int, *, with_tables: bool) -> str:
+def hostile_loop(seed: int, *, with_tables: bool, with_libraries: bool = False) -> str:
     """`with_tables` chooses the lines with pandas, files, and objects as keys."""
     choice = random.Random(seed)
+    if with_libraries or seed % 3 == 2:
+        return changing_values.loop(choice, with_tables=with_tables, with_libraries=with_libraries)
     families = choice.sample(_TABLE_FAMILIES if with_tables else _FAMILIES, choice.choice([1, 1, 2, 3]))
     lines = [line.strip() for family in families for line in family.strip().splitlines()]
 
@@ -272,9 +280,17 @@ def _variables(cell: str, *, with_tables: bool, is_plain: bool) -> dict[str, str
         return described(notebook.space)
 
 
-def outcome(seed: int, *, with_tables: bool) -> str:
-    """Return "equal", "refused", "raises" or "invalid". Raises AssertionError for a wrong value."""
-    cell = hostile_loop(seed, with_tables=with_tables)
+def _is_documented(error: Exception) -> bool:
+    """Return whether an error explains a variable of an earlier iteration, or a `try` around an ordered line."""
+    if isinstance(error, NameError):
+        return EARLIER_ITERATION.format(error.name) in str(error)
+    notes = " ".join(getattr(error, "__notes__", []))
+    return isinstance(error, ZeroDivisionError) and "`try` inside the loop" in notes
+
+
+def outcome(seed: int, *, with_tables: bool, with_libraries: bool = False) -> str:
+    """Return "equal", "refused", "raises" or "invalid". Raises for a wrong value, and for any other error."""
+    cell = hostile_loop(seed, with_tables=with_tables, with_libraries=with_libraries)
     try:
         expected = _variables(cell, with_tables=with_tables, is_plain=True)
     except Exception:  # plain Python fails too, so there is nothing to compare
@@ -283,15 +299,16 @@ def outcome(seed: int, *, with_tables: bool) -> str:
         variables = _variables(cell, with_tables=with_tables, is_plain=False)
     except OptionError:
         return "refused"
-    except (
-        NameError,
-        ZeroDivisionError,
-    ):  # a variable of an earlier iteration, or a `try` around an ordered line
-        return "raises"
+    except Exception as error:
+        if _is_documented(error):
+            return "raises"
+        error.add_note(f"Seed {seed}:\n{cell}")
+        raise
     assert_equal_variables(variables, expected, cell)
     return "equal"
 
 
 if __name__ == "__main__":
     seeds = range(int(sys.argv[1]), int(sys.argv[2]))
-    print(collections.Counter(outcome(seed, with_tables="--tables" in sys.argv) for seed in seeds))
+    options = {"with_tables": "--tables" in sys.argv, "with_libraries": "--libraries" in sys.argv}
+    print(collections.Counter(outcome(seed, **options) for seed in seeds))

@@ -133,3 +133,17 @@ def test_the_best_pass_cannot_copy_the_open_file_of_a_log_handler(notebook: Note
     assert "Give each pass" in run_fresh(notebook, loop, setup=setup).text["stderr"]
     assert not run_fresh(notebook, loop.replace("3, 1, 2", "[3]"), setup=setup).text["stderr"]
     assert (tmp_path / "best").read_text() == "23\n"
+
+
+def test_a_failed_iteration_does_not_spoil_the_private_copy(notebook: Notebook) -> None:
+    cell = """
+        for i in range(40):
+            rates[i] = 0
+            assert i % 10 != 7
+            sums.add(int(rates.sum()))
+            rates[i] = 1
+    """
+    line = "%%remote --map --private rates --keep-errors"
+    shown = run_fresh(notebook, cell, line=line, setup="rates, sums = np.ones(200_000), set()")
+    assert "36 of 40 done" in shown.card
+    assert notebook.run("sums").value == "{199999}"
