@@ -177,4 +177,6 @@ def loop(choice: random.Random, *, with_tables: bool, with_libraries: bool) -> s
     body += [f"    {line}" for line in steps]
     if choice.random() < 0.3:
         body.append(choice.choice(value.changes))
+    if choice.random() < 0.3:
+        body.append(choice.choice(steps))
     return "\n".join([*above, *choice.choice(_HEADS), *(f"    {line}" for line in body)])

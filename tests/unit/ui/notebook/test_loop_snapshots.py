@@ -97,6 +97,18 @@ def test_a_fresh_array_needs_no_snapshot() -> None:
     assert set(map(type, holes)) == {np.ndarray}
 
 
+def test_the_last_writes_need_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rustray._runtime.cells.writes.Snapshot", None)
+    cell = "for i in range(2):\n    tank = Tank(i)\n    h[0].append(tank)\n    h[1][i] = tank"
+    assert_like_plain(cell, setup="h = [[], {}]")
+
+
+@pytest.mark.parametrize("line", ["out.append(u.pop())", "out += lazy", "if u.pop(): out.append(i)"])
+def test_a_later_write_may_change_the_value(line: str) -> None:
+    cell = f"for i in range(2):\n    u = [i, 5]\n    lazy = map(u.pop, [0])\n    h[i] = u\n    {line}"
+    assert_like_plain(cell, setup="h, out = np.zeros((2, 2)), []")
+
+
 def test_a_row_of_version_0_9_replays() -> None:
     value = pickle.loads(b"crustray.stable\nChangedLater\n((I1\nl(I2\nltR.")
     row = ["h[_1] = __stored__(h, _0)", value, 0, "d[_1] = __stored__(d, _0)", value, 0]
