@@ -231,7 +231,8 @@ def with_receiver(statement: ast.stmt, line: int) -> ast.stmt:
 def _receiver(node: ast.expr, line: int) -> ast.expr:
     indexer = ""
     if isinstance(node, ast.Attribute) and node.attr in INDEXERS:
-        node, indexer = node.value, node.attr
+        indexer = node.attr
+        node = node.value
     return ast.parse(f"{_RECEIVER}({ast.unparse(node)}, {line}, {indexer!r})", mode="eval").body
 
 
