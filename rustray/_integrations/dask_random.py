@@ -1,4 +1,4 @@
-"""Keeps a Dask worker from drawing the global random numbers of its tasks."""
+"""Keeps Dask from drawing the global random numbers of a task, or of the notebook whose seed repeats a loop."""
 
 from __future__ import annotations
 

@@ -404,7 +404,7 @@ def transact(function: Callable[[Transaction], T], *, retries: int = 5, namespac
             if not retries:
                 raise
             retries -= 1
-            time.sleep(random.uniform(0, 0.05))
+            time.sleep(random.SystemRandom().uniform(0, 0.05))
 
 
 class VersionIterator(Iterator[ObjectRef]):

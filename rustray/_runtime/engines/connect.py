@@ -46,7 +46,7 @@ def open_session(address: Any, options: Mapping[str, Any], output: OutputReceive
     runtime_env = engine.runtime_env()
     info: dict[str, object] = {
         "namespace": options.get("namespace") or uuid.uuid4().hex,
-        "job": random.getrandbits(31),
+        "job": random.SystemRandom().getrandbits(31),
         "node": engine.name,
         "folder": tempfile.gettempdir(),
         "socket": address_text(address),

@@ -109,8 +109,7 @@ class DaskEngine:
         self._turns = defaultdict[str, Callable[[], int]](lambda: itertools.count().__next__)
         """For each actor, the number of the next call of this process."""
         self._worker: Native = None if client else distributed.get_worker()
-        if self._worker:
-            dask_random.use_own_generator()
+        dask_random.use_own_generator()
         self._graphs = GraphSender(self._client)
         self._events = deque[tuple[str, Events]]()
         self._placeholders: list[distributed.Future[Any]] = []
