@@ -12,17 +12,14 @@ from rustray._base import patches
 
 
 class AroundImports:
-    """An import hook. While it `is_needed`, the outermost import of a source file runs inside `around()`."""
+    """An import hook. The outermost import of a source file runs inside `around()`."""
 
-    def __init__(
-        self, around: Callable[[], AbstractContextManager[None]], *, is_needed: Callable[[], bool]
-    ) -> None:
+    def __init__(self, around: Callable[[], AbstractContextManager[None]]) -> None:
         self._around = around
-        self._is_needed = is_needed
         self._is_inside = False
 
     def find_spec(self, name: str, path: Any, target: ModuleType | None = None) -> ModuleSpec | None:
-        if self._is_inside or not self._is_needed():
+        if self._is_inside:
             return None
         finders = [finder for finder in patches.finders_after(self) if hasattr(finder, "find_spec")]
         specs = (finder.find_spec(name, path, target) for finder in finders)

@@ -7,6 +7,7 @@ numbers do not depend on the worker. This file imports none of the libraries.
 from __future__ import annotations
 
 import contextlib
+import copy
 import importlib.util
 import os
 import pickle
@@ -62,6 +63,12 @@ def restorer(generator: Any) -> Callable[[], None]:
         case "numpy", _:
             return partial(generator.set_state, generator.get_state(legacy=False))
     return partial(generator.set_state, generator.get_state())
+
+
+def copy_generator(generator: Any) -> object:
+    if _kind(generator)[0] == "torch":  # older versions cannot pickle it
+        return type(generator)(generator.device).set_state(generator.get_state())
+    return copy.deepcopy(generator)
 
 
 def start_stream(generator: Any, seed: Seed, index: int) -> None:

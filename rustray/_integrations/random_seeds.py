@@ -5,6 +5,8 @@ The checks run after each task. This file imports none of the libraries.
 
 from __future__ import annotations
 
+import ctypes
+import os
 import sys
 from typing import Any
 
@@ -20,6 +22,7 @@ class RandomSeeds:
         self._numpy_word = 0
         self._numpy_bits: object = None
         self._torch_seed: int | None = None
+        renew_c_seed()
 
     def renew(self) -> None:
         """Give each global generator a new seed, if a task may have set one."""
@@ -63,9 +66,12 @@ def _numpy_state(bits: Any) -> Any:
     The state of MT19937 begins with an array of 624 numbers of 32 bits. A seed replaces all of them, and so does every
     624th number that is drawn. Different seeds often give the same first number, so compare the second word.
     """
-    import ctypes
-
     return ctypes.cast(bits.ctypes.state_address, ctypes.POINTER(ctypes.c_uint64))
+
+
+def renew_c_seed() -> None:
+    """Seed `rand` of C, which begins with the same seed in each process. Code in Cython often uses it."""
+    ctypes.CDLL(None).srand(ctypes.c_uint(int.from_bytes(os.urandom(4))))
 
 
 def renew_after_fork() -> None:

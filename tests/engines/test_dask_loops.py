@@ -34,3 +34,12 @@ def test_the_iterations_of_a_loop_run_alone(client: Any, threads: int) -> None:
         assert notebook.run("values == [random.Random(seed).random() for seed in range(9)]").value == "True"
         assert ("threads_per_worker=1" in shown.card) == (threads > 1)
         assert "threads_per_worker" not in notebook.run("%%remote --map 'x in range(3)'\nx").card
+        seeded = (
+            "random.seed(1)\nnp.random.seed(1)\nvalues = []\n"
+            "for i in range(9):\n    values.append(random.random() + np.random.rand() + len(large))\n"
+            "len(set(values)), values, random.random()"
+        )
+        notebook.run("import numpy as np\nlarge = [np.zeros(100_000) for _ in range(30)]")
+        first = notebook.run(f"%%remote --map\n{seeded}").value
+        assert first.startswith("(9,")
+        assert notebook.run(f"%%remote --map --concurrency 1\n{seeded}").value == first

@@ -34,6 +34,14 @@ for path in sorted(Path("../data").glob("*.txt")):
     Path("../results", path.name).write_text(str(value))
     values.append(value)
 """
+SEEDED = """%%remote --map
+import random
+random.seed(1)
+draws = []
+for i in range(4):
+    draws.append(random.random())
+len(set(draws)), draws, random.random()
+"""
 
 
 def two_days(hosts: Hosts, name: str, *, is_remote: bool) -> list[object]:
@@ -64,6 +72,7 @@ def two_days(hosts: Hosts, name: str, *, is_remote: bool) -> list[object]:
                 "%%remote --map\nfor path in [Path('../patients.csv')]:\n    print(path.exists())"
             )
             assert shown.text["stderr"].count("'!/patients.csv'") == 1, shown
+            draws = notebook.run(SEEDED).value
             notebook.ok("%rustray stop")
     hosts.write(top / "data/2.txt", "20")
     with closing(LaptopNotebook(hosts, name)) as notebook:
@@ -73,6 +82,7 @@ def two_days(hosts: Hosts, name: str, *, is_remote: bool) -> list[object]:
         notebook.ok("gain = 100")
         step("--cache", on_card="3 of 3 done")
         if is_remote:
+            assert draws.startswith("(4,") and notebook.run(SEEDED).value == draws
             notebook.ok("%rustray stop")
     return states
 

@@ -6,10 +6,10 @@ A stream depends only on the generator and the element's index. So the values ar
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from rustray._integrations.random_numbers import (
     Seed,
@@ -19,20 +19,76 @@ from rustray._integrations.random_numbers import (
     state_of,
     take_seed,
 )
+from rustray._integrations.random_origins import has_system_seed
+from rustray._integrations.random_streams import GLOBAL_GENERATORS
 from rustray._pickling.serialization import Packed
 from rustray._pickling.serialization.random_generators import on_generator
 from rustray._pickling.serialization.snapshot import PackedSnapshot
+
+_MODULES = list(GLOBAL_GENERATORS)
+_STREAM_BITS = 60
+OTHER_STREAMS = "some iterations have drawn their random numbers with another seed, or at another position"
+
+
+def stream_id(module: str, seed: int, position: int) -> int:
+    """Return the number in `Outcome.drawn` for a loop's stream of a global generator. It is saved with the value.
+
+    It fits into 64 bits. It is negative, unlike the numbers of the generators in variables.
+    """
+    stream = (seed + position) % (1 << _STREAM_BITS)
+    return ~(_MODULES.index(module) << _STREAM_BITS | stream)
+
+
+def module_of_stream(number: int) -> str:
+    """Return the module of a `stream_id`, or "" for the number of a generator in a variable."""
+    return _MODULES[~number >> _STREAM_BITS] if number < 0 else ""
+
+
+class RunState(Protocol):
+    """The part of `MapState` that `LoopSeeds` uses. Importing that class would close a cycle."""
+
+    @property
+    def is_success(self) -> bool: ...
+
+    def note(self, text: str) -> None: ...
+
+
+class LoopSeeds(Protocol):
+    """Decides about the global generators of a plain loop. `loops/seeds.py` has the rules."""
+
+    seeds: dict[str, int]
+    """The seed for the streams of each generator, by the name of its module."""
+
+    def use_cache(self, digest: bytes) -> None:
+        """The loop uses the cache with this fingerprint. This may change the seeds."""
+
+    def resume(self, saved: Mapping[str, int] | None) -> None:
+        """Continue with the `repeatable` seeds of an earlier attempt. None means that no attempt is saved."""
+
+    def repeatable(self) -> dict[str, int]:
+        """Return the seeds that may follow from a seed of the user."""
+
+    def allows(self, drawn: Sequence[int], position: int) -> bool:
+        """Return whether a saved value with these draws is valid at this position."""
+
+    def begin(self, state: RunState, *, is_blocking: bool) -> None:
+        """From now on, iterations may run."""
+
+    def add_draws(self, state: RunState, modules: set[str], *, has_seeded_variable: bool) -> None:
+        """Iterations have drawn from the generators of these modules, or from a seeded generator in a variable."""
 
 
 class SeededSnapshot(NamedTuple):
     """A pickled snapshot for a worker. `seeds` contains the number and the seed of each random generator in it.
 
     The first element gets the random numbers of the index `first_index`. That is 0, except in a `RepeatedElement`.
+    Only a plain loop has `global_seeds`, which are `LoopSeeds.seeds`.
     """
 
     packed: Packed
     seeds: Sequence[tuple[int, Seed]]
     first_index: int = 0
+    global_seeds: Mapping[str, int] | None = None
 
 
 class RepeatedElement(NamedTuple):
@@ -45,6 +101,7 @@ class RepeatedElement(NamedTuple):
     input: Any
     index_in_map: int
     seeds: Sequence[Seed]
+    global_seeds: Mapping[str, int] | None = None
 
 
 Repeat = Callable[[RepeatedElement], object]
@@ -104,15 +161,25 @@ class Splitter:
         worker gets their whole states instead of seeds, and `continue_from` brings the new states back.
     repeated
         The element whose seeds this map uses again, or None.
+    loop
+        Only a plain loop also has streams of the global generators.
     """
 
-    def __init__(self, block: bool, continues: bool, repeated: RepeatedElement | None = None) -> None:
+    def __init__(
+        self,
+        block: bool,
+        continues: bool,
+        repeated: RepeatedElement | None = None,
+        loop: LoopSeeds | None = None,
+    ) -> None:
+        self.loop = loop
+        self._given_global_seeds = repeated.global_seeds if repeated else None
         self._first_index = repeated.index_in_map if repeated else 0
         self._given_seeds = repeated.seeds if repeated else ()
         self._continues = continues
         self._block = block
         self._splits: dict[int, _Split] = {}
-        self.drawn: set[int] = set()
+        self._drawn: set[int] = set()
         """The numbers of the generators from which elements have drawn."""
         self.seeds: dict[int, Seed] = {}
         """The seed of each generator, by the `id()` of the generator."""
@@ -141,14 +208,40 @@ class Splitter:
             self.seed_of(generator)
         splits = [self._splits[id(generator)] for generator in taken.generators]
         return SeededSnapshot(
-            taken.packed, [(split.number, split.seed) for split in splits], self._first_index
+            taken.packed,
+            [(split.number, split.seed) for split in splits],
+            self._first_index,
+            self._global_seeds(),
         )
+
+    def _global_seeds(self) -> Mapping[str, int] | None:
+        return self.loop.seeds if self.loop else self._given_global_seeds
+
+    def add_draws(self, state: RunState, drawn: Iterable[Sequence[int]]) -> None:
+        """Take the values of `Outcome.drawn`."""
+        modules = set()
+        for number in set[int]().union(*drawn):
+            if module := module_of_stream(number):
+                modules.add(module)
+            else:
+                self._drawn.add(number)
+        if self.loop:
+            used = [split.generator for split in self._splits.values() if split.number in self._drawn]
+            self.loop.add_draws(state, modules, has_seeded_variable=not all(map(has_system_seed, used)))
+
+    def allows(self, drawn: Sequence[int], index: int) -> bool:
+        """Return whether a saved value has the right global streams. Its address covers the other generators."""
+        return self.loop is None or self.loop.allows(drawn, index)
 
     def with_same_streams(self, repeat: Repeat) -> Callable[[Any, int], object]:
         """Return a function that repeats an input of this map, with the random numbers of its index."""
 
         def repeat_element(given: Any, index: int) -> object:
-            return repeat(RepeatedElement(given, self._first_index + index, list(self.seeds.values())))
+            return repeat(
+                RepeatedElement(
+                    given, self._first_index + index, list(self.seeds.values()), self._global_seeds()
+                )
+            )
 
         return repeat_element
 
@@ -195,7 +288,7 @@ class Splitter:
     def undo(self) -> None:
         """Restore the generators from which neither an element nor the driver has drawn."""
         for split in self._splits.values():
-            if split.number not in self.drawn and state_of(split.generator) == split.state:
+            if split.number not in self._drawn and state_of(split.generator) == split.state:
                 split.restore()
 
 

@@ -63,11 +63,10 @@ def test_debug_opens_an_element_of_a_map(notebook: Notebook) -> None:
     assert "(7,)" in debugged(notebook, "p x,")
 
 
-def test_a_repeated_element_of_a_cell_draws_the_same_numbers(notebook: Notebook) -> None:
+@pytest.mark.parametrize("head", ["'x in range(5)' --seed 1\n", "\nfor x in range(5): "])
+def test_a_repeated_element_of_a_cell_draws_the_same_numbers(notebook: Notebook, head: str) -> None:
     notebook.run("import random\ngenerator = random.Random(7)")
-    notebook.run(
-        "%%remote --map 'x in range(5)' --seed 1\ndrawn = random.random(), generator.random()\n1 / (x - 3)"
-    )
+    notebook.run(f"%%remote --map {head}drawn = random.random(), generator.random(); 1 / (x - 3)")
     show = "print('drew', drawn)"
     lines = debugged(notebook, show, "again", show).splitlines()
     first, repeated = [line.partition("drew (")[2] for line in lines if "drew (" in line]

@@ -27,8 +27,13 @@ States = dict[str, bytes]
 """Pickled states, by the name of the module."""
 
 
+def global_generators() -> dict[str, object]:
+    """Return the generators of the imported modules, by the names of these modules."""
+    return {name: find(module) for name, find in _FINDERS.items() if (module := imported(name))}
+
+
 def read_states() -> States:
-    return {name: dump_state(find(module)) for name, find in _FINDERS.items() if (module := imported(name))}
+    return {name: dump_state(generator) for name, generator in global_generators().items()}
 
 
 def state_hashes(states: States, modules: Iterable[str] = _FINDERS) -> dict[str, bytes]:

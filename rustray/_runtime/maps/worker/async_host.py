@@ -140,7 +140,6 @@ class AsyncHost:
         element = AsyncElement(self._pool, on_sharing=files.share)
         current_element.set(element)
         error = None
-        loaded.copy.begin_batch()
         began = perf_counter()
         try:
             with (

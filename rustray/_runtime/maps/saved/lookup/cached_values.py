@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from hashlib import sha256
 
-from rustray._runtime.fingerprints.files.verdicts import SAME
+from rustray._runtime.fingerprints.files.verdicts import SAME, State, Verdict
 from rustray._runtime.fingerprints.values.comparison import (
     differences,
     differing,
@@ -18,6 +18,7 @@ from rustray._runtime.fingerprints.values.comparison import (
 )
 from rustray._runtime.fingerprints.values.fingerprints import IGNORE_PART, KEY_BYTES, Key
 from rustray._runtime.fingerprints.values.ignoring import changes_to_itself
+from rustray._runtime.maps.random_numbers import OTHER_STREAMS
 from rustray._runtime.maps.saved.entries import MapCache, SavedElement
 from rustray._runtime.maps.saved.lookup.describer import ChunkInputs
 from rustray._runtime.maps.saved.lookup.lookup import Lookup
@@ -69,6 +70,8 @@ class CachedValues:
             self.manifests, keys, [record.files for record in records.values()], with_code=True
         )
         for index, verdict in zip(list(records), verdicts, strict=True):
+            if not self._lookup.splitter.allows(records[index].drawn, index):
+                verdict = Verdict(State.CHANGED, OTHER_STREAMS)
             if verdict is SAME:
                 del wanted[index]
                 self._lookup.note_lost_rows(self.manifests, records[index])
@@ -109,6 +112,8 @@ def open_cache(lookup: Lookup) -> CachedValues | None:
         return None
     if before and before != fingerprint.parts:
         lookup.note_not_from("the cache", _reason_for_miss(lookup, before))
+    if lookup.splitter.loop:
+        lookup.splitter.loop.use_cache(cache.digest)
     return CachedValues(lookup, cache)
 
 

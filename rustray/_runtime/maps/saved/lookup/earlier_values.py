@@ -33,6 +33,7 @@ from rustray._runtime.fingerprints.values.comparison import (
 )
 from rustray._runtime.fingerprints.values.fingerprints import Key
 from rustray._runtime.maps.driver.options import Resume
+from rustray._runtime.maps.random_numbers import OTHER_STREAMS
 from rustray._runtime.maps.records import Origin
 from rustray._runtime.maps.saved.entries import SavedElement
 from rustray._runtime.maps.saved.lookup.lookup import Lookup
@@ -137,6 +138,18 @@ class EarlierValues:
             self._cache_key = self._lookup.fingerprint().digest
         with noting(self._lookup.note, NOT_RESUMED):
             self._refusal = self._open_runs(self._refusal)
+            self._continue_loop_seeds()
+
+    def _continue_loop_seeds(self) -> None:
+        """Give a plain loop the seeds of the newest attempt that it continues."""
+        loop = self._lookup.splitter.loop
+        if loop is None or self._refusal is not SAME:
+            return
+        for run_id, earlier in self.runs.unfinished(self.signature()).items():
+            if run_id in self.runs.accepted:
+                loop.resume({module: int(seed) for module, seed in earlier.loop_seeds.items()})
+                return
+        loop.resume(None)
 
     def _open_runs(self, generator_refusal: Verdict) -> Verdict:
         """Read the earlier runs. Return why none can be used, or `SAME`.
@@ -181,6 +194,8 @@ class EarlierValues:
         kept = {}
         for index, candidate in runs.take(addresses, keys, judge).items():
             verdict = candidate.verdict
+            if not self._lookup.splitter.allows(candidate.record.drawn, index):
+                verdict = Verdict(State.CHANGED, OTHER_STREAMS)
             user_decides = self._is_forced or not candidate.needs_same_code
             if verdict.state is State.SAME or (verdict.state is State.IN_DOUBT and user_decides):
                 kept[index] = candidate
@@ -251,6 +266,8 @@ class EarlierValues:
                 for part, digest in earlier.items()
                 if part not in variables and group_of(part) not in variables
             }
+        loop = self._lookup.splitter.loop
+        loop_seeds = loop.repeatable() if loop else {}
         return Signature(
             variables,
             fingerprint.parts,
@@ -259,6 +276,7 @@ class EarlierValues:
             is_named=self._lookup.subject.is_named,
             seeds=self._lookup.splitter.saved_seeds(),
             resumes=self.is_requested,
+            loop_seeds={module: str(seed) for module, seed in loop_seeds.items()},
         )
 
     def note_success(self) -> None:

@@ -1,0 +1,47 @@
+"""An iteration's stream depends only on the loop's seed and its position."""
+
+from __future__ import annotations
+
+import random
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from rustray._runtime.cells.variables.random_states import read_states
+from rustray._runtime.maps.random_numbers import module_of_stream
+from rustray._runtime.maps.worker.global_streams import GlobalStreams
+
+SEEDS = {"random": 3**80, "numpy.random": 5**55}
+
+
+@pytest.mark.parametrize(
+    ("code", "modules"),
+    [
+        ("import drawing_library", []),
+        ("random.Random(1).random(); np.random.default_rng().random()", []),
+        ("random.gauss(0, 1)", ["random"]),
+        ("random.random(); import drawing_library", ["random"]),
+        ("import drawing_library; random.random()", ["random"]),
+        ("np.random.normal()", ["numpy.random"]),
+        ("random.randbytes(624 * 4); np.random.bytes(624 * 4)", ["random", "numpy.random"]),
+        ("np.random.set_bit_generator(np.random.PCG64(1))", []),
+    ],
+)
+def test_draws(code: str, modules: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "drawing_library.py").write_text("import random\nrandom.random()")
+    monkeypatch.syspath_prepend(tmp_path)
+    streams = GlobalStreams(SEEDS)
+    with streams.batch():
+        streams.start(1)
+        expected = random.gauss(0, 1), np.random.normal()
+    own_states = read_states()
+    with streams.batch():
+        streams.start(0)
+        exec(code, {"random": random, "np": np})
+        sys.modules.pop("drawing_library", None)
+        assert list(map(module_of_stream, streams.drawn())) == modules
+        streams.start(1)
+        assert (random.gauss(0, 1), np.random.normal()) == expected
+    assert read_states() == own_states
