@@ -17,6 +17,7 @@ from typing import Any
 
 from rustray._base.system.signals import delaying_interrupts
 from rustray._runtime.cells.shared_parts import is_array, parts_in
+from rustray._runtime.cells.snapshots import ChangedLater
 from rustray._runtime.maps.records import LARGE_LOOP_BYTES
 from rustray._runtime.maps.state import MISSING, MapState
 from rustray._ui.notebook.loops.replay import Replay, rows_of, split_row
@@ -108,7 +109,11 @@ class EarlyWrites:
         return self._uses_arrays
 
     def _adds_array(self, records: Sequence[Any]) -> bool:
-        return any(text in self._sums and _is_or_has_array(values[-1]) for text, values in split_row(records))
+        return any(text in self._sums and _was_array(values[-1]) for text, values in split_row(records))
+
+
+def _was_array(operand: object) -> bool:
+    return is_array(operand.then if type(operand) is ChangedLater else operand)
 
 
 def _is_or_has_array(value: object) -> bool:
