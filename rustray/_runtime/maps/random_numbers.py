@@ -59,8 +59,8 @@ class LoopSeeds(Protocol):
     seeds: dict[str, int]
     """The seed for the streams of each generator, by the name of its module."""
 
-    def use_cache(self, digest: bytes) -> None:
-        """The loop uses the cache with this fingerprint. This may change the seeds."""
+    def use_cache(self, digest: bytes, first_inputs: Sequence[str]) -> None:
+        """The loop uses the cache with this fingerprint and these keys of inputs. This may change the seeds."""
 
     def resume(self, saved: Mapping[str, int] | None) -> None:
         """Continue with the `repeatable` seeds of an earlier attempt. None means that no attempt is saved."""

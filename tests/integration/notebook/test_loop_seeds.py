@@ -158,6 +158,18 @@ def test_a_cached_cell_with_other_variables_gets_new_numbers(notebook: Notebook)
     assert set(run(notebook, source).values).isdisjoint(control.values)
 
 
+@pytest.mark.parametrize("inputs", ["group", "([k] for k in group)", "pd.DataFrame(group).iterrows()"])
+def test_a_cached_cell_with_other_inputs_gets_new_numbers(notebook: Notebook, inputs: str) -> None:
+    source = cell("np.random.uniform()", "--cache", inputs)
+    seed(notebook)
+    notebook.run("import pandas as pd\ngroup = [0, 1, 2]")
+    control = run(notebook, source)
+    notebook.run("group.append(3)")
+    assert "3 from the cache" in run(notebook, source).card
+    notebook.run("group = [10, 11, 12]")
+    assert set(run(notebook, source).values).isdisjoint(control.values)
+
+
 def test_new_kernels() -> None:
     """`random` gets its seed before the extension is loaded. NumPy has none."""
     seeded = []

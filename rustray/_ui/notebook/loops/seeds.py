@@ -16,6 +16,7 @@ Only the last two rules and the note ask whether a generator is seeded. In doubt
 from __future__ import annotations
 
 import contextlib
+import operator
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -42,9 +43,10 @@ _GLOBAL_DRAW = re.compile(r"\brandom\.(?!seed|default_rng)[a-z]|\btorch\.rand")
 
 
 class _CachedRun(NamedTuple):
-    """A cell with `--cache`: its fingerprint, the seeds that it has used, and the seeds that it has left."""
+    """A cell with `--cache`: its fingerprint, its first inputs, and the seeds that it has used and left."""
 
     digest: bytes
+    first_inputs: Sequence[str]
     used: Mapping[str, int]
     left: Mapping[str, int]
 
@@ -102,6 +104,7 @@ class NotebookSeeds:
         self._drawn: set[str] = set()
         self._awaited: RunState | None = None  # the run of a blocking loop
         self._digest = b""
+        self._first_inputs: Sequence[str] = ()
         self._wants_note = False
         self._first_note = ""
 
@@ -164,7 +167,7 @@ class NotebookSeeds:
         continued = self._at_start.items() | self._last_seeds().items()
         used = dict(self.repeatable().items() & continued)
         left = {module: _present_seed(module) for module in used}
-        self._history.cached[self._cell] = _CachedRun(self._digest, used, left)
+        self._history.cached[self._cell] = _CachedRun(self._digest, self._first_inputs, used, left)
 
     def _last_seeds(self) -> dict[str, int]:
         """Return the seeds of this cell's last cached run, for the generators that are as it has left them."""
@@ -178,11 +181,17 @@ class NotebookSeeds:
     def repeatable(self) -> dict[str, int]:
         return {module: seed for module, seed in self.seeds.items() if module in self._compared}
 
-    def use_cache(self, digest: bytes) -> None:
+    def use_cache(self, digest: bytes, first_inputs: Sequence[str]) -> None:
         self._digest = digest
+        self._first_inputs = first_inputs
         last = self._history.cached.get(self._cell)
-        # With other code or variables, the cell is the next experiment, and needs new numbers.
-        if last is not None and last.digest == digest:
+        # With other code, variables or inputs, the cell is the next experiment, and needs new numbers.
+        # Further inputs at the end have their own positions, so they continue the same experiment.
+        if (
+            last is not None
+            and last.digest == digest
+            and all(map(operator.eq, last.first_inputs, first_inputs))
+        ):
             self.seeds |= self._last_seeds()
 
     def resume(self, saved: Mapping[str, int] | None) -> None:

@@ -112,8 +112,6 @@ def open_cache(lookup: Lookup) -> CachedValues | None:
         return None
     if before and before != fingerprint.parts:
         lookup.note_not_from("the cache", _reason_for_miss(lookup, before))
-    if lookup.splitter.loop:
-        lookup.splitter.loop.use_cache(cache.digest)
     return CachedValues(lookup, cache)
 
 

@@ -20,7 +20,7 @@ from rustray._base.text import clock, short_duration
 from rustray._runtime.client.session import Session
 from rustray._runtime.fingerprints.files.verdicts import SAME, Verdict
 from rustray._runtime.fingerprints.values.fingerprints import KEY_BYTES, Key
-from rustray._runtime.maps.driver.inputs import InputChunk
+from rustray._runtime.maps.driver.inputs import InputChunk, Inputs
 from rustray._runtime.maps.driver.options import Resume
 from rustray._runtime.maps.driver.spec import RunSpec
 from rustray._runtime.maps.records import Chunk, Origin, Outcome, Piece
@@ -46,9 +46,9 @@ class SavedCellValues(SavedMapValues):
     def _can_defer_hashing(self, spec: RunSpec) -> bool:
         return False  # one call of the cell server does all
 
-    def _open(self, resume: Resume, *, uses_cache: bool) -> None:
+    def _open(self, resume: Resume, inputs: Inputs, *, uses_cache: bool) -> None:
         self._lookup.fingerprint().ignorable.update(self._cell.global_generators)
-        super()._open(resume, uses_cache=uses_cache)
+        super()._open(resume, inputs, uses_cache=uses_cache)
 
     def _without_known(self, inputs: ChunkInputs, read: InputChunk) -> Chunk:
         """Return the cell's only chunk. Its element stays in the chunk even after a hit."""

@@ -13,6 +13,7 @@ import threading
 from array import array
 from collections.abc import Collection, Iterator, Sequence
 from hashlib import sha256
+from itertools import islice
 
 from rustray._base.errors import OptionError, ResumeError
 from rustray._base.system.signals import signal_handlers
@@ -20,7 +21,7 @@ from rustray._runtime.client.session import Session
 from rustray._runtime.fingerprints.files.events import observations
 from rustray._runtime.fingerprints.files.stamps import Stamps, Use
 from rustray._runtime.fingerprints.values.ignoring import check_names
-from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk
+from rustray._runtime.maps.driver.inputs import MAX_CHUNK, InputChunk, Inputs
 from rustray._runtime.maps.driver.options import Resume
 from rustray._runtime.maps.driver.spec import RunSpec
 from rustray._runtime.maps.records import (
@@ -52,6 +53,8 @@ from rustray._runtime.maps.state import MapState
 
 CACHED_CHUNK = 2000
 """Looking for this many inputs in the cache takes about 25 ms."""
+COMPARED_INPUTS = 100
+"""So many inputs show whether a cached loop repeats its last run, and so keeps its seeds."""
 PORTION_BYTES = 16 << 20
 """A loop loads about this many bytes of saved values at once."""
 TERMINATE_S = 10.0
@@ -107,7 +110,7 @@ class SavedMapValues:
         # If an element of another map has started this one, it depends on the same files.
         self._outer = [observation.files() for observation in observations()]
         try:
-            self._open(resume, uses_cache=uses_cache)
+            self._open(resume, spec.inputs, uses_cache=uses_cache)
         except (OptionError, ResumeError):
             lookup.splitter.undo()  # the corrected map must get the same streams
             raise
@@ -128,7 +131,7 @@ class SavedMapValues:
         """
         return spec.map_options.block and spec.inputs.total is not None and _is_main_thread()
 
-    def _open(self, resume: Resume, *, uses_cache: bool) -> None:
+    def _open(self, resume: Resume, inputs: Inputs, *, uses_cache: bool) -> None:
         """Find the sources of saved values. Raises OptionError and ResumeError."""
         lookup = self._lookup
         if self._earlier.is_requested:
@@ -136,6 +139,8 @@ class SavedMapValues:
         if uses_cache:
             with noting(lookup.note, "The cache is not used"):
                 self._cached = open_cache(lookup)
+        if self._cached is not None and lookup.splitter.loop:
+            lookup.splitter.loop.use_cache(self._cached.cache.digest, self._first_keys(inputs))
         if isinstance(resume, MapState):
             given = GivenValues(lookup, resume, self._resumed)
             if given.has_values:
@@ -145,6 +150,12 @@ class SavedMapValues:
         if lookup.subject.ignore.names:
             check_names(lookup.fingerprint(), lookup.state.layout.name)
         self._earlier.report_refusal()
+
+    def _first_keys(self, inputs: Inputs) -> list[str]:
+        """Further inputs of an iterator may be slow or large, so only its first one counts."""
+        count = 1 if inputs.total is None else COMPARED_INPUTS
+        keys = map(self._lookup.fingerprint().key_of_value, islice(inputs.peek(), count))
+        return [ascii(key.name) for key in keys]
 
     @property
     def may_refuse(self) -> bool:
