@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.loop_output import assert_figures_in_order
 from tests.support.notebook import Notebook
 
 
@@ -34,3 +35,16 @@ def test_the_iterations_of_a_loop_run_alone(client: Any, threads: int) -> None:
         assert notebook.run("values == [random.Random(seed).random() for seed in range(9)]").value == "True"
         assert ("threads_per_worker=1" in shown.card) == (threads > 1)
         assert "threads_per_worker" not in notebook.run("%%remote --map 'x in range(3)'\nx").card
+
+
+def test_figures_stand_below_their_headings() -> None:
+    distributed = pytest.importorskip("distributed")
+    with (
+        distributed.Client(
+            n_workers=2, threads_per_worker=1, host="127.0.0.1", dashboard_address="127.0.0.1:0"
+        ) as client,
+        contextlib.closing(Notebook()) as notebook,
+    ):
+        address = client.scheduler.address.replace("tcp://", "dask://")
+        notebook.run(f"%load_ext rustray\n%rustray init {address}")
+        assert_figures_in_order(notebook)

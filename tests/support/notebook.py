@@ -40,6 +40,7 @@ class Shown:
     error, kind: the traceback without colours, and the type of the exception.
     cards, html: the latest text and HTML of each display with an id.
     displays: the data of the other displays.
+    page: the lines of stdout, and the texts of the displays without an id, in order.
     order: the types of all messages, in order.
     """
 
@@ -50,6 +51,7 @@ class Shown:
     cards: dict[str, str] = field(default_factory=dict)
     html: dict[str, str] = field(default_factory=dict)
     displays: list[dict[str, Any]] = field(default_factory=list)
+    page: str = ""
     order: list[str] = field(default_factory=list)
 
     @property
@@ -186,6 +188,8 @@ class Notebook:
         shown.order.append(message["msg_type"])
         if message["msg_type"] == "stream":
             shown.text[content["name"]] += content["text"]
+            if content["name"] == "stdout":
+                shown.page += content["text"]
         elif display and "text/plain" not in content["data"]:
             pass  # the invisible decoy of `vscode_displays`
         elif display:
@@ -195,6 +199,7 @@ class Notebook:
             shown.value = content["data"].get("text/plain")
             if message["msg_type"] == "display_data":
                 shown.displays.append(content["data"])
+                shown.page += f"[{shown.value}]"
         elif message["msg_type"] == "error":
             shown.kind, shown.error = content["ename"], COLOUR.sub("", "\n".join(content["traceback"]))
 

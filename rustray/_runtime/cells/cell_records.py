@@ -158,6 +158,8 @@ class RunRecord:
         """The whole output of a hit, until a kernel follows the cell."""
         self._subscribers: list[tuple[OutputChannel, int]] = []
         """The channel and the number of each call that receives the output."""
+        self._before_follower: list[Notice] | None = []
+        """All output, while the kernel that has started the run is about to follow it. That takes one round trip."""
         self._missed = 0
         """The number of the latest outputs that no kernel has received."""
         self._unsent: list[Notice] = []
@@ -224,12 +226,16 @@ class RunRecord:
         with self._lock:
             self._output.add(notice)
             self._missed += 1
+            if self._before_follower is not None and is_connected(self.starter):
+                self._before_follower.append(notice)
+            else:
+                self._before_follower = None
             if self._subscribers:
                 if not self._unsent:
-                    self._loop.call_soon_threadsafe(self._loop.call_at, self._flush_at, self._flush)
+                    self._loop.call_soon_threadsafe(self._loop.call_at, self._flush_at, self.flush)
                 self._unsent.append(notice)
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
         with self._lock:
             unsent = self._unsent
             if not unsent:
@@ -252,10 +258,12 @@ class RunRecord:
         call = running.get()
         assert call is not None
         with self._lock:
-            self._flush()
+            self.flush()
             entries = self._output.entries
-            for notice in islice(entries, max(0, len(entries) - self._missed), None):
+            missed = islice(entries, max(0, len(entries) - self._missed), None)
+            for notice in self._before_follower or missed:
                 call.notify(notice)
+            self._before_follower = None
             for notice in self.cached_output:
                 call.notify(notice)
                 self._output.add(notice)
@@ -267,7 +275,7 @@ class RunRecord:
             yield
         finally:
             with self._lock:
-                self._flush()
+                self.flush()
                 self._subscribers.remove((call.channel, call.number))
 
     def log(self) -> TaskLog:

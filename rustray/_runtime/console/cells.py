@@ -290,6 +290,8 @@ def publish(shell: ZMQInteractiveShell, cell: Mapping[str, object], kind: str, t
 _readers: dict[str, int] = {}
 """For each question of a task, the thread that waits for the answer. 0 if the task has already ended."""
 _readers_lock = threading.Lock()
+before_question: list[Callable[[], None]] = []
+"""Functions that show waiting output, before the user answers a task."""
 
 
 def read_line(prompt: str, question: str) -> str:
@@ -302,6 +304,8 @@ def read_line(prompt: str, question: str) -> str:
             "A task has called input() or breakpoint(), but this program has no terminal. Run it in a terminal or in a "
             "notebook, or remove the call."
         )
+    for show_waiting in before_question.copy():
+        show_waiting()
     CellOutput.show_due(float("inf"))
     with _readers_lock:
         if _readers.setdefault(question, threading.get_ident()) == 0:

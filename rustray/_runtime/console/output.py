@@ -130,6 +130,7 @@ class Terminal:
         self._lock = threading.RLock()  # writing to the user's own stream may end the session
         self._transcript: Transcript | None = None
         self._bars = bars.BarBlock()
+        self._has_open_line = False  # after `show_plain`
         self._due: dict[str, float] = {}
         """For each progress bar, the time of its next line in a file, in monotonic seconds."""
 
@@ -147,6 +148,25 @@ class Terminal:
             kind = notice.kind if notice.kind in STREAMS else "stdout"
             text = plain_text(notice.kind, notice.text)
             self._show(self._transcript.take(time.monotonic(), kind, text, source_of(notice, name)))
+
+    def show_plain(self, shown: Shown) -> None:
+        """Write the output of a plain loop. The bars return with their next step, because ordered lines may print."""
+        with self._lock:
+            for kind, text in shown:
+                if (bar := bars.read_bar(kind, text)) is not None:
+                    self.show_bar(bar.id, bar.text, bar.over)
+                elif plain := plain_text(kind, text):
+                    self._erase_bars()
+                    write(kind, text)
+                    self._has_open_line = not plain.endswith("\n")
+            self._erase_bars()
+
+    def end_plain(self) -> None:
+        self._has_open_line = False
+
+    def _erase_bars(self) -> None:
+        if codes := self._bars.erase():
+            write("stderr", codes)
 
     def tick(self) -> None:
         if self._transcript is not None and self._transcript.waits:
@@ -173,6 +193,11 @@ class Terminal:
         """Update a progress bar. A file, where lines cannot be erased, gets one line a minute and one at the end."""
         with self._lock:
             if _is_terminal():
+                if self._has_open_line:
+                    if not over:
+                        return  # the next step would erase that line together with the bar
+                    self._has_open_line = False
+                    write("stderr", "\n")
                 write("stderr", self._bars.take(id, text, over, _columns()))
                 return
             now = time.monotonic()

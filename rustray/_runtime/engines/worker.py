@@ -103,7 +103,10 @@ class EngineWorker:
         log = None if engine.runs_one_task else _NoLog()
         self.output = TaskOutput(lambda: self.interruption.current, self._channels, log)
         hooks = WorkerHooks(
-            running=running.get, lend=self._lend if engine.lend else None, publish=self.output.publish
+            running=running.get,
+            lend=self._lend if engine.lend else None,
+            publish=self.output.publish,
+            pass_ordered_line=self.output.pass_ordered_line,
         )
         info: dict[str, object] = {
             "namespace": namespace,

@@ -195,8 +195,8 @@ def _joined(first: Notice, second: Notice) -> Printed | None:
     """Return one notice for two, if they are printed text from the same source."""
     if not (isinstance(first, Printed) and isinstance(second, Printed) and first.kind in STREAMS):
         return None
-    source = first.pid, first.element, first.has_prefix, first.is_recorded
-    second_source = second.pid, second.element, second.has_prefix, second.is_recorded
+    source = first.pid, first.element, first.has_prefix, first.is_recorded, first.ordered_lines
+    second_source = second.pid, second.element, second.has_prefix, second.is_recorded, second.ordered_lines
     if first.kind != second.kind or source != second_source:
         return None
     if warning_category(first) or warning_category(second):  # a notebook compares each warning as a whole

@@ -136,9 +136,19 @@ class TaskStream(io.TextIOBase):
         task = running.get() or self.main_task()
         if task is None:
             self.log.write(text)
-        else:
-            self.write_for(task, text, task.element)
+            return len(text)
+        # `print` writes its separators and its newline by themselves, and no compiled code runs in between.
+        if task.is_in_order and text not in (" ", "\n") and task is self.main_task():
+            self.send_log(task)
+        self.write_for(task, text, task.element)
         return len(text)
+
+    def send_log(self, task: Running) -> None:
+        """Send text that was not printed by Python. It counts as standard output of `task`."""
+        with _output_lock:
+            if text := self.log.read_new():
+                stdout = self.other if self._stream == "stderr" and self.other else self
+                stdout.write_for(task, text, task.latest_element)
 
     def write_for(self, task: Running, text: str, element: int | None) -> None:
         key = (id(task.channel), task.number)
@@ -176,13 +186,16 @@ class TaskStream(io.TextIOBase):
             self.flush_of(task)
 
     def flush_of(self, task: Running) -> None:
+        self.send_open_line(task)
+        task.channel.flush()
+
+    def send_open_line(self, task: Running) -> None:
         with _output_lock:
             printed = self.tasks.get((id(task.channel), task.number))
             if printed is not None:
                 self._feed(printed, printed.screen.flush())
                 if part := printed.line.part(time.monotonic()):
                     self._send(printed, part)
-        task.channel.flush()
 
     def write_to_file(self) -> None:
         """Write to the file descriptor from now on, as the streams of an ordinary process do."""
@@ -209,7 +222,7 @@ class TaskStream(io.TextIOBase):
 
     def _end_line(self, printed: _Printed) -> None:
         self._feed(printed, printed.screen.end())
-        if part := printed.line.end():
+        if part := printed.line.end(keeps_return=printed.task.is_in_order):
             self._send(printed, part)
         printed.screen = Screen()
         printed.line = OpenLine()
@@ -304,7 +317,7 @@ class TaskOutput:
         with _output_lock:  # otherwise the task could end here, and get the text of the next one
             task = self._main_task()
             if task is not None:
-                self._send_log(task)
+                self._streams[0].send_log(task)
         self._send_updates()
         for stream in self._streams:
             stream.tick(now)
@@ -324,7 +337,7 @@ class TaskOutput:
             self._updates[display] = kind, content, task
             return
         self._send_updates()
-        self._send_log(task)
+        self._streams[0].send_log(task)
         for stream in self._streams:
             stream.make_way(task)
             stream.flush_of(task)
@@ -366,7 +379,7 @@ class TaskOutput:
     def end_of(self, task: Running) -> None:
         if self._updates:
             self._send_updates()
-        self._send_log(task)  # also waits for the text and the updates that `tick` is sending
+        self._streams[0].send_log(task)  # also waits for the text and the updates that `tick` is sending
         if "rustray._integrations.matplotlib_backend" in sys.modules:
             self.show_figures(task)
         out, err = self._streams
@@ -374,12 +387,16 @@ class TaskOutput:
             out.end_of(task)
             err.end_of(task)
 
-    def _send_log(self, task: Running) -> None:
-        """Send text that was not printed by Python. It counts as output of `task`."""
+    def pass_ordered_line(self, task: Running) -> None:
+        """Separate an iteration's output so far from its later output, because the kernel may print between them."""
         with _output_lock:
-            if text := self._log.read_new():
-                # In a larger batch, an earlier element may have written it.
-                self._streams[0].write_for(task, text, task.only_element)
+            if task is self._main_task():
+                self._streams[0].send_log(task)
+            for stream in self._streams:
+                if stream.tasks:
+                    stream.make_way(task)
+                    stream.send_open_line(task)
+            task.count_ordered_line()
 
     def forward(self, notice: Notice, _name: str, task: Task | None) -> None:
         """Send a notice of a nested task to the submitter of its parent task, after the parent's own displays."""
@@ -397,9 +414,18 @@ class TaskOutput:
         if isinstance(notice, Printed):
             # The submitter knows only the elements of its own map. In a larger batch, any may have submitted the task.
             element = None
+            lines = 0
             if current is not None and current.channel is channel and current.number == number:
-                element = current.only_element
-            notice = Printed(notice.kind, notice.text, notice.pid or os.getpid(), element, notice.has_prefix)
+                element = current.latest_element
+                lines = current.ordered_lines_of(element)
+            notice = Printed(
+                notice.kind,
+                notice.text,
+                notice.pid or os.getpid(),
+                element,
+                notice.has_prefix,
+                ordered_lines=lines,
+            )
         channel.notify(number, notice)
 
 
@@ -525,11 +551,16 @@ class OpenLine:
         self._seen = self._unsent
         return ""
 
-    def end(self) -> str:
-        """Return the rest of an unfinished line, and mark its end with `UNENDED`."""
+    def end(self, *, keeps_return: bool = False) -> str:
+        """Return the rest of an unfinished line, and mark its end with `UNENDED`.
+
+        With `keeps_return`, a final "\\r" stays, because the next iteration of a loop continues the line.
+        """
         self._bar_at = float("-inf")
         begun = self._begun
         part = self.part(0.0)
+        if keeps_return and self._unsent:
+            part += "\r"
         return part + UNENDED if part or begun else ""
 
 

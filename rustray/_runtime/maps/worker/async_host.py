@@ -134,6 +134,7 @@ class AsyncHost:
         assert loaded.files is not None
         items = loaded.items_of(elements, source)
         task.input = items_text(items)
+        task.is_in_order = elements.is_in_order
         if len(items) == 1:
             task.only_element = elements.indices[0]
         files = loaded.files.new_batch(overlaps=True)

@@ -58,6 +58,8 @@ class OrderedLines:
     ----------
     originals
         For the running iteration, the notebook's objects by the ids of their copies.
+    show_output
+        See `Replay.show_output`.
     later_uses
         The files that workers have used after ordered lines, by iteration.
     """
@@ -82,6 +84,7 @@ class OrderedLines:
         self._in_use: ObjectState | None = None
         self._detached: list[ObjectState] = []
         self.index = 0
+        self.show_output: Callable[[int, int], None] | None = None
         self.originals: dict[int, object] = {}
         self.later_uses: dict[int, LaterUses] = {}
         self._ended_lines = 0
@@ -94,6 +97,8 @@ class OrderedLines:
 
     def run(self, key: str, values: dict[str, object], source: str) -> None:
         """Run a line. The worker's variables are global meanwhile, because functions and magics may read them."""
+        if self.show_output is not None:
+            self.show_output(self.index, self._ended_lines)
         if key not in self._code:
             self._code[key] = _compile(ast.parse(source).body, "<loop>")
         space = self._space
