@@ -65,7 +65,7 @@ def test_commands_and_compiled_code_keep_their_place(notebook: Notebook) -> None
 
 def test_the_oldest_unfinished_iteration_is_live(notebook: Notebook, gate: Gate) -> None:
     notebook.run("best = 0")
-    body = "print(f'<{i}>')\n    best = max(best, i)\n    if i == 150: wait()"
+    body = "best = max(best, i)\n    print(f'<{i}>')\n    if i == 150: wait()"
     cell = notebook.start(f"%%remote --map\nfor i in range(300):\n    {body}")
     notebook.read_text("<150>")
     assert notebook.shown[cell].page.endswith("<149>\n<150>\n")
@@ -131,6 +131,16 @@ def test_a_finished_bar_stays(notebook: Notebook) -> None:
     cell = "from tqdm import trange\nfor i in range(3):\n    for _ in trange(3, desc=str(i)): time.sleep(0.1)"
     lines = run_loop(notebook, cell).text["stderr"].splitlines()
     assert [line[:7] for line in lines] == ["0: 100%", "1: 100%", "2: 100%"]
+
+
+def test_clear_output_leaves_the_last_iteration(notebook: Notebook) -> None:
+    cell = "for i in range(50):\n    time.sleep(0.2 * (i == 0))\n    clear_output(wait=True)\n    print(i)"
+    shown = run_loop(notebook, cell)
+    assert [kind for kind in shown.order if kind in ("clear_output", "stream")][-2:] == [
+        "clear_output",
+        "stream",
+    ]
+    assert shown.page.endswith("49\n")
 
 
 def test_a_warning_appears_once(notebook: Notebook) -> None:
