@@ -8,6 +8,7 @@ import pytest
 
 from tests.launchers.conftest import require
 from tests.ssh.hosts import Hosts, LaptopNotebook
+from tests.support.loop_output import assert_plain_output
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -80,3 +81,15 @@ def two_days(hosts: Hosts, name: str, *, is_remote: bool) -> list[object]:
 def test_two_days_leave_the_files_of_a_local_run(hosts: Hosts) -> None:
     require("git")
     assert two_days(hosts, "on-server", is_remote=True) == two_days(hosts, "on-laptop", is_remote=False)
+
+
+def test_the_figures_of_a_loop_stand_below_their_headings(hosts: Hosts) -> None:
+    # These hosts have no matplotlib.
+    cell = """for i in range(6):
+    print("figure", i)
+    time.sleep(i == 0)
+    display({"image/svg+xml": f"<svg>{' ' * 500_000}</svg>", "text/plain": str(i)}, raw=True)"""
+    with closing(LaptopNotebook(hosts, "figures")) as notebook:
+        notebook.ok("%load_ext rustray\n%rustray init ssh://srv1 --num-cpus 2")
+        assert_plain_output(notebook, cell)
+        notebook.ok("%rustray stop")
