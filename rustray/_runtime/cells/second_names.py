@@ -32,6 +32,8 @@ from rustray._runtime.cells.read_only import ObjectState
 from rustray._runtime.cells.shared_parts import Parts, outermost, parts_in
 from rustray._runtime.fingerprints.files.events import unobserved
 
+ORIGINAL_DEPTH = 3
+"""Originals are restored this deep in the containers of a record, which is enough for `d.update({(model, 1): y})`."""
 CHANGED_AFTERWARDS = (
     "Line {0} runs in the notebook, and uses an object that the iteration changes afterwards. Right above that "
     "line, write snapshot = copy.deepcopy(value), and use the snapshot."
@@ -63,15 +65,14 @@ def _keys_in(value: Any) -> Iterator[object]:
             yield from _keys_in(part)
 
 
-def _all_objects(values: Iterable[object]) -> Mapping[int, object]:
+def all_objects(values: Iterable[object]) -> Mapping[int, object]:
     """Return all objects in these values by id. Unlike `parts_in`, a pickle has no limit, and enters everything."""
     with unobserved(), collecting(), open(os.devnull, "wb") as nowhere:
         pickler = ByValuePickler(nowhere, 5, buffer_callback=lambda _buffer: False)
         for value in values:
             with contextlib.suppress(Exception):  # the parts before an unpicklable one still count
                 pickler.dump(value)
-    objects: Mapping[int, object] = pickler.memo.copy()
-    return objects
+    return {key: value for key, (_position, value) in pickler.memo.copy().items()}
 
 
 class Outside:
@@ -90,7 +91,7 @@ class Outside:
 
     @cached_property
     def objects(self) -> Mapping[int, object]:
-        return _all_objects(self._variables.values())
+        return all_objects(self._variables.values())
 
 
 class SecondNames(NamedTuple):
@@ -120,6 +121,7 @@ class Handover:
         self._in_use: list[object] = []
         self._unread: list[object] = []
         self._of_lines: list[object] = []
+        self._items: list[object] = []
         self._states: list[tuple[int, ObjectState]] = []
         self._keys: list[tuple[int, object]] = []
         self.refusal = ""
@@ -133,6 +135,14 @@ class Handover:
 
     def add_keys(self, value: object, line: int) -> None:
         self._keys += [(line, key) for key in _keys_in(value)]
+
+    def add_items(self, value: object, depth: int = ORIGINAL_DEPTH) -> None:
+        """Add the objects in a container that may stand for originals."""
+        if depth and isinstance(value, tuple | list | set | frozenset | dict):
+            for item in [*value, *value.values()] if isinstance(value, dict) else value:
+                if type(item) not in ATOMS:
+                    self._items.append(item)
+                    self.add_items(item, depth - 1)
 
     def add_line(self, values: Iterable[object], line: int) -> None:
         """Add the values of an ordered line."""
@@ -159,7 +169,7 @@ class Handover:
         self, row: Iterable[object], outside: Outside, inputs: Mapping[str, object], element: object
     ) -> SecondNames:
         """Set `refusal`. `inputs` are the read-only variables of the `for` line, and `element` is the whole input."""
-        if not (self._handed or self._keys or self._states):
+        if not (self._handed or self._keys or self._states or self._items):
             return SecondNames({}, [], [])
         for line, state in self._states:
             if state.has_changed():
@@ -167,10 +177,10 @@ class Handover:
         names = outside.names | {
             id(value): name for name, value in inputs.items() if name in outside.originals
         }
-        candidates = [*self._of_lines, *(key for _line, key in self._keys)]
+        candidates = [*self._of_lines, *self._items, *(key for _line, key in self._keys)]
         originals = {names[id(value)]: value for value in candidates if id(value) in names}
         if others := [(line, key) for line, key in self._keys if id(key) not in names]:
-            in_element = _all_objects([element])
+            in_element = all_objects([element])
             for line, key in others:
                 if id(key) in in_element or id(key) in outside.objects:
                     self.refusal = COPIED_KEY.format(line, type(key).__name__)

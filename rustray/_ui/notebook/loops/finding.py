@@ -1,4 +1,4 @@
-"""Finds the loop of a cell, also below `if`, `try` and `with`. It makes the refusals that need only the source."""
+"""Finds the loops of a cell, also below `if`, `try` and `with`. It makes the refusals that need only the source."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from rustray._base.errors import OptionError
+from rustray._base.text.hidden_names import input_name, with_user_names
 from rustray._ui.notebook.cell_options import MapClause, RemoteOptions, map_clause
 from rustray._ui.notebook.code.assigned_names import top_level
 from rustray._ui.notebook.code.scripts import lines_of_run
 from rustray._ui.notebook.code.uses import Action, find_uses
+from rustray._ui.notebook.loops.comprehensions import Comprehension, check_options, comprehensions_in
 from rustray._ui.notebook.loops.syntax import (
     blocks_of,
     called_name,
@@ -20,6 +22,7 @@ from rustray._ui.notebook.loops.syntax import (
     jumps,
     names_in,
     refusal,
+    replaced,
 )
 
 _RESOURCES = frozenset(
@@ -36,6 +39,14 @@ BELOW_READS_PRIVATE = (
 )
 
 
+class Candidate(NamedTuple):
+    """A loop that may run in parallel. `path` has the blocks around it, and then the cell's statement that has it."""
+
+    statement: ast.For
+    path: list[ast.stmt]
+    comprehension: Comprehension | None = None
+
+
 class Loop(NamedTuple):
     """The loop of a cell.
 
@@ -45,8 +56,12 @@ class Loop(NamedTuple):
         The `if`, `try` and `with` statements around it, from the outside in.
     above, below
         The statements that run before it, and those that may run after it. They include lines inside these blocks.
-    others
-        The cell's later loops.
+    outermost
+        The top-level statement that contains it.
+    private
+        The variables of `--private`, by their names in `statement`.
+    comprehension
+        The origin of `statement`, unless the user has written a `for` statement.
     """
 
     statement: ast.For
@@ -54,7 +69,9 @@ class Loop(NamedTuple):
     blocks: list[ast.stmt]
     above: list[ast.stmt]
     below: list[ast.stmt]
-    others: list[ast.For]
+    outermost: ast.stmt
+    private: tuple[str, ...]
+    comprehension: Comprehension | None
 
     @property
     def line(self) -> str:
@@ -74,39 +91,44 @@ class Loop(NamedTuple):
 
 def for_line(loop: ast.For) -> str:
     head = ast.For(loop.target, loop.iter, [ast.Pass()], [], lineno=0)
-    return ast.unparse(head).rpartition(":")[0]
+    return with_user_names(ast.unparse(head).rpartition(":")[0])
 
 
-def _loops(statements: list[ast.stmt], blocks: list[ast.stmt]) -> Iterator[tuple[ast.For, list[ast.stmt]]]:
-    """Yield each outermost loop, with the statements around it."""
+def find_candidates(statements: list[ast.stmt]) -> list[Candidate]:
+    """Return the outermost `for` statements, and then the comprehensions. Those inside blocks follow the others."""
+    return sorted(
+        _candidates(statements, []),
+        key=lambda candidate: (bool(candidate.comprehension), len(candidate.path) > 1),
+    )
+
+
+def _candidates(statements: list[ast.stmt], blocks: list[ast.stmt]) -> Iterator[Candidate]:
     for statement in statements:
+        path = [*blocks, statement]
+        for comprehension in comprehensions_in(statement):
+            yield Candidate(comprehension.loop, path, comprehension)
         if isinstance(statement, ast.For):
-            yield statement, blocks
+            yield Candidate(statement, path)
         elif isinstance(statement, ast.If | ast.Try | ast.With):
             for block in blocks_of(statement):
-                yield from _loops(block, [*blocks, statement])
+                yield from _candidates(block, path)
 
 
-def find_loop(statements: list[ast.stmt], options: RemoteOptions) -> Loop:
-    """Return the first top-level loop, or else the first one inside blocks. Raises OptionError."""
-    loops = dict(_loops(statements, []))
-    if not loops:
-        raise OptionError(
-            "%%remote --map: this cell has no `for` loop outside of functions and `while` loops. Move the loop out of "
-            "these. To run the whole cell for each x, write --map 'x in xs'."
-        )
-    statement = min(loops, key=lambda loop: bool(loops[loop]))
+def read_loop(statements: list[ast.stmt], candidate: Candidate, options: RemoteOptions) -> Loop:
+    """Describe one of the loops in the `statements` of a cell. Raises OptionError."""
+    statement, path, comprehension = candidate
     try:
         clause = map_clause(f"{ast.unparse(statement.target)} in ({ast.unparse(statement.iter)})")
     except ArgumentTypeError:
+        target = with_user_names(ast.unparse(statement.target))
         raise refusal(
             statement.lineno,
-            f"assigns each input to `{ast.unparse(statement.target)}`. Use a variable, as in `for x in xs`.",
+            f"assigns each input to `{target}`. Use a variable, as in `for x in xs`.",
         ) from None
     above: list[ast.stmt] = []
     below: list[ast.stmt] = []
     candidates = [statements]
-    for step in (*loops[statement], statement):
+    for step in path:
         block = next(block for block in candidates if step in block)
         above += block[: block.index(step)]
         below[:0] = block[block.index(step) + 1 :]
@@ -117,8 +139,21 @@ def find_loop(statements: list[ast.stmt], options: RemoteOptions) -> Loop:
             below[:0] = [
                 later for later in (*step.orelse, *step.finalbody) if later.lineno > statement.lineno
             ]
-    others = [other for other in loops if other.lineno > statement.lineno]
-    loop = Loop(statement, clause, loops[statement], above, [*statement.orelse, *below], others)
+    if comprehension:
+        check_options(comprehension, options)
+        rest = replaced(path[-1], [(comprehension.expression, ast.List([], ast.Load()))])
+        below.insert(0, ast.fix_missing_locations(rest))
+    private = [input_name(name) if input_name(name) in clause.names else name for name in options.private]
+    loop = Loop(
+        statement,
+        clause,
+        blocks=path[:-1],
+        above=above,
+        below=[*statement.orelse, *below],
+        outermost=path[0],
+        private=tuple(private),
+        comprehension=comprehension,
+    )
     _check_body(statement.body)
     _check_contexts(loop)
     _check_options(loop, options)
@@ -166,7 +201,7 @@ def has_await(statements: list[ast.stmt]) -> bool:
 
 def _check_options(loop: Loop, options: RemoteOptions) -> None:
     for use in find_uses(loop.below).inputs:
-        if use.name in options.private and use.action is Action.READ:
+        if use.name in loop.private and use.action is Action.READ:
             raise refusal(use.line, BELOW_READS_PRIVATE.format(use.name))
     if options.private and has_await(loop.statement.body):
         raise OptionError(

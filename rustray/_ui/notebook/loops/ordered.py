@@ -14,11 +14,10 @@ from rustray._base.model.atoms import ATOMS
 from rustray._runtime.cells.later_files import LaterUses
 from rustray._runtime.cells.loop_check import EARLIER_ITERATION
 from rustray._runtime.cells.read_only import ObjectState
+from rustray._runtime.cells.second_names import ORIGINAL_DEPTH
 
 _ONCE = "__cell_once__"
 _HANDLED = "__cell_handled__"
-ORIGINAL_DEPTH = 3
-"""Originals are restored this deep in the containers of a record, which is enough for `d.update({(model, 1): y})`."""
 
 
 class LateRefusal(OptionError):

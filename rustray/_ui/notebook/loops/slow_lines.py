@@ -1,0 +1,112 @@
+"""Measures the lines of a loop's cell that the kernel runs, and reports them while they are slow.
+
+The source cannot show which line is slow. So a thread looks at the running line, as a sampling profiler does.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import sys
+import textwrap
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+
+from rustray._base.text import short_duration
+from rustray._integrations.ipykernel import kernel_shell
+from rustray._runtime.console import cells
+from rustray._ui.notebook.loops.finding import Loop, find_candidates, for_line
+
+SLOW_S = 5.0
+SAMPLE_S = 0.2
+MAX_LINE_CHARS = 60
+
+
+class LineTimes:
+    """Adds up the time of some lines, over any number of portions. It has no clock.
+
+    `explain` returns the sentences for the number of a line. Lines with the same sentences count together.
+    """
+
+    def __init__(self, subject: str, explain: Callable[[int], str]) -> None:
+        self._subject = subject
+        self._explain = explain
+        self._seconds: dict[str, float] = {}
+        self._reported: set[str] = set()
+        self._since = 0.0
+
+    def begin(self, now: float) -> None:
+        self._since = now
+
+    def sample(self, now: float, line: int, parallel_s: float) -> str:
+        """Give the time since the last call to `line`. Return a note that is due, or ""."""
+        explanation = self._explain(line)
+        self._seconds[explanation] = self._seconds.get(explanation, 0.0) + now - self._since
+        self._since = now
+        total = sum(self._seconds.values())
+        slowest = max(self._seconds, key=self._seconds.__getitem__)
+        if total < SLOW_S or total <= parallel_s or slowest in self._reported:
+            return ""
+        self._reported.add(slowest)
+        duration = short_duration(total)
+        return (
+            f"{self._subject} have run for {duration} in the notebook, and not in parallel. {slowest}".strip()
+        )
+
+
+@contextlib.contextmanager
+def watching(times: LineTimes, file: str, parallel_s: Callable[[], float]) -> Iterator[None]:
+    """Measure a block that runs lines of the cell `file`. `parallel_s` returns the time of the loop so far."""
+    watched = threading.get_ident()
+    shell = kernel_shell()
+    cell = shell.get_parent() if shell is not None else {}
+    has_ended = threading.Event()
+
+    def watch() -> None:
+        line = 0
+        is_last = False
+        while not is_last:
+            is_last = has_ended.wait(SAMPLE_S)
+            line = _running_line(watched, file) or line
+            if note := times.sample(time.monotonic(), line, parallel_s()):
+                if shell is None:
+                    print(f"rustray: {note}", file=sys.stderr)
+                else:  # the lines may have redirected the stream
+                    cells.publish(shell, cell, "stderr", f"rustray: {note}\n")
+
+    times.begin(time.monotonic())
+    thread = threading.Thread(target=watch, name="rustray-slow-lines", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join()
+
+
+def _running_line(thread: int, file: str) -> int:
+    """Return the line of the cell that a thread runs, outside of functions, or 0."""
+    for frame, line in traceback.walk_stack(sys._current_frames().get(thread)):
+        if frame.f_code.co_filename == file and frame.f_code.co_name == "<module>":
+            return line or 0
+    return 0
+
+
+def other_lines(statements: list[ast.stmt], loop: Loop) -> LineTimes:
+    """Return the measurement for the lines above and below the parallel `loop` of a cell."""
+    advice: dict[int, str] = {}
+    for candidate in find_candidates(statements):
+        other = candidate.statement
+        if (other.lineno, other.col_offset) == (loop.statement.lineno, loop.statement.col_offset):
+            continue
+        head = textwrap.shorten(for_line(other), MAX_LINE_CHARS, placeholder="…")
+        for line in range(other.lineno, (other.end_lineno or 0) + 1):
+            advice.setdefault(
+                line,
+                f"The slowest part is `{head}` in line {other.lineno}. To run this loop in parallel, give it a cell "
+                "of its own, with %%remote --map.",
+            )
+    otherwise = f"Only the loop in line {loop.statement.lineno} runs in the workers."
+    return LineTimes("Other lines of this cell", lambda line: advice.get(line, otherwise))

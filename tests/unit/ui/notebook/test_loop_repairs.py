@@ -1,0 +1,156 @@
+"""Each test makes the edit that a refusal names, and then gets the values of plain Python from the workers."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from rustray._base.errors import OptionError
+from tests.support.loops_in_process import LocalNotebook
+from tests.support.placed_calls import WORK, assert_from_workers
+
+
+def refusal_of(cell: str, setup: str) -> str:
+    with pytest.raises(OptionError) as raised:
+        LocalNotebook(WORK + setup).run_loop(cell)
+    return str(raised.value)
+
+
+def code_in(message: str) -> list[str]:
+    return re.findall("`(.*?)`", message)
+
+
+@pytest.mark.parametrize("setup", ["out = {}", "out = {2: 0.5}"])
+@pytest.mark.parametrize(
+    "test",
+    [
+        "if n in out: continue\n    ",
+        "if n not in out: ",
+        "math.sin(n)\n    if n in out.keys(): continue\n    ",
+    ],
+)
+def test_finished_keys_are_filtered_in_the_for_line(test: str, setup: str) -> None:
+    cell = f"for n in [3, 2, 3, 1]:\n    {test}out[n] = work(n)"
+    message = refusal_of(cell, setup)
+    assert "--private" not in message
+    assert ("second loop" in message) == ("sin" in test)
+    assert_from_workers(f"{code_in(message)[-1]} out[n] = work(n)", setup=setup, plain=cell)
+
+
+@pytest.mark.parametrize(("start", "write"), [("[]", "a.append(i / 2)"), ("np.zeros(3)", "a[i] = i / 2")])
+def test_a_stored_item_gets_a_variable(start: str, write: str) -> None:
+    setup = f"a, out = {start}, []"
+    loop = "for i in range(3):\n    {}\n    out.append(work({}))"
+    cell = loop.format(write, "a[i]")
+    message = refusal_of(cell, setup)
+    assert "changes of `a` in line 3" in message and "copy" not in message
+    *_, new_write, variable, _item = code_in(message)
+    assert_from_workers(loop.format(new_write.replace("...", "i / 2"), variable), setup=setup, plain=cell)
+
+
+def test_the_variable_for_an_item_needs_the_type_of_its_array() -> None:
+    assert "to int32" in refusal_of(
+        "for i in range(3):\n    a[i] = i / 2\n    work(a[i])", "a = np.zeros(3, 'i4')"
+    )
+
+
+def test_an_earlier_item_gets_neither_a_variable_nor_an_empty_copy() -> None:
+    message = refusal_of("for i in range(3):\n    a.append(i)\n    work(a[i - 1])", "a = []")
+    assert "depend on each other" in message
+
+
+def test_the_first_cause_of_a_chain_is_named() -> None:
+    setup = "import zlib\nwidths, sums, out = np.zeros(3), np.zeros(3), []"
+    cell = """
+        for k in range(3):
+            weights = np.zeros(3)
+            for j in range(3):
+                weights[j] = j + k
+            scale = work(weights.sum())
+            widths[k] = scale / 2
+            sums[k] = zlib.crc32(widths[k])
+            for j in range(2):
+                out.append(work(scale * j))
+    """
+    message = refusal_of(cell, setup)
+    assert "wait for line 8" in message and "`widths[k]`" in message and "weights" not in message
+    repaired = cell.replace("widths[k] = scale / 2", "value = np.float64(scale / 2); widths[k] = value")
+    assert_from_workers(repaired.replace("(widths[k])", "(value)"), setup=setup, plain=cell)
+
+
+KEYS = {
+    "math": "key, number = 1, float\ndef split(key): return 3 * key + 1, 5 * key",
+    "jax": "from jax.random import split, PRNGKey\nkey = PRNGKey(0)\ndef number(key): return int(key[0])",
+}
+
+
+@pytest.mark.parametrize("library", ["math", pytest.param("jax", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("argument", ["number(sub)", "number(key) - number(sub)"])
+def test_a_chain_of_keys_becomes_the_inputs(library: str, argument: str) -> None:
+    pytest.importorskip(library)
+    setup = f"out = []\n{KEYS[library]}"
+    line = f"out.append(work({argument}))"
+    cell = f"for _ in range(3):\n    key, sub = split(key)\n    {line}"
+    *_, start, chain, head = code_in(refusal_of(cell, setup))
+    earlier_cell = f"{setup}\n{start}\n{chain}"
+    assert_from_workers(f"{head} {line}", setup=earlier_cell, plain=f"{setup}\n{cell}")
+
+
+def test_a_lookup_in_a_defaultdict_is_explained() -> None:
+    setup = "links, out = collections.defaultdict(list, {0: [1]}), []"
+    cell = "for n in range(3): out.append(work(len(links[n])))"
+    assert re.search(
+        r"defaultdict.*missing key.*\.get\(key, default\).*--private links$", refusal_of(cell, setup)
+    )
+    assert_from_workers(cell.replace("links[n]", "links.get(n, [])"), setup=setup, plain=cell)
+    assert_from_workers(cell, setup=setup, options="--private links")
+
+
+def test_a_filled_defaultdict_is_not_taken_for_a_lookup() -> None:
+    setup = "links = collections.defaultdict(list)\ndef link(n): links[n].append(1)"
+    assert ".get" not in refusal_of("for n in range(3): link(n)", setup)
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "for x in 1, 2:\n    a.rate = x\n    b.rate = a.forecast()\n    out.append(work(b.rate))",
+        "for x in 1, 2: out.append(work(tune(a, x) + tune(b, x)))",
+        "for a in Tank(), Tank(): out.append(work(tune(a, 1) + tune(b, 2)))",
+        "for a, b in [(Tank(), Tank())]:\n    a.drain()\n    b.drain()\n    out.append(work(a.forecast()))",
+    ],
+)
+def test_one_private_names_all_changed_objects(cell: str) -> None:
+    setup = "a, b, out = Tank(), Tank(), []\ndef tune(tank, x):\n    tank.rate = x\n    return x"
+    assert refusal_of(cell, setup).endswith("add --private a b")
+    assert_from_workers(cell, setup=setup, options="--private a b")
+
+
+TABLE = """
+df = pd.DataFrame({'a': [1, 2, 4], 'site': list('bab'), 'day': pd.date_range('2026', periods=3)}, index=[7, 7, 5])
+def score(row, shift=0): return work(row.a + row.day.day + shift)
+"""
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "df.apply(score, axis=1)",
+        "df.progress_apply(score, axis='columns', shift=2)",
+        "(df.a + 1).apply(work)",
+        "df[[c for c in df if c == 'a']].apply(lambda item: work(item.sum()))",
+        "df.groupby('site').a.apply(lambda a: work(a.sum()))",
+    ],
+)
+def test_apply_becomes_a_comprehension(call: str) -> None:
+    comprehension = code_in(refusal_of(f"out = {call}", TABLE))[-1]
+    plain = f"out = list({call.replace('progress_', '')}.items())"
+    assert_from_workers(f"out = list({comprehension}.items())", setup=TABLE, plain=plain)
+
+
+def test_the_loop_of_a_function_moves_into_the_cell() -> None:
+    loop = "for x in range(3): out.append(work(x))"
+    setup = f"out = []\ndef sweep():\n    {loop}"
+    assert re.search(r"move that loop into the cell.*rustray\.map", refusal_of("sweep()", setup))
+    assert_from_workers(loop, setup=setup, plain="sweep()")
