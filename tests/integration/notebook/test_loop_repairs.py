@@ -1,0 +1,96 @@
+"""Comprehensions, the advice for cells without a loop, and the notes about time, as far as they need a kernel."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.loops import run_fresh
+from tests.support.notebook import Notebook
+
+PIDS = "import os\nKERNEL = os.getpid()\ndef work(x): return x * x, os.getpid() != KERNEL"
+FROM_WORKERS = "[(1, True), (4, True)]"
+
+
+@contextlib.contextmanager
+def patched(notebook: Notebook, name: str, value: object) -> Iterator[None]:
+    notebook.run(
+        f"from unittest import mock\nmock.patch('rustray._ui.notebook.loops.{name}', {value}).start()"
+    )
+    try:
+        yield
+    finally:
+        notebook.run("from unittest import mock\nmock.patch.stopall()")
+
+
+def test_a_failed_comprehension_assigns_nothing_and_resumes(notebook: Notebook) -> None:
+    line = "%%remote --map --name shares --timeout 600"
+    failed = run_fresh(notebook, "ys = [6 // x for x in (1, 0, 3)]", line=line, setup="x = ys = 'old'")
+    assert "for x=0" in failed.error and "[6 // x for x in" in failed.error and "for x in" in failed.card
+    assert "__cell" not in repr(failed) and "%rustray get" not in failed.error
+    assert "is a comprehension" in notebook.run("%rustray get shares").text["stderr"]
+    assert notebook.run("x, ys").value == "('old', 'old')"
+    for option, reused in ("--resume", "1 computed"), ("--cache", "3 done"), ("--cache", "3 from the cache"):
+        shown = notebook.run(f"{line} {option}\nys = [6 // (x or 1) for x in (1, 0, 3)]\nx, ys")
+        assert shown.value == "('old', [6, 6, 2])" and reused in shown.card, shown
+
+
+def test_the_error_of_a_set_has_no_advice_for_loops(notebook: Notebook) -> None:
+    shown = run_fresh(notebook, "ys = {[solve(x)] for x in (1, 2)}")
+    assert "unhashable" in shown.error and "%rustray get" not in shown.error and "__cell" not in repr(shown)
+
+
+def test_a_cell_without_a_loop_can_use_a_map(notebook: Notebook) -> None:
+    refused = run_fresh(notebook, "results = list(map(work, [1, 2]))", setup=PIDS).text["stderr"]
+    assert "results = rustray.map(f, inputs)" in refused
+    assert notebook.run("list(rustray.map(work, [1, 2]))").value == FROM_WORKERS
+
+
+def test_a_call_with_n_jobs_gets_the_backend(notebook: Notebook) -> None:
+    call = "out = Parallel(n_jobs=-1)(delayed(work)(x) for x in [1, 2])"
+    refused = run_fresh(notebook, call, setup=f"{PIDS}\nfrom joblib import Parallel, delayed").text["stderr"]
+    *_, imports, block = re.findall("`(.*?)`", refused)
+    assert 'parallel_config("rustray")' in block
+    assert notebook.run(f"{imports}\n{block} {call}\nout").value == FROM_WORKERS
+
+
+@pytest.mark.parametrize(
+    ("cell", "note"),
+    [
+        ("wait()\nfor x in [1]: solve(x)", "Only the loop in line 3"),
+        ("for x in [1]: solve(x)\nfor t in [1]:\n    wait()", "`for t in [1]` in line 3"),
+    ],
+)
+def test_slow_lines_are_named_while_they_run(
+    notebook: Notebook, tmp_path: Path, cell: str, note: str
+) -> None:
+    run_fresh(notebook, "for x in [1]: solve(x)")
+    gate = notebook.make_gate(tmp_path / "gate")
+    notebook.run("def wait(): gate.wait()")
+    with patched(notebook, "slow_lines.SLOW_S", 0.1):
+        running = notebook.start(f"%%remote --map\n{cell}")
+        notebook.read_text(note)
+        gate.open()
+        assert not notebook.finish(running).error
+
+
+def test_a_serial_loop_mentions_map_once(notebook: Notebook) -> None:
+    with (
+        patched(notebook, "missing_map.LONG_LOOP_S", 0),
+        patched(notebook, "missing_map.ONE_CORE", 1000),
+        patched(notebook, "missing_map.MissingMap.has_advised", False),
+    ):
+        outputs = [repr(notebook.run("%%remote\nfor x in [1]: abs(x)")) for _ in range(2)]
+    assert ["--map" in output for output in outputs] == [True, False]
+
+
+def test_a_missing_progress_apply_gets_the_hint_on_setup(notebook: Notebook) -> None:
+    setup = "from tqdm import tqdm\ntqdm.pandas()"
+    cell = "pd.Series([1, 2]).progress_apply(work).tolist()"
+    assert "%%remote --setup" in run_fresh(notebook, cell, line="%%remote", setup=f"{PIDS}\n{setup}").error
+    notebook.run(f"%%remote --setup\n{setup}")
+    assert notebook.run(f"%%remote\n{cell}").value == FROM_WORKERS
