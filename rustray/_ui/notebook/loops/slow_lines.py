@@ -12,7 +12,7 @@ import textwrap
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from rustray._base.text import short_duration
 from rustray._integrations.ipykernel import kernel_shell
@@ -36,16 +36,22 @@ class LineTimes:
         self._seconds: dict[str, float] = {}
         self._reported: set[str] = set()
         self._since = 0.0
+        self._line = 0
+
+    @property
+    def total_s(self) -> float:
+        return sum(self._seconds.values())
 
     def begin(self, now: float) -> None:
         self._since = now
 
     def sample(self, now: float, line: int, parallel_s: float) -> str:
-        """Give the time since the last call to `line`. Return a note that is due, or ""."""
-        explanation = self._explain(line)
+        """Give the time since the last call to `line`, or for 0 to the line before. Return a note that is due, or ""."""
+        self._line = line or self._line
+        explanation = self._explain(self._line)
         self._seconds[explanation] = self._seconds.get(explanation, 0.0) + now - self._since
         self._since = now
-        total = sum(self._seconds.values())
+        total = self.total_s
         slowest = max(self._seconds, key=self._seconds.__getitem__)
         if total < SLOW_S or total <= parallel_s or slowest in self._reported:
             return ""
@@ -57,20 +63,20 @@ class LineTimes:
 
 
 @contextlib.contextmanager
-def watching(times: LineTimes, file: str, parallel_s: Callable[[], float]) -> Iterator[None]:
-    """Measure a block that runs lines of the cell `file`. `parallel_s` returns the time of the loop so far."""
+def watching(times: LineTimes, file: str, parallel_s: float) -> Iterator[None]:
+    """Measure a block that runs lines of the cell `file`. The kernel has waited `parallel_s` for the loop."""
     watched = threading.get_ident()
     shell = kernel_shell()
     cell = shell.get_parent() if shell is not None else {}
     has_ended = threading.Event()
 
     def watch() -> None:
-        line = 0
         is_last = False
         while not is_last:
-            is_last = has_ended.wait(SAMPLE_S)
-            line = _running_line(watched, file) or line
-            if note := times.sample(time.monotonic(), line, parallel_s()):
+            # The rhythm continues over the portions. Otherwise no sample would fall into a short one.
+            is_last = has_ended.wait(SAMPLE_S - times.total_s % SAMPLE_S)
+            line = _running_line(watched, file)
+            if note := times.sample(time.monotonic(), line, parallel_s):
                 if shell is None:
                     print(f"rustray: {note}", file=sys.stderr)
                 else:  # the lines may have redirected the stream
@@ -110,3 +116,12 @@ def other_lines(statements: list[ast.stmt], loop: Loop) -> LineTimes:
             )
     otherwise = f"Only the loop in line {loop.statement.lineno} runs in the workers."
     return LineTimes("Other lines of this cell", lambda line: advice.get(line, otherwise))
+
+
+def ordered_lines(advice: Mapping[int, str]) -> LineTimes:
+    """Return the measurement for the replay of a loop. `advice` is `Plan.slow_advice`."""
+
+    def explain(line: int) -> str:
+        return f"The slowest is line {line}. {advice.get(line, '')}" if line else ""
+
+    return LineTimes("The ordered lines", explain)
