@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from rustray._runtime.cells.loop_advice import private_advice
 from tests.support.loops import run_fresh
 from tests.support.notebook import Notebook
 
@@ -63,6 +64,10 @@ def test_a_call_with_n_jobs_gets_the_backend(notebook: Notebook) -> None:
     [
         ("wait()\nfor x in [1]: solve(x)", "Only the loop in line 3"),
         ("for x in [1]: solve(x)\nfor t in [1]:\n    wait()", "`for t in [1]` in line 3"),
+        (
+            "ys = []\nfor x in [1]:\n    ys.append(solve(x))\n    gate.wait()",
+            f"The slowest is line 5. {private_advice(['gate'])}",
+        ),
     ],
 )
 def test_slow_lines_are_named_while_they_run(

@@ -44,16 +44,6 @@ def test_a_background_loop_reads_the_variables_of_its_start(notebook: Notebook) 
     assert "has changed an object" in notebook.run("steps[5] = 1\n%rustray get").text["stderr"]
 
 
-def test_the_card_reports_slow_ordered_lines(notebook: Notebook) -> None:
-    setup = """import time
-class Store:
-    def put(self, value):
-        time.sleep(max(2.1, 1.1 * (time.time() - began)))
-store, ys, began = Store(), [], time.time()"""
-    shown = run_fresh(notebook, "for x in [1]:\n    ys.append(solve(x))\n    store.put(x)", setup=setup)
-    assert "longer than the workers" in shown.card and "add --private store" in shown.card
-
-
 def test_each_run_gets_fresh_private_copies(notebook: Notebook) -> None:
     cell = "for x in [1]:\n    tank.drain()\n    levels.append(tank.forecast())"
     run_fresh(notebook, "tank, levels = Tank(), []", line="")
