@@ -46,7 +46,7 @@ class LineTimes:
         self._since = now
 
     def sample(self, now: float, line: int, parallel_s: float) -> str:
-        """Give the time since the last call to `line`, or for 0 to the line before. Return a note that is due, or ""."""
+        """Give the time since the last call to `line`, or for 0 to the line before. Return a new note, or ""."""
         self._line = line or self._line
         explanation = self._explain(self._line)
         self._seconds[explanation] = self._seconds.get(explanation, 0.0) + now - self._since
