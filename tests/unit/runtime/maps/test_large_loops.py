@@ -62,11 +62,14 @@ def test_a_later_kernel_learns_that_values_were_dropped() -> None:
 
 
 def test_only_cheap_values_without_written_files_are_not_saved() -> None:
-    def is_skipped(seconds: float = 0.004, size: int = 2_000_000, **files: Any) -> bool:
+    def is_skipped(seconds: float = 0.004, size: int = 2_000_000, workers: int = 2, **files: Any) -> bool:
         report = FileReport(b"", 0.0, {}, {}, {})._replace(**files)
-        return is_cheaper_to_repeat(Outcome([0], array("d", [seconds]), size=size, reads=report))
+        return is_cheaper_to_repeat(Outcome([0], array("d", [seconds]), size=size, reads=report), workers)
 
     assert is_skipped()
+    assert is_skipped(seconds=0.1, workers=16)
+    assert not is_skipped(seconds=1.0, workers=1000)
+    assert is_skipped(seconds=1.0, size=100_000_000, workers=1)
     assert is_skipped(own={0: {(Use.READ, "image"): b""}})
     assert not is_skipped(seconds=0.1)
     assert not is_skipped(size=100)
