@@ -22,6 +22,8 @@ from rustray._runtime.maps.saved.writing import saver
 
 HASHING_S = 0.05
 """The CPU time for hashing inputs between two saves."""
+LOOP_DELAY_S = 30.0
+"""After this time, a loop is hashed in any case. Its snapshot may have been a slow upload, and the laptop may sleep."""
 Send = Callable[[NewHashes], bool]
 """Sends hashes to the owner. Returns whether the run may replace an older attempt, for which it needs all hashes."""
 
@@ -61,11 +63,14 @@ class Describer:
     `snapshot_s` is the time that the snapshot of the variables has taken. A slow snapshot postpones the first hashing.
     """
 
-    def __init__(self, snapshot_s: float) -> None:
+    def __init__(self, snapshot_s: float, *, is_loop: bool = False) -> None:
         self._chunks: deque[tuple[ChunkInputs, Mapping[int, SavedElement]]] = deque()
         self._described = 0
         # Hashing large variables takes a few times as long as their snapshot.
-        self._due = time.monotonic() + max(saver.SAVE_S, SLOW_SHARE * snapshot_s)
+        delay_s = max(saver.SAVE_S, SLOW_SHARE * snapshot_s)
+        if is_loop:
+            delay_s = min(delay_s, LOOP_DELAY_S)
+        self._due = time.monotonic() + delay_s
 
     def add(self, inputs: ChunkInputs, reused: Mapping[int, SavedElement]) -> None:
         """Queue the inputs of a chunk. `reused` contains the saved values that the map has found for them, by index."""

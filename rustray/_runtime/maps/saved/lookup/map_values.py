@@ -103,7 +103,7 @@ class SavedMapValues:
         self._is_copy = is_copy
         self._is_identified = False
         self._awaited = 0  # the owner can free the values before this index only when it has their hashes
-        self._describer = Describer(snapshot_s=lookup.state.elapsed_s)
+        self._describer = Describer(snapshot_s=lookup.state.elapsed_s, is_loop=bool(spec.layout.loop))
         # If an element of another map has started this one, it depends on the same files.
         self._outer = [observation.files() for observation in observations()]
         try:
@@ -126,7 +126,7 @@ class SavedMapValues:
         Resume needs the variables as they were at the start. We can hash them later only if none of the user's code
         runs in the meantime: neither an iterator, nor the main thread.
         """
-        return spec.map_options.block and spec.inputs.total is not None and _is_main_thread()
+        return spec.map_options.block and spec.inputs.are_fixed and _is_main_thread()
 
     def _open(self, resume: Resume, *, uses_cache: bool) -> None:
         """Find the sources of saved values. Raises OptionError and ResumeError."""
