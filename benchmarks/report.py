@@ -7,7 +7,7 @@ import statistics
 from pathlib import Path
 from typing import NamedTuple, TypedDict
 
-from rows import IN_README, ROWS, SECTIONS, SIDES, WITH_MEAN, Row
+from rows import IN_README, PREFACES, ROWS, SECTIONS, SIDES, WITH_MEAN, Row
 
 HERE = Path(__file__).resolve().parent
 QUIET_CORES = 0.25
@@ -114,6 +114,9 @@ python benchmarks/compare.py --only chain,stencil   # some rows; the others keep
 - [added_line.py](added_line.py) runs the loops of [plain_loops.py](plain_loops.py) as they are, and with the line
   `%%remote --map`. For joblib, each loop is rewritten by hand, mostly into one block for each worker. The workers have
   done their imports, and the plain loop's BLAS may use all cores.
+- [wide_loops.py](wide_loops.py) runs the loops of [wide_cells.py](wide_cells.py) with 16 workers whose iterations
+  mostly sleep. Its figures for 16 and 64 cores are estimates. `Pool` is forked in the cell, and runs in every round
+  only for the product of fits. The plain loop runs once.
 - [user_code.py](user_code.py) maps the functions of [everyday.py](everyday.py). The program has handled a table before
   `Pool` forks it. Otherwise, `Pool` would need new pages for each temporary array.
 - [model_cells.py](model_cells.py) embeds sentences with MiniLM, after a pause for the warm workers.
@@ -242,10 +245,10 @@ def tables(results: Results, rows: list[Row]) -> str:
     parts = [conditions(results, rows)]
     for title, section in SECTIONS.items():
         if lines := [_line(results, row) for row in _measured(results, section) if row in rows]:
-            parts += [
-                f"## {title}\n",
-                table(["work", "RustRay", "others", "ratio", "range", "rounds", "version"], lines),
-            ]
+            parts.append(f"## {title}\n")
+            if title in PREFACES:
+                parts.append(PREFACES[title])
+            parts.append(table(["work", "RustRay", "others", "ratio", "range", "rounds", "version"], lines))
             if title in WITH_MEAN:
                 parts.append(_mean(results, _measured(results, section)))
     return "\n".join(parts)

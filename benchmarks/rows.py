@@ -31,6 +31,8 @@ PROGRAMS = {
     "primes": "example_programs primes",
     "code": "user_code",
     "line": "added_line",
+    "wide": "wide_loops",
+    "wide_shapes": "wide_loops even rising falling mostly_done nested",
     "typical_files": "typical_maps typical_files",
     "typical_values": "typical_maps typical_values",
     "cached": "cached_map",
@@ -93,7 +95,7 @@ class Row:
 
     @property
     def more_is_better(self) -> bool:
-        return self.unit.endswith("/s")
+        return self.unit.endswith(("/s", "times"))
 
 
 FORKS = "`Pool` only forks the program."
@@ -128,6 +130,31 @@ def _loop(key: str, title: str) -> Row:
 
 def _added_line(name: str, title: str, *, reason: str = "") -> Row:
     return Row(f"line_{name}", f"a loop that {title}", "s", "line", "plain loky", reason=reason)
+
+
+WIDE_LOOPS = {
+    "5_ms": "8,000 iterations of 5 ms",
+    "ode": "384 solutions of `solve_ivp`",
+    "prints": "2,000 iterations that print",
+    "images": "1,280 image files",
+    "ordered": "768 tables with `pd.concat` and a best score",
+    "groups": "2,000 groups of a table",
+    "sum_2MB": "a sum of 384 arrays of 2 MB",
+    "records": "240 look-ups in 300,000 records",
+    "table_grid": "a product of 64 fits on a table with text",
+}
+
+
+def _sleeping(name: str, title: str, group: str = "wide") -> Row:
+    rivals = "loky pool" if name in ("ordered", "sum_2MB") else "pool"
+    return Row(f"wide_{name}", f"{title}, with sleeping iterations", "times", group, rivals)
+
+
+def _estimates(cores: int) -> list[Row]:
+    return [
+        Row(f"wide_{name}_at_{cores}", f"{title}, estimated for {cores} cores", "times", "wide", "pool")
+        for name, title in WIDE_LOOPS.items()
+    ]
 
 
 def _drop_ins(key: str, title: str) -> list[Row]:
@@ -170,6 +197,21 @@ def _large_values(engine: str) -> list[Row]:
 
 TYPICAL = "Typical map cells: the CPU time of all processes"
 ADDED_LINE = "Plain loops with one added line"
+SLEEPING = "Loops with 16 workers and sleeping iterations"
+AT_16 = "Estimates for 16 cores"
+AT_64 = "Estimates for 64 cores"
+PREFACES = {
+    SLEEPING: """\
+**These are not speed-ups of real computations.** Each iteration makes its real calls, and then sleeps for most of its
+length. So 16 workers fit on a small machine. A value is the plain loop's CPU time plus its sleeps, divided by the time
+on the clock. The workers share the few real cores, so rows with much CPU time are too low.
+""",
+    AT_16: """\
+**These speed-ups are estimated, and not measured.** They come from the CPU times of the sleeping loops above. The
+estimate gives each process its own core. It ignores waiting, an uneven end, and the limited speed of the memory.
+""",
+    AT_64: "**These speed-ups are estimated in the same way,** from the same runs with 16 workers.\n",
+}
 ITERATIONS_US = 30, 100, 1000
 IN_README = (
     "line_uneven",
@@ -181,7 +223,7 @@ IN_README = (
     "line_numba",
     "line_generator",
 )
-WITH_MEAN = TYPICAL, ADDED_LINE
+WITH_MEAN = TYPICAL, ADDED_LINE, AT_16, AT_64
 """The page also has the geometric mean of each of these sections."""
 # fmt: off
 SECTIONS = {
@@ -206,6 +248,17 @@ SECTIONS = {
         Row("line_image_sum_memory", "memory for the sum of 3 GB of images", "MB", "line", "plain loky",
             reason=SENDS_ARRAYS),
     ],
+    SLEEPING: [
+        *(_sleeping(name, title) for name, title in WIDE_LOOPS.items()),
+        _sleeping("threads", "five folds of a simulated model with 16 threads"),
+        _sleeping("even", "32 equal lengths", "wide_shapes"),
+        _sleeping("rising", "400 rising lengths", "wide_shapes"),
+        _sleeping("falling", "400 falling lengths", "wide_shapes"),
+        _sleeping("mostly_done", "2,000 skipped inputs before 64 long ones", "wide_shapes"),
+        _sleeping("nested", "3 × 64 nested inputs, which only `Pool` gets as one list", "wide_shapes"),
+    ],
+    AT_16: _estimates(16),
+    AT_64: _estimates(64),
     "Real work": [
         Row("grid_search", "a first `GridSearchCV` of 40 small forests", "s", "joblib", "loky dask ray"),
         Row("first_fits", "the first four small fits with pandas and scikit-learn", "s", "fits", "loky pool dask ray",

@@ -57,6 +57,15 @@ def test_the_typical_cells_have_a_geometric_mean(report: ModuleType) -> None:
     assert "The geometric mean of these 2 ratios is **0.5x**. Without the best row, it is 0.25x." in page
 
 
+def test_sleeps_and_estimates_are_named_and_stay_out_of_the_readme(report: ModuleType) -> None:
+    keys = "wide_ode", "wide_ode_at_64", "wide_groups_at_64"
+    results = {key: measured({"rustray": [12], "pool": [6]}) for key in keys}
+    page = report.results_page(results)
+    assert "estimated for 64 cores | 12 times | `Pool` 6 times | 2x |" in page
+    assert "not speed-ups of real computations" in page and "speed-ups are estimated" in page
+    assert report.readme_table(results) == report.readme_table({})
+
+
 def test_the_readme_shows_both_rivals_and_the_worse_of_two_middle_pairs(report: ModuleType) -> None:
     samples = {"rustray": [1, 4], "loky": [8, 8], "plain": [3, 2]}
     results = {"line_grid": measured(samples)}
