@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import os
 import sys
 
 from rustray._base import patches
 from rustray._integrations import package_of
+from rustray._integrations.thread_pools import lasting_threads
 
 MODULES = frozenset({"duckdb", "_duckdb"})
 
@@ -30,7 +30,7 @@ def explain_missing_table(error: BaseException) -> None:
 
 def set_up_worker() -> None:
     duckdb = sys.modules["duckdb"]
-    threads = os.environ.get("OMP_NUM_THREADS", "")
+    threads = lasting_threads()
     if not threads.isdigit() or not int(threads):
         return
     connect = duckdb.connect

@@ -27,6 +27,7 @@ REQUIREMENTS = (
     "pyfastcdc==0.3.1",
     "rich>=13.7.0",
     "setproctitle>=1.3.7; sys_platform == 'linux'",
+    "threadpoolctl>=3.5.0",
     "xxhash>=3.4.1",
 )
 """The dependencies in pyproject.toml. RustRay may run from a folder, without metadata."""

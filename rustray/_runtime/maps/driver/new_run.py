@@ -28,6 +28,7 @@ def new_run(
     is_async: bool,
     repeat: Repeat | None,
     repeated: RepeatedElement | None,
+    has_inner_loop: bool = False,
     quiet_s: float = 0.0,
     starting: Callable[[Layout], AbstractContextManager[MapCard | None]] = lambda _layout: nullcontext(),
 ) -> MapRun:
@@ -64,6 +65,7 @@ def new_run(
         repeat=repeat,
         repeated=repeated,
         identity=identity,
+        has_inner_loop=has_inner_loop,
     )
     with starting(layout) as card:
         return MapRun(session, spec, site, card=card, quiet_s=quiet_s)

@@ -2,34 +2,52 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from time import perf_counter
 
 from rustray._base.model.resources import CPU
 from rustray._base.model.runs import RunUsage
 from rustray._base.system.memory import return_spare_memory
-from rustray._base.system.processes import own_memory, process_counters, reset_own_peak
+from rustray._base.system.modules import imported
+from rustray._base.system.processes import ProcessCounters, own_memory, process_counters, reset_own_peak
 from rustray.runtime_context import RuntimeContext
 
 MEASURED_AFTER_S = 0.01
 """The present memory is read only after a task of this length, because that would slow down a quicker task."""
 
 
+def _counters_with_pools() -> ProcessCounters:
+    """The system adds the CPU time of a child only after its end."""
+    multiprocessing = imported("multiprocessing")
+    children_s = 0.0
+    if multiprocessing and (children := multiprocessing.active_children()):
+        import psutil
+
+        for child in children:
+            with contextlib.suppress(psutil.Error):  # it has just ended
+                times = psutil.Process(child.pid).cpu_times()
+                children_s += times.user + times.system
+    counters = process_counters()
+    return counters._replace(cpu_seconds=counters.cpu_seconds + children_s)
+
+
 class UsageMeter:
     """A meter for the CPU time and the peak memory of this process, from its creation on.
 
     The system keeps only one peak of memory for a process. With `is_new_run`, the meter resets it, so that the peaks of
-    earlier runs do not count.
+    earlier runs do not count. `with_pools` adds the CPU time of the processes that joblib keeps after a call.
     """
 
-    def __init__(self, *, is_new_run: bool) -> None:
+    def __init__(self, *, is_new_run: bool, with_pools: bool = False) -> None:
+        self._read = _counters_with_pools if with_pools else process_counters
         # A Dask worker runs tasks in threads, beside other work that would be measured too.
         self._has_own_process = threading.current_thread() is threading.main_thread()
         has_reset = False
         if is_new_run and self._has_own_process:
             return_spare_memory()
             has_reset = reset_own_peak()
-        self._counters = process_counters()
+        self._counters = self._read()
         if has_reset:
             self._counters = self._counters._replace(own_peak=0)
         self._since = perf_counter()
@@ -39,7 +57,7 @@ class UsageMeter:
         if not self._has_own_process:
             return None
         before = self._counters
-        after = self._counters = process_counters()
+        after = self._counters = self._read()
         now = perf_counter()
         seconds = now - self._since
         self._since = now

@@ -10,32 +10,49 @@ import pytest
 
 from rustray._base.errors import OptionError, SerializationError
 from rustray._base.model.options import TaskOptions
+from rustray._base.model.runs import RunUsage
 from rustray._pickling.serialization import serialize
 from rustray._runtime.maps.driver.idle_cpus import IdleCpus
-from rustray._runtime.maps.records import Layout
+from rustray._runtime.maps.records import Layout, Report
 from rustray._runtime.maps.state import MapState
 from rustray._ui.notebook.loops.handles import advising_on_handles
 from rustray._ui.notebook.variables.cell_inputs import names_in_inputs
 
 
 def notes_for(
-    inputs: int | None = 3, seconds: float = 60, loop: str = "for x in xs", **options: object
+    inputs: int | None = 3,
+    seconds: float = 60,
+    loop: str = "for x in xs",
+    *,
+    has_inner_loop: bool = False,
+    used_share: float = 1.0,
+    **options: object,
 ) -> list[str]:
     state = MapState(Layout("sweep", inputs, loop=loop), started=0.0)
     state.recent_s.append(seconds)
-    IdleCpus(state, TaskOptions.build(options), count_cpus=lambda: 8).check()
+    idle = IdleCpus(state, TaskOptions.build(options), count_cpus=lambda: 8, has_inner_loop=has_inner_loop)
+    state.add_report(Report(usage=RunUsage(cpu_seconds=used_share, reserved_seconds=1.0)))
+    idle.check()
     return state.notes
 
 
 def test_a_long_loop_with_few_inputs_gets_advice() -> None:
     (note,) = notes_for()
-    assert "3 inputs for 8 CPUs" in note and "--num-cpus" in note and "itertools.product" in note
+    assert "3 inputs for 8 CPUs" in note and "--num-cpus" in note and "itertools.product" not in note
+    (note,) = notes_for(inputs=4, seconds=6, has_inner_loop=True)
+    assert "itertools.product" in note
+
+
+def test_a_loop_that_does_not_use_its_share_gets_advice() -> None:
+    (note,) = notes_for(inputs=4, num_cpus=2, _sets_threads=True, used_share=0.51)
+    assert "4 inputs for 8 CPUs" in note and "--num-cpus" not in note
 
 
 @pytest.mark.parametrize(
     "change",
     [
-        {"inputs": 4},
+        {"inputs": 5},
+        {"num_cpus": 2, "_sets_threads": True, "used_share": 0.9},
         {"inputs": None},
         {"seconds": 2},
         {"loop": ""},
