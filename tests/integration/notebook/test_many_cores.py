@@ -10,7 +10,7 @@ import pytest
 from tests.support.notebook import Notebook
 
 SETUP = """
-import itertools, os, joblib, numpy, threadpoolctl
+import itertools, os, time, joblib, numpy, threadpoolctl
 from tests.support import eventually
 
 def limits():
@@ -41,7 +41,7 @@ def values_of(notebook: Notebook, expression: str, inputs: int, options: str = "
     notebook.run("eventually(lambda: rustray.available_resources().get('CPU') == 4)")
     loop = f"for x in itertools.product(range({inputs})):\n    out.append({expression})"
     shown = notebook.run(f"%%remote --map {options}\nout = []\n{loop}")
-    assert not shown.error
+    assert not shown.error and "cannot see" not in shown.card
     return set(eval(notebook.run("out").value))
 
 
@@ -63,6 +63,15 @@ def test_the_share_reaches_neither_nested_tasks_nor_the_cache(wide: Notebook) ->
     assert values_of(wide, nested, inputs=1) == {"1"}
     first = values_of(wide, "os.urandom(8)", inputs=1, options="--cache")
     assert values_of(wide, "os.urandom(8)", inputs=1, options="--cache --num-cpus 1") == first
+
+
+def test_a_loop_that_leaves_its_share_unused_gets_a_note(wide: Notebook) -> None:
+    wide.run(
+        "from unittest import mock\nmock.patch('rustray._runtime.maps.driver.idle_cpus.LONG_ITERATION_S', 0).start()"
+    )
+    card = wide.run("%%remote --map\nfor a in [1]:\n    for b in [0.1]:\n        time.sleep(b)").card
+    wide.run("mock.patch.stopall()")
+    assert "1 input for 4 CPUs" in card and "itertools.product" in card
 
 
 def test_the_processes_of_joblib_divide_the_cpus_of_a_cell(wide: Notebook) -> None:
@@ -106,3 +115,26 @@ for a, b in itertools.product([Fraction(1), Fraction(0)], [2]):
     assert wide.run("mock.patch.stopall()\ncalls.mock_calls[0][0]").value == "'send'"
     assert not wide.run(loop.format("--resume", "7")).error
     assert wide.run("out").value == "[2, 7]"
+
+
+def test_resume_never_gets_the_hash_of_a_variable_that_the_writes_have_changed(wide: Notebook) -> None:
+    wide.run("""
+from unittest import mock
+mock.patch.multiple("rustray._runtime.maps.saved.lookup.describer", SLOW_SHARE=1e9, LOOP_DELAY_S=1e9).start()
+scores = []
+
+def count(items=scores):
+    return len(items)
+""")
+    loop = """%%remote --map --name scaled {}
+for a, b in itertools.product([1, 2], [1]):
+    scores.append(count())
+"""
+    try:
+        assert "the results may be wrong" in wide.run(loop.format("")).text["stderr"]
+    finally:
+        wide.run("mock.patch.stopall()")
+    # These equal the changed variables, but the saved values belong to an empty list.
+    wide.run("scores = [0, 0]\ndef count(items=scores):\n    return len(items)")
+    wide.run(loop.format("--resume"))
+    assert wide.run("scores[2]").value == "2"

@@ -102,6 +102,7 @@ class SavedMapValues:
         self._is_urgent = calls_service or (self._earlier.is_requested and not spec.map_options.block)
         self._is_copy = is_copy
         self._is_identified = False
+        self._has_lost_snapshot = False
         self._awaited = 0  # the owner can free the values before this index only when it has their hashes
         self._describer = Describer(snapshot_s=lookup.state.elapsed_s, is_loop=bool(spec.layout.loop))
         # If an element of another map has started this one, it depends on the same files.
@@ -124,7 +125,7 @@ class SavedMapValues:
         """Return whether the variables and the inputs stay as they are. Then a quick map is never hashed.
 
         Resume needs the variables as they were at the start. We can hash them later only if none of the user's code
-        runs in the meantime: neither an iterator, nor the main thread.
+        runs in the meantime: neither an iterator, nor the main thread. For the writes of a loop, see `_is_too_late`.
         """
         return spec.map_options.block and spec.inputs.are_fixed and _is_main_thread()
 
@@ -340,6 +341,8 @@ class SavedMapValues:
         """Wrap `send`, so that each description also carries the map's identity, cache keys and manifests."""
 
         def complete(description: NewHashes) -> bool:
+            if self._is_too_late():
+                return False
             if not self._is_identified:
                 description.identity = self._identity()
             if self._cached is not None:
@@ -354,6 +357,19 @@ class SavedMapValues:
             return answer
 
         return complete
+
+    def _is_too_late(self) -> bool:
+        """Return whether a loop's writes have changed what the workers got. A hash would then describe other data.
+
+        The comparison may be slow. So it precedes only the hash of the variables, and the last hashes of a failure.
+        """
+        state = self._lookup.state
+        has_failed = state.report.status is not Status.RUNNING and not state.is_success
+        is_due = not self._is_identified or (has_failed and self.has_unsent_hashes)
+        if is_due and not self._has_lost_snapshot and state.differs_from_snapshot():
+            self._has_lost_snapshot = True
+            state.note("Not saved for resume: the loop has changed a value that its iterations read.")
+        return self._has_lost_snapshot
 
     def _identity(self) -> Identity:
         fingerprint = self._lookup.fingerprint()
