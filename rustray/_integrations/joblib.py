@@ -8,7 +8,7 @@ from typing import Any
 
 from rustray._base import patches
 from rustray._base.system.modules import imported
-from rustray._integrations import host
+from rustray._integrations import host, package_of
 
 
 def set_up_worker() -> None:
@@ -38,11 +38,11 @@ def _divide_threads(loky: Any) -> None:
 
 def uses_cluster() -> bool:
     """Return whether this thread has selected RustRay's backend."""
-    ours = imported("rustray.util.joblib")
-    if ours is None:
+    parallel = imported("joblib.parallel")
+    if parallel is None:
         return False
-    backend, _n_jobs = sys.modules["joblib.parallel"].get_active_backend()
-    return isinstance(backend, ours.RustRayBackend)
+    backend, _n_jobs = parallel.get_active_backend()
+    return package_of(type(backend)) == "rustray"
 
 
 def _create_backend(**arguments: object) -> object:
