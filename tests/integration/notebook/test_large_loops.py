@@ -37,7 +37,7 @@ def report_writes(path):
 
 def load(i, problem="", saved=range(0)):
     if i in saved:
-        time.sleep(0.05)  # so that its value is worth saving
+        time.sleep(0.1)  # so that its value is worth saving, also with four workers
     if i == 30 and problem:
         gate.wait()
         if problem == "error":
