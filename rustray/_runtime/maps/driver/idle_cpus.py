@@ -56,6 +56,6 @@ class IdleCpus:
 
     def _cpus_of_iteration(self) -> float:
         usage = self._state.report.usage
-        if self._has_share and usage.reserved_seconds:
+        if self._has_share and usage is not None and usage.reserved_seconds:
             return max(1, round(self._reserved * usage.cpu_seconds / usage.reserved_seconds))
         return self._reserved
